@@ -19,6 +19,7 @@ MENU = {
     "Where do I look up ...?": ("docs/words", "docs/client", "docs/api", "docs/cli", "docs/configuration", "CHANGELOG"),
     "How does it work?": (
         "docs/architecture",
+        "docs/internals",
         "CONTRIBUTING",
         *(f"{design.parent.name}/DESIGN" for design in sorted(ROOT.glob("*/DESIGN.md"))),
     ),
