@@ -247,10 +247,10 @@ swarm: $(DEVELOP)
 
 # Show that the simulator finds errors that are put into the code; NAME=PART of a mutation's name.
 teeth: $(DEVELOP)
-	.venv/bin/python -m raftq.chaos.simulation.teeth $(if $(JOBS),--jobs $(JOBS)) $(if $(NAME),--name $(NAME))
+	.venv/bin/python -m raftq.chaos.simulation.mutation_runner $(if $(JOBS),--jobs $(JOBS)) $(if $(NAME),--name $(NAME))
 
 chaos: $(DEVELOP) ## Kill, pause and partition real nodes under load; writes chaos/DESIGN.md
-	.venv/bin/python -m raftq.chaos.matrix --page chaos/DESIGN.md $(if $(SECONDS),--seconds $(SECONDS)) $(if $(CLUSTER),--cluster $(CLUSTER))
+	.venv/bin/python -m raftq.chaos.run_matrix --page chaos/DESIGN.md $(if $(SECONDS),--seconds $(SECONDS)) $(if $(CLUSTER),--cluster $(CLUSTER))
 
 # Random faults for MINUTES=10; CLUSTER=docker for containers.
 soak: $(DEVELOP)
@@ -258,7 +258,7 @@ soak: $(DEVELOP)
 
 # Show that chaos runs find nodes with deliberate errors; NAME=PART of an error's name. Needs fuse3.
 chaos-teeth: $(DEVELOP)
-	.venv/bin/python -m tests.chaos.teeth $(if $(NAME),--name "$(NAME)",--page chaos/DESIGN.md)
+	.venv/bin/python -m tests.chaos.run_mutation_tests $(if $(NAME),--name "$(NAME)",--page chaos/DESIGN.md)
 
 # Write the generated tables of docs/, and client/sync.py.
 docs: $(DEVELOP)

@@ -2,7 +2,7 @@
 
 How `node/` uses it:
 
-    api = Api(node)                         # node: raftq.api.ports.Node. Call it within the running event loop.
+    api = Api(node)                         # node: raftq.api.interfaces.Node. Call it within the running event loop.
     replica = RaftReplica(..., on_effects=api.on_effects, on_role=api.on_role, ...)
     await api.start(bound)                  # a bound socket. Requests are answered from here on.
     ...
@@ -25,61 +25,61 @@ from ssl import SSLContext
 import structlog
 from aiohttp.web_protocol import RequestPayloadError
 
-from raftq.api.http import names, problems, token_text
-from raftq.api.http.answers import Answer
+from raftq.api.http import identifiers, problems, token_format
+from raftq.api.http.fast_parser import BufferedRequest, Request
 from raftq.api.http.problems import Problem
-from raftq.api.http.whole import Request, WholeRequest
-from raftq.api.monitoring import between_nodes, why
-from raftq.api.monitoring.shared import Monitored
-from raftq.api.ports import ClientConnection, Node
-from raftq.api.request import audit, auth, leader, reads
-from raftq.api.request.call import NO_PLACE, Call
-from raftq.api.request.connections import Connections
-from raftq.api.request.routing import Plan, Routes, plan_of
+from raftq.api.http.responses import Response
+from raftq.api.interfaces import ClientConnection, Node
+from raftq.api.monitoring import diagnosis_routes, peer_handlers
+from raftq.api.monitoring.monitoring_state import MonitoringState
+from raftq.api.request import audit, auth, leader_redirect, reads
+from raftq.api.request.context import REQUESTS_LIMIT, RequestContext
+from raftq.api.request.listener import Listener
+from raftq.api.request.routing import RequestPlan, Router, plan_request
 from raftq.api.route_table import ROUTES
 from raftq.api.sqs import route as sqs
-from raftq.replication.replica import ForwardsMet, NotLeader, ReplicaError
-from raftq.storage.failures import EnvironmentDamaged
+from raftq.replication.replica import ForwardLimitReached, NotLeader, ReplicaError
+from raftq.storage.errors import EnvironmentDamaged
 
 _log = structlog.get_logger("raftq.api")
 
 #: Requests that are still in flight when the API stops are cut off after this time.
-_CUT_SECONDS = 0.5
-_ROUTES = Routes(ROUTES)
+_SHUTDOWN_GRACE_SECONDS = 0.5
+_ROUTES = Router(ROUTES)
 
 
 class Api:
     def __init__(self, node: Node) -> None:
         self.node = node
-        self.shared = Monitored(node)
-        self.front = Connections(self.shared, self.handle)
+        self.shared = MonitoringState(node)
+        self.listener = Listener(self.shared, self.handle)
         #: Set when the last request in flight is answered. None until `drain`.
         self._idle: asyncio.Event | None = None
         #: Called by the replica for each applied entry that changes which messages are ready.
         self.on_effects = self.shared.waiters.on_effects
         #: Called by the replica for each applied entry with messages whose end is kept.
-        self.on_ended = self.shared.ended.on_ended
+        self.on_completed = self.shared.completions.on_completed
         #: Called by the replica for messages of other nodes.
-        self.on_told = self.shared.waiters.on_told
+        self.on_peer_message = self.shared.waiters.on_peer_message
 
     async def start(self, bound: socket.socket, ssl: SSLContext | None = None) -> None:
         """Listen on a bound socket; with `ssl`, for HTTPS only. Raises OSError."""
-        self.front.start(bound, ssl)
+        self.listener.start(bound, ssl)
         self.shared.consumers.start()
         self.shared.history.start()
-        self.shared.past_causes.start(partial(why.current, self.shared))
+        self.shared.cause_history.start(partial(diagnosis_routes.current_causes, self.shared))
 
     async def drain(self, seconds: float) -> bool:
         """Call it once `node.stopping` is true. Return whether all requests in flight were answered in `seconds`."""
         self.shared.waiters.close()
-        self.shared.ended.close()
-        self.shared.led.give()
-        self.shared.sockets.stop()
+        self.shared.completions.close()
+        self.shared.leader_changed.notify_all()
+        self.shared.websockets.stop()
         idle = self._idle = self._idle or asyncio.Event()
         idle.clear()
         try:
             async with asyncio.timeout(seconds):
-                while self.shared.counts.in_flight:
+                while self.shared.counters.in_flight:
                     await idle.wait()
                     idle.clear()
         except TimeoutError:
@@ -89,131 +89,131 @@ class Api:
     async def stop(self, seconds: float = 0.0) -> None:
         """Drain for at most `seconds`, then close the socket and the connections."""
         await self.drain(seconds)
-        self.front.close()
-        await self.front.open.close(_CUT_SECONDS)
+        self.listener.close()
+        await self.listener.open.close(_SHUTDOWN_GRACE_SECONDS)
         await self.shared.history.close()
         await self.shared.consumers.close()
         await self.shared.oldest.close()
         await self.shared.cause_summary.close()
-        await self.shared.past_causes.close()
+        await self.shared.cause_history.close()
         self.shared.audit.close()
         await self.shared.activity.close()
 
-    async def on_asked(self, name: str, data: bytes) -> bytes:
+    async def on_peer_request(self, name: str, data: bytes) -> bytes:
         """Answer another node. Raises ReplicaError."""
-        return await between_nodes.answer(self.shared, name, data)
+        return await peer_handlers.handle_peer_request(self.shared, name, data)
 
     def on_role(self, role: str, leader: str | None, term: int) -> None:
         """The leader or the term has changed, or wake-ups may have been missed. `role` is this node's."""
         self.shared.elected_term = term if role == "leader" else 0
         self.shared.waiters.wake_all()
-        self.shared.led.give()
-        self.shared.events.led_by(role, leader, term)
-        self.shared.history.led_by(leader)
-        self.shared.sockets.led_by(leader)
+        self.shared.leader_changed.notify_all()
+        self.shared.events.on_leader_change(role, leader, term)
+        self.shared.history.on_leader_change(leader)
+        self.shared.websockets.on_leader_change(leader)
 
-    async def handle(self, connection: ClientConnection, request: Request) -> Answer:
+    async def handle(self, connection: ClientConnection, request: Request) -> Response:
         """Answer any request. Raises only when the connection breaks or the handler is cancelled."""
-        call, counts = Call(self.shared, connection, request), self.shared.counts
+        ctx, counts = RequestContext(self.shared, connection, request), self.shared.counters
         counts.in_flight += 1
         try:
-            if isinstance(request, WholeRequest):
-                found = request.repeated.plan = request.repeated.plan or _planned(call)
+            if isinstance(request, BufferedRequest):
+                plan = request.repeated.plan = request.repeated.plan or _plan_request(ctx)
             else:
-                connection.begin(request)
-                found = _planned(call)
-            await self._admit(call, found)
-            answer = await call.perform(found.route.handler)
+                connection.begin_request(request)
+                plan = _plan_request(ctx)
+            await self._admit(ctx, plan)
+            response = await ctx.run_handler(plan.route.handler)
         except Exception as error:
-            answer = await self._failed(call, error)
+            response = await self._error_response(ctx, error)
         finally:
-            call.end()
-            connection.end()
+            ctx.finish()
+            connection.end_request()
             counts.in_flight -= 1
             if self._idle is not None and not counts.in_flight:
                 self._idle.set()
-        if connection.spare:
-            answer.close = True
-        if call.asks_leader and answer.status != 401:
-            leader.name_leader(call, answer)
-        route = call.route
-        counts.answered["" if route is None else route.method, call.pattern, answer.status] += 1
-        if not call.passed_on and (answer.status in audit.REFUSALS or (route is not None and route.audited)):
-            self.shared.audit.tell(call, answer.status, does=None if route is None else route.does)
-        return answer
+        if connection.over_limit:
+            response.close = True
+        if ctx.via_leader and response.status != 401:
+            leader_redirect.add_leader_header(ctx, response)
+        route = ctx.route
+        counts.responses["" if route is None else route.method, ctx.pattern, response.status] += 1
+        if not ctx.redirected and (response.status in audit.REFUSALS or (route is not None and route.audited)):
+            self.shared.audit.record(ctx, response.status, route_activity=None if route is None else route.activity)
+        return response
 
-    async def _admit(self, call: Call, found: Plan) -> None:
+    async def _admit(self, ctx: RequestContext, plan: RequestPlan) -> None:
         """Check that the client may send this request, and that the node has room for it. Raises Problem, and NotLeader
         for a client that gets a redirect."""
-        node, connection = self.node, call.connection
-        route, call.parameters, call.content_type, call.answer_type, namespace, sent_for, of_page = found
-        call.route, call.pattern, call.proxied = route, route.pattern, route.proxied
-        names.current.set(namespace)
-        if (node.stopping or connection.spare) and not route.always:
-            raise problems.stopping() if node.stopping else self.front.full()
+        node, connection = self.node, ctx.connection
+        route, ctx.parameters, ctx.content_type, ctx.response_type, namespace, forwarded_for, from_web_page = plan
+        ctx.route, ctx.pattern, ctx.proxied = route, route.pattern, route.proxied
+        identifiers.current_namespace.set(namespace)
+        if (node.stopping or connection.over_limit) and not route.always_served:
+            raise problems.stopping() if node.stopping else self.listener.connection_limit_problem()
         if self.shared.elected_term and route.leader:
-            await reads.apply_earlier_terms(call)
+            await reads.apply_earlier_terms(ctx)
         if node.tokens_required:
-            auth.identify(call, route)
-        elif of_page:
-            auth.refuse_foreign(call, route)
-        if "?" in call.target and route is not sqs.ROUTE:
-            call.take_query(route.query, route.takes)
-        follows = not node.leads() and route.is_decided_by_leader(call.query)
+            auth.authenticate(ctx, route)
+        elif from_web_page:
+            auth.refuse_cross_origin(ctx, route)
+        if "?" in ctx.target and route is not sqs.ROUTE:
+            ctx.parse_query(route.query, route.request_schema)
+        needs_leader = not node.leads() and route.is_decided_by_leader(ctx.query)
         if node.tokens_required:
-            await auth.authorize(call, route, follows=follows)
-            call.client = connection.client = connection.address if call.token is None else call.token.id
+            await auth.authorize(ctx, route, needs_leader=needs_leader)
+            ctx.client = connection.client = connection.address if ctx.token is None else ctx.token.id
         else:
-            call.client = connection.client = sent_for or connection.address
-        if follows and leader.is_redirected(call):
+            ctx.client = connection.client = forwarded_for or connection.address
+        if needs_leader and leader_redirect.should_redirect(ctx):
             raise NotLeader(None)
-        call.asks_leader = follows
-        if not route.light and (call.received or not call.has_body):
-            await call.enter()
+        ctx.via_leader = needs_leader
+        if not route.skips_admission and (ctx.received or not ctx.has_body):
+            await ctx.acquire_permit()
         if route.method == "DELETE":
-            await call.check_no_body(route.query)
-        if follows and route.catches_up:
-            await reads.newest(call)
+            await ctx.check_no_body(route.query)
+        if needs_leader and route.catches_up:
+            await reads.linearizable_view(ctx)
 
-    async def _failed(self, call: Call, error: Exception) -> Answer:
+    async def _error_response(self, ctx: RequestContext, error: Exception) -> Response:
         """Return the answer to a request that was refused, or failed. After `NotLeader`, nothing was applied."""
         if (
-            isinstance(error, NotLeader) and call.route is not None and leader.is_redirected(call)
+            isinstance(error, NotLeader) and ctx.route is not None and leader_redirect.should_redirect(ctx)
         ):  # nothing was applied
             try:
-                return leader.redirected(call)
+                return leader_redirect.redirect(ctx)
             except Problem as no_leader:
-                return no_leader.answer()
+                return no_leader.response()
         if isinstance(error, Problem):
-            if error.fields.get("limit") == NO_PLACE:
+            if error.fields.get("limit") == REQUESTS_LIMIT:
                 error.__traceback__ = None  # else it would keep the request in memory
-                await self.shared.admission.refuse()
-            return error.answer()
+                await self.shared.admission.delay_refusal()
+            return error.response()
         if isinstance(error, ReplicaError):
-            if isinstance(error, ForwardsMet):
-                self.shared.counts.limits_met["forwards_max"] += 1
-            return problems.of_replica(error).answer()
+            if isinstance(error, ForwardLimitReached):
+                self.shared.counters.limit_hits["forwards_max"] += 1
+            return problems.from_replica_error(error).response()
         if isinstance(error, ConnectionError):
-            return Answer(status=499, close=True)  # The client has left, and does not get this answer.
+            return Response(status=499, close=True)  # The client has left, and does not get this answer.
         if isinstance(error, RequestPayloadError):
-            return Problem("malformed", f"The body could not be read: {error}", close=True).answer()
-        problem = problems.failed(error)
+            return Problem("malformed", f"The body could not be read: {error}", close=True).response()
+        problem = problems.internal_error(error)
         if isinstance(error, EnvironmentDamaged):
             self.node.fail(error)
             problem.detail = "The data of this node is damaged, so the node ends: ask another one."
-        elif not call.gone:
-            request, target = call.request, token_text.redacted(call.target[:200])
-            _log.error("a request failed", method=request.method, target=target, **problems.logged(error))
-        return problem.answer()
+        elif not ctx.disconnected:
+            request, target = ctx.request, token_format.redacted(ctx.target[:200])
+            _log.error("a request failed", method=request.method, target=target, **problems.log_fields(error))
+        return problem.response()
 
 
-def _planned(call: Call) -> Plan:
+def _plan_request(ctx: RequestContext) -> RequestPlan:
     """Find out what the head of the request asks for. Raises Problem 404, 405 and 422."""
-    request = call.request
+    request = ctx.request
     parameters: list[str] = []
-    if sqs.is_asked(request, _ROUTES.first):
+    if sqs.is_aws_request(request, _ROUTES.first_segments):
         route = sqs.ROUTE
     else:
-        route, parameters = _ROUTES.find(request.method, call.target.partition("?")[0])
-    call.route, call.pattern = route, route.pattern
-    return plan_of(request, route, parameters)
+        route, parameters = _ROUTES.find(request.method, ctx.target.partition("?")[0])
+    ctx.route, ctx.pattern = route, route.pattern
+    return plan_request(request, route, parameters)

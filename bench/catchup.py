@@ -16,36 +16,36 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
-from raftq.bench import cluster, talks, traffic
-from raftq.bench.bars import at_most
-from raftq.bench.connection import Failed, ask_all
-from raftq.bench.load import Latency
-from raftq.bench.measure import Memory, memory
-from raftq.bench.report import Outcome, Table, mib, say
+from raftq.bench import cluster, load_generator, request_scripts
+from raftq.bench.connection import BenchmarkError, request_all
+from raftq.bench.load_result import Latency
+from raftq.bench.report import BenchmarkResult, Table, mib, print_progress
+from raftq.bench.system_stats import Memory, memory
+from raftq.bench.thresholds import at_most
 
 #: Single enqueues per second.
 RATE = 1000
 CONNECTIONS = 32
 QUEUE = "catchup"
 #: A follower has caught up when it lacks at most this many entries, a tenth of a second of the load.
-NEAR_ENTRIES = 100
+CAUGHT_UP_LAG_ENTRIES = 100
 #: Messages that the first follower lacks, divided by those that the second one lacks.
 WITHIN_LOG_SHARE = 0.1
 BATCH = 1000
 BATCH_CHARACTERS = 4_000_000
-LOOK_SECONDS = 0.1
+POLL_SECONDS = 0.1
 #: Longest time to enqueue until the log is compacted.
 FILL_SECONDS_MAX = 300.0
 CATCHUP_SECONDS_MAX = 600.0
 DIGEST_SECONDS_MAX = 120.0
-FORGET_SECONDS_MAX = 120.0
+SNAPSHOT_DELETE_SECONDS_MAX = 120.0
 
 INSTALLED_METRIC = "raftq_snapshots_installed_total"
 SENT_METRIC = "raftq_snapshot_sent_bytes_total"
 
 
 @dataclass(frozen=True)
-class Figure:
+class CatchupResult:
     name: str
     #: Messages enqueued while the node was away. For an empty node: all messages.
     messages: int
@@ -72,18 +72,22 @@ def run(
     *,
     messages: Annotated[int, "that the follower lacks"] = 1_000_000,
     seconds: Annotated[int, "of load before and afterwards"] = 10,
-) -> Outcome:
+) -> BenchmarkResult:
     """Measure a follower that lacks many messages, and an empty node, under load."""
     with cluster.running(folder) as nodes:
-        catchup = Catchup(nodes, talks.BODY_CHARACTERS, seconds)
-        within = catchup.away("within the log", round(messages * WITHIN_LOG_SHARE), by_snapshot=False)
-        below = catchup.away("below the log", messages, by_snapshot=True)
-        say("waiting until the snapshot is deleted, so that the next node needs another")
-        cluster.wait(catchup.no_snapshot, "the snapshot is deleted", most_seconds=FORGET_SECONDS_MAX)
-        return outcome([within, below, catchup.empty("empty")], common_digest(nodes))
+        catchup = CatchupBenchmark(nodes, request_scripts.BODY_CHARACTERS, seconds)
+        within = catchup.measure_restarted_follower(
+            "within the log", round(messages * WITHIN_LOG_SHARE), by_snapshot=False
+        )
+        below = catchup.measure_restarted_follower("below the log", messages, by_snapshot=True)
+        print_progress("waiting until the snapshot is deleted, so that the next node needs another")
+        cluster.wait_until(
+            catchup.is_snapshot_deleted, "the snapshot is deleted", timeout_seconds=SNAPSHOT_DELETE_SECONDS_MAX
+        )
+        return build_result([within, below, catchup.measure_new_node("empty")], common_digest(nodes))
 
 
-class Catchup:
+class CatchupBenchmark:
     """One cluster whose leader stays, in which other nodes catch up."""
 
     def __init__(self, nodes: cluster.Cluster, characters: int, seconds: int) -> None:
@@ -91,85 +95,89 @@ class Catchup:
         self._leader = nodes.leader()
         self._batch = min(BATCH, max(BATCH_CHARACTERS // characters, 1))
 
-    def away(self, name: str, messages: int, *, by_snapshot: bool) -> Figure:
+    def measure_restarted_follower(self, name: str, messages: int, *, by_snapshot: bool) -> CatchupResult:
         """Kill a follower, and start it again once it lacks `messages`, or more if the log must first be compacted
         beyond it."""
         nodes = self._nodes
         node = next(node for node in nodes.nodes() if node != self._leader)
-        had, before = node.metric("raftq_raft_last_index"), memory([node.pid])
+        last_index, before = node.metric("raftq_raft_last_index"), memory([node.pid])
         os.kill(node.pid, signal.SIGKILL)
-        cluster.wait(lambda: nodes.node(node.id) is None, f"raftq up sees that {node.id} died")
-        lacked = self._fill(messages)
+        cluster.wait_until(lambda: nodes.node(node.id) is None, f"raftq up sees that {node.id} died")
+        missing = self._fill(messages)
         end = time.monotonic() + FILL_SECONDS_MAX
-        while by_snapshot and self._leader.metric("raftq_raft_first_index") <= had:
+        while by_snapshot and self._leader.metric("raftq_raft_first_index") <= last_index:
             if time.monotonic() > end:
-                raise Failed(f"the log still holds what {node.id} lacks, {lacked:,} messages")
-            lacked += self._fill(max(messages // 20, self._batch))
-        say(f"{name}: {node.id} lacks {lacked:,} messages")
-        figure = self._measured(name, node.id, ["start", node.id], lacked, before)
-        if bool(figure.snapshots) != by_snapshot:
-            raise Failed(f"{name}: {node.id} caught up by {figure.snapshots} snapshots")
-        return figure
+                raise BenchmarkError(f"the log still holds what {node.id} lacks, {missing:,} messages")
+            missing += self._fill(max(messages // 20, self._batch))
+        print_progress(f"{name}: {node.id} lacks {missing:,} messages")
+        result = self._measure_catchup(name, node.id, ["start", node.id], missing, before)
+        if bool(result.snapshots) != by_snapshot:
+            raise BenchmarkError(f"{name}: {node.id} caught up by {result.snapshots} snapshots")
+        return result
 
-    def no_snapshot(self) -> bool:
+    def is_snapshot_deleted(self) -> bool:
         """Return whether the leader has deleted its last snapshot, which it keeps for a while."""
         return not any((self._leader.data / "snapshots").glob("*"))
 
-    def empty(self, name: str) -> Figure:
+    def measure_new_node(self, name: str) -> CatchupResult:
         node = f"n{len(self._nodes.nodes()) + 1}"
-        there = self._nodes.stats(QUEUE)["ready"]
-        figure = self._measured(name, node, ["cluster", "add", node, "--no-wait"], there, None)
-        if not figure.snapshots:
-            raise Failed(f"{name}: {node} caught up without a snapshot")
-        return figure
+        ready = self._nodes.stats(QUEUE)["ready"]
+        result = self._measure_catchup(name, node, ["cluster", "add", node, "--no-wait"], ready, None)
+        if not result.snapshots:
+            raise BenchmarkError(f"{name}: {node} caught up without a snapshot")
+        return result
 
-    def _measured(self, name: str, node_id: str, command: list[str], lacked: int, node_before: Memory | None) -> Figure:
+    def _measure_catchup(
+        self, name: str, node_id: str, command: list[str], missing: int, node_before: Memory | None
+    ) -> CatchupResult:
         nodes, leader = self._nodes, self._leader
         term, sent = leader.metric("raftq_raft_term"), leader.metric(SENT_METRIC)
-        with traffic.running(leader.api_url, talks.enqueue(QUEUE), rate=RATE, connections=CONNECTIONS) as running:
+        with load_generator.running(
+            leader.api_url, request_scripts.enqueue(QUEUE), rate=RATE, connections=CONNECTIONS
+        ) as running:
             begun = time.monotonic()
             time.sleep(self._seconds)
             leader_before = memory([leader.pid])
             started = time.monotonic()
-            leader_peak, node_peak = self._watch(node_id, [*command, "--data", str(nodes.folder)])
+            leader_peak, node_peak = self._wait_for_catchup(node_id, [*command, "--data", str(nodes.folder)])
             caught_up = time.monotonic()
-            say(f"{name}: {node_id} has caught up after {caught_up - started:.1f} s")
+            print_progress(f"{name}: {node_id} has caught up after {caught_up - started:.1f} s")
             time.sleep(self._seconds)
             ended = time.monotonic()
-            seen = running.stop().checked()
+            result = running.stop().require_success()
         node = nodes.node(node_id)
         if node is None:
-            raise Failed(f"{name}: {node_id} has died")
-        return Figure(
+            raise BenchmarkError(f"{name}: {node_id} has died")
+        return CatchupResult(
             name=name,
-            messages=lacked,
+            messages=missing,
             seconds=caught_up - started,
             snapshots=round(node.metric(INSTALLED_METRIC)),
             snapshot_bytes=round(leader.metric(SENT_METRIC) - sent),
             elections=round(leader.metric("raftq_raft_term") - term),
-            before=seen.between(begun, started).latency,
-            during=seen.between(started, caught_up).latency,
-            after=seen.between(caught_up, ended).latency,
+            before=result.between(begun, started).latency,
+            during=result.between(started, caught_up).latency,
+            after=result.between(caught_up, ended).latency,
             leader_before=leader_before,
             leader_peak=leader_peak,
             node_before=node_before,
             node_peak=node_peak,
         )
 
-    def _watch(self, node_id: str, command: list[str]) -> tuple[Memory, Memory]:
+    def _wait_for_catchup(self, node_id: str, command: list[str]) -> tuple[Memory, Memory]:
         """Run `command`, and wait until the node has caught up and votes. Return the highest memory of the leader and
         of that node."""
         peaks, end = [Memory(0, 0, 0)] * 2, time.monotonic() + CATCHUP_SECONDS_MAX
-        process = subprocess.Popen([cluster.beside("raftq"), *command], stdout=subprocess.DEVNULL)
+        process = subprocess.Popen([cluster.find_command("raftq"), *command], stdout=subprocess.DEVNULL)
         try:
-            while not self._caught_up(node_id):
+            while not self._has_caught_up(node_id):
                 if process.poll():
-                    raise Failed(f"raftq {' '.join(command)} ended with {process.returncode}")
+                    raise BenchmarkError(f"raftq {' '.join(command)} ended with {process.returncode}")
                 if time.monotonic() > end:
-                    raise Failed(f"{node_id} has not caught up in {CATCHUP_SECONDS_MAX:.0f} s")
+                    raise BenchmarkError(f"{node_id} has not caught up in {CATCHUP_SECONDS_MAX:.0f} s")
                 now = [memory([node.pid] if node else []) for node in (self._leader, self._nodes.node(node_id))]
                 peaks = [max(both, key=lambda one: one.pss) for both in zip(peaks, now, strict=True)]
-                time.sleep(LOOK_SECONDS)
+                time.sleep(POLL_SECONDS)
         except BaseException:
             process.kill()
             raise
@@ -177,19 +185,19 @@ class Catchup:
             process.wait()
         return peaks[0], peaks[1]
 
-    def _caught_up(self, node_id: str) -> bool:
+    def _has_caught_up(self, node_id: str) -> bool:
         members = {member["id"]: member for member in self._nodes.view(self._leader)["nodes"]}
         node, leader = members.get(node_id), members[self._leader.id]
         if node is None or not node["reachable"] or not node["voter"]:
             return False
-        return bool((node["applied_index"] or 0) >= leader["applied_index"] - NEAR_ENTRIES)
+        return bool((node["applied_index"] or 0) >= leader["applied_index"] - CAUGHT_UP_LAG_ENTRIES)
 
     def _fill(self, messages: int) -> int:
         """Enqueue exactly `messages` in batches."""
         sizes = Counter(min(self._batch, messages - done) for done in range(0, messages, self._batch))
         for size, times in sizes.items():
-            batch = talks.messages(size, self._characters)
-            ask_all(self._leader.api_url, [("POST", f"/v1/queues/{QUEUE}/messages", batch)] * times)
+            batch = request_scripts.messages(size, self._characters)
+            request_all(self._leader.api_url, [("POST", f"/v1/queues/{QUEUE}/messages", batch)] * times)
         return messages
 
 
@@ -198,16 +206,16 @@ def common_digest(nodes: cluster.Cluster) -> str:
 
     def told() -> dict[str, Any]:
         """Return nothing until every node has answered."""
-        found: dict[str, Any] = nodes.ask("GET", "/v1/cluster/digest")["nodes"]
+        found: dict[str, Any] = nodes.request("GET", "/v1/cluster/digest")["nodes"]
         return {} if None in found.values() else found
 
-    digests = cluster.wait(told, "every node tells its digest", most_seconds=DIGEST_SECONDS_MAX)
+    digests = cluster.wait_until(told, "every node tells its digest", timeout_seconds=DIGEST_SECONDS_MAX)
     if set(digests) != {node.id for node in nodes.nodes()} or len(set(digests.values())) != 1:
-        raise Failed(f"the nodes do not hold the same: {digests}")
+        raise BenchmarkError(f"the nodes do not hold the same: {digests}")
     return str(next(iter(digests.values())))
 
 
-def outcome(figures: Sequence[Figure], digest: str) -> Outcome:
+def build_result(results: Sequence[CatchupResult], digest: str) -> BenchmarkResult:
     head = (
         "node",
         "lacked messages",
@@ -221,23 +229,23 @@ def outcome(figures: Sequence[Figure], digest: str) -> Outcome:
     )
     rows = [
         (
-            figure.name,
-            figure.messages,
-            figure.seconds,
-            mib(figure.snapshot_bytes) if figure.snapshots else None,
-            figure.before.p99_ms,
-            figure.during.p99_ms,
-            figure.after.p99_ms,
-            mib(figure.leader_peak.pss),
-            mib(figure.node_peak.pss),
+            result.name,
+            result.messages,
+            result.seconds,
+            mib(result.snapshot_bytes) if result.snapshots else None,
+            result.before.p99_ms,
+            result.during.p99_ms,
+            result.after.p99_ms,
+            mib(result.leader_peak.pss),
+            mib(result.node_peak.pss),
         )
-        for figure in figures
+        for result in results
     ]
     text = (
         f"{RATE:,} single enqueues per second go to the leader meanwhile. Time is from the command that starts the "
-        f"node until it votes and lacks at most {NEAR_ENTRIES} entries. Memory is the peak, with mapped data files. At "
+        f"node until it votes and lacks at most {CAUGHT_UP_LAG_ENTRIES} entries. Memory is the peak, with mapped data files. At "
         "the end all nodes have the same digest."
     )
-    elections = sum(figure.elections for figure in figures)
-    bars = [at_most("elections while nodes catch up", elections, 0, "without a fault of the leader")]
-    return Outcome([Table(head, rows), text], bars, {"figures": figures, "digest": digest})
+    elections = sum(result.elections for result in results)
+    thresholds = [at_most("elections while nodes catch up", elections, 0, "without a fault of the leader")]
+    return BenchmarkResult([Table(head, rows), text], thresholds, {"figures": results, "digest": digest})

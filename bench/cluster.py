@@ -19,21 +19,21 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, TypeVar
 
-from raftq.bench import measure, traffic
-from raftq.bench.connection import Access, Call, Connection, Failed, ask_all
-from raftq.bench.load import Load
-from raftq.bench.talks import Talk
-from raftq.free_ports import free_first
-from raftq.trust import trusting
+from raftq.bench import load_generator, system_stats
+from raftq.bench.connection import Access, BenchmarkError, Connection, Request, request_all
+from raftq.bench.load_result import LoadResult
+from raftq.bench.request_scripts import Script
+from raftq.free_ports import free_port_range
+from raftq.tls_trust import create_context
 
 T = TypeVar("T")
 
 START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 30.0
 #: `raftq up` adds this to a node's API port to get its peer port.
-PEER_PORTS = 1000
+PEER_PORT_OFFSET = 1000
 #: Output of a program, in its folder.
-LOG = "log.txt"
+LOG_FILE = "log.txt"
 
 
 @dataclass(frozen=True)
@@ -45,14 +45,14 @@ class Node:
 
     def metric(self, name: str) -> float:
         with Connection(self.api_url) as connection:
-            return measure.metric(connection.ask("GET", "/metrics").decode(), name)
+            return system_stats.metric(connection.request("GET", "/metrics").decode(), name)
 
 
 @dataclass(frozen=True)
-class Measured:
+class Measurement:
     """A load, and its cost for all nodes together."""
 
-    load: Load
+    load: LoadResult
     #: For each message.
     cpu_us: float
     fsyncs: float
@@ -71,16 +71,16 @@ class Cluster:
     def nodes(self) -> list[Node]:
         """Read `cluster.json`. Raises OSError or ValueError while it does not exist yet, and Failed while a node has no
         process."""
-        nodes = self._known()
+        nodes = self._read_nodes()
         if None in nodes.values():
-            raise Failed(f"no process: {', '.join(name for name, node in nodes.items() if node is None)}")
+            raise BenchmarkError(f"no process: {', '.join(name for name, node in nodes.items() if node is None)}")
         return [node for node in nodes.values() if node]
 
     def node(self, node_id: str) -> Node | None:
         """Return None while the node has no process."""
-        return self._known().get(node_id)
+        return self._read_nodes().get(node_id)
 
-    def _known(self) -> dict[str, Node | None]:
+    def _read_nodes(self) -> dict[str, Node | None]:
         nodes = json.loads((self.folder / "cluster.json").read_text())["nodes"]
         return {
             node["id"]: Node(node["id"], node["api_url"], node["pid"], Path(node["data"])) if node["pid"] else None
@@ -93,54 +93,54 @@ class Cluster:
         for node in self.nodes():
             if leaders == {node.id}:
                 return node
-        raise Failed(f"the nodes name as leader: {leaders}")
+        raise BenchmarkError(f"the nodes name as leader: {leaders}")
 
     def followers(self) -> list[Node]:
         leader = self.leader()
         return [node for node in self.nodes() if node.id != leader.id]
 
     def view(self, node: Node) -> dict[str, Any]:
-        return self.ask("GET", "/v1/cluster", node=node)  # type: ignore[no-any-return]
+        return self.request("GET", "/v1/cluster", node=node)  # type: ignore[no-any-return]
 
     def term(self) -> int:
         return max(int(self.view(node)["term"]) for node in self.nodes())
 
     def start(self, node: Node) -> None:
         """Start a node that was killed, as soon as `raftq up` has noticed its death."""
-        wait(lambda: self.node(node.id) is None, f"raftq up sees that {node.id} died")
+        wait_until(lambda: self.node(node.id) is None, f"raftq up sees that {node.id} died")
         subprocess.run(
-            [beside("raftq"), "start", node.id, "--data", self.folder], stdout=subprocess.DEVNULL, check=True
+            [find_command("raftq"), "start", node.id, "--data", self.folder], stdout=subprocess.DEVNULL, check=True
         )
 
-    def ask(self, method: str, path: str, content: object = None, *, node: Node | None = None) -> Any:
+    def request(self, method: str, path: str, content: object = None, *, node: Node | None = None) -> Any:
         """Ask `node`, or the leader, on a new connection."""
         with Connection((node or self.leader()).api_url, self.access) as connection:
             return connection.json(method, path, content)
 
-    def ask_all(self, calls: Sequence[Call]) -> None:
+    def request_all(self, calls: Sequence[Request]) -> None:
         """Send the leader many requests, and wait until all nodes have applied them."""
-        ask_all(self.leader().api_url, calls)
-        wait(self.settled, "all nodes have applied it")
+        request_all(self.leader().api_url, calls)
+        wait_until(self.is_converged, "all nodes have applied it")
 
     def stats(self, queue: str) -> dict[str, Any]:
-        return self.ask("GET", f"/v1/queues/{queue}/stats")  # type: ignore[no-any-return]
+        return self.request("GET", f"/v1/queues/{queue}/stats")  # type: ignore[no-any-return]
 
-    def settled(self) -> bool:
+    def is_converged(self) -> bool:
         """Return whether the leader reaches every node and all have applied the same index."""
         views = self.view(self.leader())["nodes"]
         reached = len(views) == len(self.nodes()) and all(view["reachable"] for view in views)
         return reached and len({view["applied_index"] for view in views}) == 1
 
-    def offer(self, talk: Talk, *, connections: int, seconds: float, rate: float = 0.0) -> Measured:
+    def run_load(self, script: Script, *, connections: int, seconds: float, rate: float = 0.0) -> Measurement:
         """Run a load on the leader. Its figures without the warm-up are those of `traffic.offer`."""
-        url, term, before = wait(self.leader, "a node leads").api_url, self.term(), self._usage()
+        url, term, before = wait_until(self.leader, "a node leads").api_url, self.term(), self._usage()
         pids = [node.pid for node in self.nodes()]
-        with measure.sampled(lambda: measure.anonymous_bytes(pids)) as samples:
-            seen = traffic.offer(url, talk, connections=connections, seconds=seconds, rate=rate)
+        with system_stats.sampled(lambda: system_stats.anonymous_bytes(pids)) as samples:
+            result = load_generator.run_load(url, script, connections=connections, seconds=seconds, rate=rate)
         cpu, commits, commit_seconds = (now - then for now, then in zip(self._usage(), before, strict=True))
-        messages = max(seen.messages, 1)
-        return Measured(
-            seen,
+        messages = max(result.messages, 1)
+        return Measurement(
+            result,
             cpu_us=cpu / messages * 1e6,
             fsyncs=commits / messages,
             commit_ms=commit_seconds / max(commits, 1) * 1e3,
@@ -152,15 +152,16 @@ class Cluster:
         """Return the CPU seconds, commits and seconds of commits of all nodes since they started."""
         nodes = self.nodes()
         commits, seconds = (
-            sum(node.metric(name) for node in nodes) for name in (measure.COMMITS_METRIC, measure.COMMIT_SECONDS_METRIC)
+            sum(node.metric(name) for node in nodes)
+            for name in (system_stats.COMMITS_METRIC, system_stats.COMMIT_SECONDS_METRIC)
         )
-        return sum(measure.cpu_seconds(node.pid) for node in nodes), commits, seconds
+        return sum(system_stats.cpu_seconds(node.pid) for node in nodes), commits, seconds
 
-    def memory(self) -> measure.Memory:
-        return measure.memory(node.pid for node in self.nodes())
+    def memory(self) -> system_stats.Memory:
+        return system_stats.memory(node.pid for node in self.nodes())
 
     def allocated_bytes(self) -> int:
-        return sum(measure.allocated_bytes(node.data) for node in self.nodes())
+        return sum(system_stats.allocated_bytes(node.data) for node in self.nodes())
 
 
 @contextmanager
@@ -168,32 +169,32 @@ def running(parent: Path, nodes: int = 3, *, secure: bool = False) -> Iterator[C
     """Start a new cluster in a new folder under `parent`, and remove it afterwards. A node that dies stays down.
     secure: use certificates and tokens."""
     folder = Path(tempfile.mkdtemp(prefix="bench-", dir=parent.absolute()))
-    size, port = str(nodes), str(free_first(nodes, PEER_PORTS))
-    command = [beside("raftq"), "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
+    size, port = str(nodes), str(free_port_range(nodes, PEER_PORT_OFFSET))
+    command = [find_command("raftq"), "up", "--no-restart", "--nodes", size, "--data", str(folder), "--port", port]
     try:
-        with process([*command, *["--secure"] * secure], folder, stop=signal.SIGTERM) as up:
+        with running_process([*command, *["--secure"] * secure], folder, stop=signal.SIGTERM) as up:
             cluster = Cluster(folder)
             if secure:
-                cluster.access = wait(lambda: _access(folder), "the first token is told")
-            wait(lambda: _alive(up, folder) and cluster.settled(), "all nodes are ready")
+                cluster.access = wait_until(lambda: _read_access(folder), "the first token is told")
+            wait_until(lambda: _check_alive(up, folder) and cluster.is_converged(), "all nodes are ready")
             yield cluster
     finally:
         shutil.rmtree(folder)
 
 
-def _alive(up: subprocess.Popen[bytes], folder: Path) -> bool:
+def _check_alive(up: subprocess.Popen[bytes], folder: Path) -> bool:
     if up.poll() is not None:
-        raise SystemExit(f"raftq up ended with {up.returncode}:\n{(folder / LOG).read_text()}")
+        raise SystemExit(f"raftq up ended with {up.returncode}:\n{(folder / LOG_FILE).read_text()}")
     return True
 
 
-def _access(folder: Path) -> Access | None:
-    token = re.search(r"RAFTQ_TOKEN=(rq_\S+)", (folder / LOG).read_text())
-    return token and Access(trusting(folder / "secure" / "ca.crt"), token[1])
+def _read_access(folder: Path) -> Access | None:
+    token = re.search(r"RAFTQ_TOKEN=(rq_\S+)", (folder / LOG_FILE).read_text())
+    return token and Access(create_context(folder / "secure" / "ca.crt"), token[1])
 
 
 @contextmanager
-def process(
+def running_process(
     command: Sequence[str],
     folder: Path,
     environment: Mapping[str, str] = MappingProxyType({}),
@@ -201,7 +202,7 @@ def process(
     stop: signal.Signals = signal.SIGKILL,
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run a program in `folder` until the end of the block, and then end its children too. Its output is in LOG."""
-    with (folder / LOG).open("ab") as log:
+    with (folder / LOG_FILE).open("ab") as log:
         started = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -222,26 +223,26 @@ def process(
         started.wait()
 
 
-def listens(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.create_connection(("127.0.0.1", port), 1):
         return True
 
 
-def wait(condition: Callable[[], T], what: str, *, most_seconds: float = START_SECONDS_MAX) -> T:
+def wait_until(condition: Callable[[], T], what: str, *, timeout_seconds: float = START_SECONDS_MAX) -> T:
     """Return the first true value of `condition`. Its exceptions count as "not yet"."""
-    end = time.monotonic() + most_seconds
+    end = time.monotonic() + timeout_seconds
     last: Exception | None = None
     while time.monotonic() < end:
         try:
             if value := condition():
                 return value
-        except (OSError, ValueError, KeyError, Failed) as error:
+        except (OSError, ValueError, KeyError, BenchmarkError) as error:
             last = error
         time.sleep(0.05)
-    raise Failed(f"waited {most_seconds:.0f} s in vain until {what}") from last
+    raise BenchmarkError(f"waited {timeout_seconds:.0f} s in vain until {what}") from last
 
 
-def beside(name: str) -> str:
+def find_command(name: str) -> str:
     """Return the path of a command that this environment has."""
     path = Path(sys.executable).with_name(name)
     command = str(path) if path.exists() else shutil.which(name)

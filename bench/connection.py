@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-ANSWER_SECONDS_MAX = 30.0
+RESPONSE_SECONDS_MAX = 30.0
 
 _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
 
-class Failed(Exception):
+class BenchmarkError(Exception):
     """A request failed, or the cluster did not do what the benchmark needs of it. So there are no figures."""
 
 
@@ -32,58 +32,58 @@ class Access(NamedTuple):
     token: str
 
 
-def request(method: str, path: str, content: object = None, headers: Mapping[str, str] | None = None) -> bytes:
+def encode_request(method: str, path: str, content: object = None, headers: Mapping[str, str] | None = None) -> bytes:
     """Return a request with `content` as JSON."""
     body = b"" if content is None else msgspec.json.encode(content)
-    given = {"Host": "raftq", "Content-Type": "application/json", "Content-Length": len(body), **(headers or {})}
-    lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in given.items()), "\r\n"]
+    all_headers = {"Host": "raftq", "Content-Type": "application/json", "Content-Length": len(body), **(headers or {})}
+    lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in all_headers.items()), "\r\n"]
     return "\r\n".join(lines).encode() + body
 
 
-def answer_bytes(begun: bytes | bytearray) -> int | None:
+def response_length(data: bytes | bytearray) -> int | None:
     """Return the length of the answer that begins with these bytes, or None while its head is incomplete."""
-    end = begun.find(b"\r\n\r\n")
+    end = data.find(b"\r\n\r\n")
     if end < 0:
         return None
-    length = _LENGTH.search(begun, 0, end)
+    length = _LENGTH.search(data, 0, end)
     return end + 4 + (int(length[1]) if length else 0)
 
 
-def frame_bounds(begun: bytes) -> tuple[int, int]:
+def frame_bounds(data: bytes) -> tuple[int, int]:
     """Return where the content of a WebSocket's frame begins and ends."""
-    size, start = int.from_bytes(begun[1:2]), 2
+    size, start = int.from_bytes(data[1:2]), 2
     if size >= 126:
         start = 4 if size == 126 else 10
-        size = int.from_bytes(begun[2:start])
+        size = int.from_bytes(data[2:start])
     return start, start + size
 
 
-def whole_bytes(begun: bytes) -> int:
+def complete_length(data: bytes) -> int:
     """Return the length of the answer, or frame of a WebSocket, that begins with these bytes. Return 0 while it is
     incomplete. Of a TLS handshake, any part will do."""
-    size: int | None = len(begun)
-    if begun.startswith(b"HTTP"):
-        size = answer_bytes(begun)
-    elif begun.startswith(b"\x82"):
-        _, size = frame_bounds(begun)
-    return size if size and size <= len(begun) else 0
+    size: int | None = len(data)
+    if data.startswith(b"HTTP"):
+        size = response_length(data)
+    elif data.startswith(b"\x82"):
+        _, size = frame_bounds(data)
+    return size if size and size <= len(data) else 0
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     status: int
     head: bytes
     body: bytes
 
     def header(self, name: str) -> str | None:
-        found = re.search(rf"^{name}: (.*)\r$".encode(), self.head, re.IGNORECASE | re.MULTILINE)
-        return found[1].decode() if found else None
+        match = re.search(rf"^{name}: (.*)\r$".encode(), self.head, re.IGNORECASE | re.MULTILINE)
+        return match[1].decode() if match else None
 
 
 class Connection:
     """A persistent connection to the node at `url`. `source` is the client's own address."""
 
     def __init__(
-        self, url: str, access: Access | None = None, *, source: str = "", seconds: float = ANSWER_SECONDS_MAX
+        self, url: str, access: Access | None = None, *, source: str = "", seconds: float = RESPONSE_SECONDS_MAX
     ) -> None:
         parts = urlsplit(url)
         host = parts.hostname or ""
@@ -100,43 +100,43 @@ class Connection:
         self._socket.close()
 
     def send(self, method: str, path: str, content: object = None) -> None:
-        self._socket.sendall(request(method, path, content, self._headers))
+        self._socket.sendall(encode_request(method, path, content, self._headers))
 
-    def receive(self) -> Answer:
+    def receive(self) -> Response:
         """Return the next complete answer. Raises OSError."""
-        answer, size = bytearray(), None
-        while size is None or len(answer) < size:
+        response, size = bytearray(), None
+        while size is None or len(response) < size:
             part = self._socket.recv(1 << 20)
             if not part:
-                raise ConnectionError(f"the connection was closed after {bytes(answer[:300])!r}")
-            answer += part
-            size = size or answer_bytes(answer)
-        head, _, body = bytes(answer).partition(b"\r\n\r\n")
-        return Answer(int(head[9:12]), head + b"\r\n", body)
+                raise ConnectionError(f"the connection was closed after {bytes(response[:300])!r}")
+            response += part
+            size = size or response_length(response)
+        head, _, body = bytes(response).partition(b"\r\n\r\n")
+        return Response(int(head[9:12]), head + b"\r\n", body)
 
-    def ask(self, method: str, path: str, content: object = None) -> bytes:
+    def request(self, method: str, path: str, content: object = None) -> bytes:
         """Return the body of the answer. Raises Failed for any status except 2xx."""
         self.send(method, path, content)
-        answer = self.receive()
-        if answer.status >= 300:
-            raise Failed(f"{method} {path} answered {answer.status}: {answer.body[:200]!r}")
-        return answer.body
+        response = self.receive()
+        if response.status >= 300:
+            raise BenchmarkError(f"{method} {path} answered {response.status}: {response.body[:200]!r}")
+        return response.body
 
     def json(self, method: str, path: str, content: object = None) -> Any:
-        return msgspec.json.decode(self.ask(method, path, content))
+        return msgspec.json.decode(self.request(method, path, content))
 
 
 #: Method, path and content.
-Call = tuple[str, str, object]
+Request = tuple[str, str, object]
 
 
-def ask_all(url: str, calls: Sequence[Call], connections: int = 4) -> None:
+def request_all(url: str, calls: Sequence[Request], connections: int = 4) -> None:
     """Send many requests, in no order."""
 
     def some(first: int) -> None:
         with Connection(url) as connection:
             for call in calls[first::connections]:
-                connection.ask(*call)
+                connection.request(*call)
 
     with ThreadPoolExecutor(connections) as pool:
         list(pool.map(some, range(connections)))

@@ -7,9 +7,9 @@ import time
 from pathlib import Path
 from typing import Annotated, Any
 
-from raftq.bench import cluster, measure
-from raftq.bench.bars import at_most, number
-from raftq.bench.report import Outcome, say
+from raftq.bench import cluster, system_stats
+from raftq.bench.report import BenchmarkResult, print_progress
+from raftq.bench.thresholds import at_most, format_number
 
 PAINT_MS_MAX = 1000
 WORK_MS_MAX = 50
@@ -50,45 +50,45 @@ def run(
     queues: Annotated[int, "in the table"] = 5_000,
     pages: Annotated[int, "open at once"] = 10,
     seconds: Annotated[int, "per measurement"] = 10,
-) -> Outcome:
+) -> BenchmarkResult:
     """Measure how fast the dashboard is with many queues, and what open pages cost a node."""
     from playwright.sync_api import sync_playwright  # only this benchmark needs it
 
     with cluster.running(folder) as nodes, sync_playwright() as playwright:
         node = nodes.leader()
-        say(f"defining {queues:,} queues")
-        nodes.ask_all([("POST", f"/v1/queues/tenant-{at:05}/messages", {"body": at}) for at in range(queues)])
+        print_progress(f"defining {queues:,} queues")
+        nodes.request_all([("POST", f"/v1/queues/tenant-{at:05}/messages", {"body": at}) for at in range(queues)])
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
-        say("timing the page")
-        paint, sort, accept = measure.medians(_timed(browser, node.api_url) for _ in range(ROUNDS))
-        before = measure.cores(node.pid, seconds)
-        say(f"opening {pages} pages")
+        print_progress("timing the page")
+        paint, sort, filter_ms = system_stats.medians(_time_page(browser, node.api_url) for _ in range(ROUNDS))
+        before = system_stats.cores(node.pid, seconds)
+        print_progress(f"opening {pages} pages")
         for _ in range(pages):
             browser.new_page().goto(node.api_url)
         time.sleep(2)
-        cores = measure.cores(node.pid, seconds)
+        cores = system_stats.cores(node.pid, seconds)
         browser.close()
-    bars = [
+    thresholds = [
         at_most("first queues shown", paint, PAINT_MS_MAX, "ms"),
         at_most("sort", sort, WORK_MS_MAX, "ms"),
-        at_most("filter", accept, WORK_MS_MAX, "ms"),
+        at_most("filter", filter_ms, WORK_MS_MAX, "ms"),
         at_most(f"CPU of the node for {pages} open pages", max(cores - before, 0.0), CORES_MAX, "cores"),
     ]
     text = (
-        f"With {queues:,} queues, a page shows the first ones after {number(paint)} ms. It sorts them in "
-        f"{number(sort)} ms, and filters them in {number(accept)} ms. The node uses {number(before)} of a core, and "
-        f"{number(cores)} with {pages} open pages. Medians of {ROUNDS} pages in Chromium, on the same machine as the "
+        f"With {queues:,} queues, a page shows the first ones after {format_number(paint)} ms. It sorts them in "
+        f"{format_number(sort)} ms, and filters them in {format_number(filter_ms)} ms. The node uses {format_number(before)} of a core, and "
+        f"{format_number(cores)} with {pages} open pages. Medians of {ROUNDS} pages in Chromium, on the same machine as the "
         "nodes."
     )
-    return Outcome([text], bars)
+    return BenchmarkResult([text], thresholds)
 
 
-def _timed(browser: Any, url: str) -> tuple[float, float, float]:
+def _time_page(browser: Any, url: str) -> tuple[float, float, float]:
     """Return the milliseconds until the first paint, of a sort, and of a filter."""
     page = browser.new_page()
     page.goto(f"{url}/#/queues")
     painted = float(page.evaluate(_PAINTED))
     page.wait_for_timeout(1000)
-    found = painted, float(page.evaluate(_SORT, "Ready")), float(page.evaluate(_FILTER, "99"))
+    timings = painted, float(page.evaluate(_SORT, "Ready")), float(page.evaluate(_FILTER, "99"))
     page.close()
-    return found
+    return timings

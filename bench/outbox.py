@@ -13,12 +13,12 @@ from typing import Annotated, Any
 from uuid import uuid4
 
 from raftq import outbox
-from raftq.bench import cluster, postgres
-from raftq.bench.bars import at_least, at_most
-from raftq.bench.measure import median, medians, percentile
-from raftq.bench.report import Outcome, Table, say
+from raftq.bench import cluster, temporary_postgres
+from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.system_stats import median, medians, percentile
+from raftq.bench.thresholds import at_least, at_most
 from raftq.client.sync import Client
-from raftq.outbox.schema import TABLE, insert
+from raftq.outbox.schema import TABLE, insert_statement
 
 CONNECTIONS = 16
 #: Time that a commit waits in addition to the disk, as for a standby in another zone.
@@ -34,7 +34,7 @@ def _no_message(_db: Any) -> None:
 
 
 def _plain_insert(db: Any) -> None:
-    db.execute(insert("postgresql", "%s", "%s", "%s"), (str(uuid4()), "mails", '{"body": 1}'))
+    db.execute(insert_statement("postgresql", "%s", "%s", "%s"), (str(uuid4()), "mails", '{"body": 1}'))
 
 
 def _enqueue(db: Any) -> None:
@@ -56,30 +56,32 @@ def run(
     rounds: Annotated[int, "of alternating measurements"] = 15,
     seconds: Annotated[float, "per measurement"] = 1.0,
     messages: Annotated[int, "whose latency is measured"] = 100,
-) -> Outcome:
+) -> BenchmarkResult:
     """Measure the commit rate of PostgreSQL with and without the outbox, and the latency of the relay."""
     import psycopg
 
-    if why := postgres.missing():
+    if why := temporary_postgres.why_unavailable():
         raise SystemExit(why)
     with ExitStack() as stack:
         nodes = stack.enter_context(cluster.running(folder))
-        url = stack.enter_context(postgres.running("fsync=on", "commit_siblings=0")).url
+        url = stack.enter_context(temporary_postgres.running("fsync=on", "commit_siblings=0")).url
         db, *writers = (stack.enter_context(psycopg.connect(url, autocommit=True)) for _ in range(1 + CONNECTIONS))
         for schema in (UNSERVED, "public"):
             db.execute(f"CREATE SCHEMA IF NOT EXISTS {schema}; SET search_path = {schema}".encode())
             db.execute(";".join(["CREATE TABLE orders (cents integer)", *outbox.statements()]).encode())
         cluster_url = ",".join(node.api_url for node in nodes.nodes())
         environment = {"RAFTQ_URL": cluster_url, "RAFTQ_OUTBOX": url}
-        command = [cluster.beside("raftq"), "outbox", "relay"]
-        stack.enter_context(cluster.process(command, nodes.folder, environment, stop=signal.SIGTERM))
-        say("from commit to delivery")
+        command = [cluster.find_command("raftq"), "outbox", "relay"]
+        stack.enter_context(cluster.running_process(command, nodes.folder, environment, stop=signal.SIGTERM))
+        print_progress("from commit to delivery")
         latencies_ms = _latencies_ms(db, stack.enter_context(Client(cluster_url)), messages)
         rates = {}
         for delay_ms in DELAYS_MS:
-            say(f"commits that wait {delay_ms} ms more")
-            rates[delay_ms] = [_round(db, writers, delay_ms, seconds, turn) for turn in range(rounds)]
-    return outcome(rates, latencies_ms)
+            print_progress(f"commits that wait {delay_ms} ms more")
+            rates[delay_ms] = [
+                _measure_round(db, writers, delay_ms, seconds, round_index) for round_index in range(rounds)
+            ]
+    return build_result(rates, latencies_ms)
 
 
 def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
@@ -96,25 +98,25 @@ def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
     return sorted(latencies_ms[1:])  # the first has waited for the start of the relay
 
 
-def _round(db: Any, writers: Sequence[Any], delay_ms: int, seconds: float, turn: int) -> list[float]:
+def _measure_round(db: Any, writers: Sequence[Any], delay_ms: int, seconds: float, round_index: int) -> list[float]:
     """Return the commits a second of each variant. Each round begins with another one."""
     names, rates = list(VARIANTS), {}
-    first = turn % len(names)
+    first = round_index % len(names)
     for name in names[first:] + names[:first]:
         schema, store = VARIANTS[name]
         for writer in writers:
             writer.execute(f"SET search_path = {schema}; SET commit_delay = {delay_ms * 1000}")
         rates[name] = _rate(writers, store, seconds)
-        cluster.wait(lambda: not db.execute(f"TABLE {TABLE} LIMIT 1").fetchall(), "the relay has sent all rows")
+        cluster.wait_until(lambda: not db.execute(f"TABLE {TABLE} LIMIT 1").fetchall(), "the relay has sent all rows")
     return [rates[name] for name in names]
 
 
 def _rate(writers: Sequence[Any], store: Callable[[Any], None], seconds: float) -> float:
-    began = time.monotonic()
+    start = time.monotonic()
 
     def commit(db: Any) -> int:
         count = 0
-        while not count or time.monotonic() < began + seconds:
+        while not count or time.monotonic() < start + seconds:
             with db.transaction():
                 db.execute("INSERT INTO orders VALUES (1)")
                 store(db)
@@ -122,18 +124,18 @@ def _rate(writers: Sequence[Any], store: Callable[[Any], None], seconds: float) 
         return count
 
     with ThreadPoolExecutor(len(writers)) as pool:
-        return sum(pool.map(commit, writers)) / (time.monotonic() - began)
+        return sum(pool.map(commit, writers)) / (time.monotonic() - start)
 
 
-def outcome(rates: dict[int, list[list[float]]], latencies_ms: Sequence[float]) -> Outcome:
+def build_result(rates: dict[int, list[list[float]]], latencies_ms: Sequence[float]) -> BenchmarkResult:
     """rates: by delay, the commits a second of each variant in each round."""
-    rows, bars = [], [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
+    rows, thresholds = [], [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
     for delay_ms, rounds in rates.items():
         ratios = medians([rate / each[0] for rate in each] for each in rounds)
         for (name, (_, store)), rate, ratio in zip(VARIANTS.items(), medians(rounds), ratios, strict=True):
             rows.append((name, delay_ms, rate, ratio))
             if store is _enqueue:
-                bars.append(at_least(f"{name}, {delay_ms} ms more", ratio, RATIO_MIN, "of a plain INSERT"))
+                thresholds.append(at_least(f"{name}, {delay_ms} ms more", ratio, RATIO_MIN, "of a plain INSERT"))
     text = (
         f"{CONNECTIONS} threads of one Python process commit to PostgreSQL. The added wait stands for a standby or a "
         "slow disk. A ratio is the median of those of each round. Program, database, relay and three nodes share the "
@@ -141,4 +143,4 @@ def outcome(rates: dict[int, list[list[float]]], latencies_ms: Sequence[float]) 
         f"p95 {percentile(latencies_ms, 0.95):.0f} ms)."
     )
     head = ("an order commits with", "added wait of a commit, ms", "commits a second", "plain INSERT = 1")
-    return Outcome([Table(head, rows), text], bars)
+    return BenchmarkResult([Table(head, rows), text], thresholds)

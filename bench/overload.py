@@ -11,15 +11,15 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-from raftq.bench import cluster, measure, talks
-from raftq.bench.bars import Bar, at_least, at_most
-from raftq.bench.cluster import Cluster, Measured
-from raftq.bench.connection import Failed, request
-from raftq.bench.report import Outcome, Row, Table, mib, say
+from raftq.bench import cluster, request_scripts, system_stats
+from raftq.bench.cluster import Cluster, Measurement
+from raftq.bench.connection import BenchmarkError, encode_request
+from raftq.bench.report import BenchmarkResult, Row, Table, mib, print_progress
+from raftq.bench.thresholds import Threshold, at_least, at_most
 
 BATCH = 100
 #: Rates of the steps, divided by the capacity. The first one is the unloaded latency.
-TIMES = (0.1, 1.0, 2.0, 3.0)
+LOAD_FACTORS = (0.1, 1.0, 2.0, 3.0)
 #: Name, messages per request, and connections of the closed loop.
 KINDS = (("single POSTs", 1, 256), (f"batches of {BATCH}", BATCH, 32))
 #: The step that the bars are for.
@@ -35,76 +35,81 @@ class Step:
 
     times: float
     rate: float
-    seen: Measured
+    seen: Measurement
     #: Accepted messages missing in the queue, and refused messages found in it.
     lost: int = 0
     unasked: int = 0
 
 
 @dataclass(frozen=True)
-class Kind:
+class RequestKind:
     name: str
-    capacity: Measured
+    capacity: Measurement
     steps: Sequence[Step]
 
-    def at(self, times: float) -> Measured:
+    def at(self, times: float) -> Measurement:
         return next(step.seen for step in self.steps if step.times == times)
 
 
 def run(
     folder: Path, *, connections: Annotated[int, "of the open loop"] = 2_000, seconds: Annotated[int, "per step"] = 5
-) -> Outcome:
+) -> BenchmarkResult:
     """Offer up to three times the cluster's capacity."""
     kinds = []
     for name, messages, closed in KINDS:
         with cluster.running(folder) as nodes:
-            say(f"{name}: what the cluster can take")
-            own = Run(nodes, messages, seconds)
-            capacity = own.offer("capacity", closed)
-            rate = capacity.load.checked().rate
-            nodes.ask("DELETE", "/v1/queues/capacity")
+            print_progress(f"{name}: what the cluster can take")
+            overload_run = OverloadRun(nodes, messages, seconds)
+            capacity = overload_run.run_load("capacity", closed)
+            rate = capacity.load.require_success().rate
+            nodes.request("DELETE", "/v1/queues/capacity")
             steps = []
-            for times in TIMES:
-                say(f"{name}: {times:g} times that, {times * rate:,.0f} requests a second")
-                steps.append(own.step(times, times * rate, connections))
-            kinds.append(Kind(name, capacity, steps))
-    return outcome(kinds, connections)
+            for times in LOAD_FACTORS:
+                print_progress(f"{name}: {times:g} times that, {times * rate:,.0f} requests a second")
+                steps.append(overload_run.step(times, times * rate, connections))
+            kinds.append(RequestKind(name, capacity, steps))
+    return build_result(kinds, connections)
 
 
 @dataclass(frozen=True)
-class Run:
+class OverloadRun:
     """One kind of requests, on its own cluster, which is empty before each load."""
 
     nodes: Cluster
     messages: int
     seconds: int
 
-    def offer(self, queue: str, connections: int, rate: float = 0.0) -> Measured:
-        measure.settle(self._applied, still_seconds=0.5, most_seconds=10.0)
-        talk = talks.repeat(request("POST", f"/v1/queues/{queue}/messages", talks.messages(self.messages)))
-        seen = self.nodes.offer(talk, connections=connections, seconds=self.seconds, rate=rate)
-        if not seen.load.messages:
-            raise Failed(f"{rate:,.0f} requests a second: none was accepted")
-        return seen
+    def run_load(self, queue: str, connections: int, rate: float = 0.0) -> Measurement:
+        system_stats.wait_until_stable(self._last_index, stable_seconds=0.5, timeout_seconds=10.0)
+        script = request_scripts.repeat(
+            encode_request("POST", f"/v1/queues/{queue}/messages", request_scripts.messages(self.messages))
+        )
+        measured = self.nodes.run_load(script, connections=connections, seconds=self.seconds, rate=rate)
+        if not measured.load.messages:
+            raise BenchmarkError(f"{rate:,.0f} requests a second: none was accepted")
+        return measured
 
     def step(self, times: float, rate: float, connections: int) -> Step:
         queue = f"times-{times}"
-        seen = self.offer(queue, connections, rate)
-        accepted, unknown = seen.load.messages, sum(seen.load.errors.values())  # a failed request may be applied
-        there = self.nodes.stats(queue)["totals"]["enqueued"] / self.messages
-        self.nodes.ask("DELETE", f"/v1/queues/{queue}")
-        return Step(times, rate, seen, max(accepted - there, 0), max(there - accepted - unknown, 0))
+        measured = self.run_load(queue, connections, rate)
+        accepted, unknown = (
+            measured.load.messages,
+            sum(measured.load.errors.values()),
+        )  # a failed request may be applied
+        stored = self.nodes.stats(queue)["totals"]["enqueued"] / self.messages
+        self.nodes.request("DELETE", f"/v1/queues/{queue}")
+        return Step(times, rate, measured, max(accepted - stored, 0), max(stored - accepted - unknown, 0))
 
-    def _applied(self) -> int:
+    def _last_index(self) -> int:
         """Return the last index. It also grows while deleted messages are removed in steps."""
         return int(self.nodes.leader().metric("raftq_raft_last_index"))
 
 
-def bars(kinds: Sequence[Kind]) -> list[Bar]:
+def build_thresholds(kinds: Sequence[RequestKind]) -> list[Threshold]:
     steps = [step for kind in kinds for step in kind.steps]
     errors = sum(sum(step.seen.load.errors.values()) for step in steps)
     return [
-        *(bar for kind in kinds for bar in _bars(kind)),
+        *(threshold for kind in kinds for threshold in _kind_thresholds(kind)),
         at_most("elections in all steps", sum(step.seen.elections for step in steps), 0, "without a fault"),
         at_most("messages accepted and not there", sum(step.lost for step in steps), 0, "of all"),
         at_most("messages refused and there", sum(step.unasked for step in steps), 0, "of all"),
@@ -112,46 +117,46 @@ def bars(kinds: Sequence[Kind]) -> list[Bar]:
     ]
 
 
-def _bars(kind: Kind) -> Iterator[Bar]:
-    what, unit = f"{kind.name} at {OVERLOAD:g} times the capacity", f"times that at {TIMES[0]:g}"
-    calm, over = kind.at(TIMES[0]).load, kind.at(OVERLOAD).load
-    since_sent = over.latency_since_sent.p99_ms / calm.latency_since_sent.p99_ms
+def _kind_thresholds(kind: RequestKind) -> Iterator[Threshold]:
+    what, unit = f"{kind.name} at {OVERLOAD:g} times the capacity", f"times that at {LOAD_FACTORS[0]:g}"
+    baseline, overloaded = kind.at(LOAD_FACTORS[0]).load, kind.at(OVERLOAD).load
+    since_sent = overloaded.latency_since_sent.p99_ms / baseline.latency_since_sent.p99_ms
     yield at_most(f"{what}: p99 of the accepted, since sent", since_sent, P99_TIMES_MAX, unit)
-    since_due = over.latency.p99_ms / calm.latency.p99_ms
+    since_due = overloaded.latency.p99_ms / baseline.latency.p99_ms
     yield at_most(f"{what}: p99 of the accepted, since due", since_due, P99_TIMES_MAX, unit)
-    yield at_least(f"{what}: accepted", over.rate / kind.capacity.load.rate, GOODPUT_MIN, "of the capacity")
-    memory = kind.at(TIMES[-1]).anonymous_bytes / kind.at(1.0).anonymous_bytes
-    yield at_most(f"{kind.name} at {TIMES[-1]:g} times: memory", memory, MEMORY_TIMES_MAX, "times that at 1")
+    yield at_least(f"{what}: accepted", overloaded.rate / kind.capacity.load.rate, GOODPUT_MIN, "of the capacity")
+    memory = kind.at(LOAD_FACTORS[-1]).anonymous_bytes / kind.at(1.0).anonymous_bytes
+    yield at_most(f"{kind.name} at {LOAD_FACTORS[-1]:g} times: memory", memory, MEMORY_TIMES_MAX, "times that at 1")
 
 
-def outcome(kinds: Sequence[Kind], connections: int) -> Outcome:
+def build_result(kinds: Sequence[RequestKind], connections: int) -> BenchmarkResult:
     tables = [_table(kind) for kind in kinds]
     text = (
         f"The closed loop ({KINDS[0][2]} connections) finds the capacity. An open loop on {connections:,} connections "
         "sends at a fixed rate. Latency is from when a request was sent. Refused is 429 with Retry-After, which this "
         "load ignores."
     )
-    return Outcome([tables[0], text], bars(kinds), {"others": tables[1:]})
+    return BenchmarkResult([tables[0], text], build_thresholds(kinds), {"others": tables[1:]})
 
 
-def _table(kind: Kind) -> Table:
+def _table(kind: RequestKind) -> Table:
     head = (kind.name, "offered/s", "accepted/s", "p50 ms", "p99 ms", "refused/s", "p99 ms", "errors", "memory MiB")
     capacity = kind.capacity.load
     rows: list[Row] = [
         ("closed loop", None, capacity.rate, capacity.latency.p50_ms, capacity.latency.p99_ms, *[None] * 4)
     ]
     for step in kind.steps:
-        seen = step.seen.load
+        measured = step.seen.load
         rows.append(
             (
                 f"{step.times:g} times that",
                 step.rate,
-                seen.rate,
-                seen.latency_since_sent.p50_ms,
-                seen.latency_since_sent.p99_ms,
-                seen.refused_rate,
-                seen.refused_latency.p99_ms,
-                sum(seen.errors.values()),
+                measured.rate,
+                measured.latency_since_sent.p50_ms,
+                measured.latency_since_sent.p99_ms,
+                measured.refused_rate,
+                measured.refused_latency.p99_ms,
+                sum(measured.errors.values()),
                 mib(step.seen.anonymous_bytes),
             )
         )

@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
-from raftq.bench import measure
-from raftq.bench.bars import Bar, number
-from raftq.bench.measure import MIB
+from raftq.bench import system_stats
+from raftq.bench.system_stats import MIB
+from raftq.bench.thresholds import Threshold, format_number
 
 #: The cells of a table. Numbers get three significant digits, and None is a dash.
 Row = Sequence[str | float | None]
@@ -27,18 +27,18 @@ class Table:
     rows: Sequence[Row]
 
     def __str__(self) -> str:
-        return table(self.head, [[_cell(cell) for cell in row] for row in self.rows])
+        return format_table(self.head, [[_cell(cell) for cell in row] for row in self.rows])
 
 
 @dataclass(frozen=True)
-class Outcome:
+class BenchmarkResult:
     """Result of a benchmark."""
 
     #: For the page. The last one ends with a sentence.
     parts: Sequence[Table | str]
-    bars: Sequence[Bar]
+    thresholds: Sequence[Threshold]
     #: Figures that the page does not show.
-    more: Mapping[str, Any] = field(default_factory=dict)
+    extra: Mapping[str, Any] = field(default_factory=dict)
 
     @property
     def body(self) -> str:
@@ -52,18 +52,18 @@ class Report:
     name: str
     command: str
     date: datetime.date
-    machine: measure.Machine
-    outcome: Outcome
+    machine: system_stats.Machine
+    outcome: BenchmarkResult
 
     def as_json(self) -> str:
         tables = [part for part in self.outcome.parts if isinstance(part, Table)]
-        bars = [{**asdict(bar), "verdict": bar.verdict} for bar in self.outcome.bars]
+        thresholds = [{**asdict(threshold), "verdict": threshold.verdict} for threshold in self.outcome.thresholds]
         content = {
             "name": self.name,
             "command": self.command,
             "date": self.date,
             "machine": self.machine,
-            "outcome": {"tables": tables, "bars": bars, **self.outcome.more},
+            "outcome": {"tables": tables, "bars": thresholds, **self.outcome.extra},
         }
         return msgspec.json.format(msgspec.json.encode(content), indent=2).decode() + "\n"
 
@@ -79,7 +79,7 @@ def save(report: Report, results: Path, page: Path) -> Path:
     file.write_text(report.as_json())
     before = page.read_text() if page.exists() else "# Benchmarks\n"
     page.parent.mkdir(parents=True, exist_ok=True)
-    with_machine = with_section(before, "machine", facts(report.machine))
+    with_machine = with_section(before, "machine", format_machine(report.machine))
     page.write_text(with_section(with_machine, report.name, report.as_markdown()))
     return file
 
@@ -94,7 +94,7 @@ def with_section(page: str, name: str, content: str) -> str:
     return f"{page.rstrip()}\n\n## {name.capitalize()}\n\n{section}\n"
 
 
-def facts(machine: measure.Machine) -> str:
+def format_machine(machine: system_stats.Machine) -> str:
     versions = ", ".join(f"{name} {number}" for name, number in machine.versions.items())
     sync = machine.sync
     return (
@@ -104,7 +104,7 @@ def facts(machine: measure.Machine) -> str:
     )
 
 
-def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+def format_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Align the first column left and the others right."""
     line = ["---", *["---:"] * (len(head) - 1)]
     return "\n".join("| " + " | ".join(cells) + " |" for cells in (head, line, *rows))
@@ -113,13 +113,13 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
 def _cell(value: str | float | None) -> str:
     if isinstance(value, str):
         return value
-    return "-" if value is None or math.isnan(value) else number(value)
+    return "-" if value is None or math.isnan(value) else format_number(value)
 
 
 def mib(size: float, digits: int = 0) -> str:
     return f"{size / MIB:,.{digits}f}"
 
 
-def say(line: str) -> None:
+def print_progress(line: str) -> None:
     """Tell the person who waits for the figures what is measured now."""
     print(line, file=sys.stderr, flush=True)

@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Annotated, Any, Final
 from uuid import uuid4
 
-from raftq.bench import cluster, measure, talks, traffic
-from raftq.bench.bars import at_most
-from raftq.bench.connection import request
-from raftq.bench.measure import medians
-from raftq.bench.report import Outcome, Table, say
+from raftq.bench import cluster, load_generator, request_scripts, system_stats
+from raftq.bench.connection import encode_request
+from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.system_stats import medians
+from raftq.bench.thresholds import at_most
 from raftq.free_ports import free_port
 
 _WORKERS: Final = 8
@@ -31,39 +31,39 @@ SINGLE_SENDS_MAX: Final = 2.0
 
 def run(
     folder: Path, *, rounds: Annotated[int, "over both servers"] = 3, seconds: Annotated[int, "per measurement"] = 5
-) -> Outcome:
+) -> BenchmarkResult:
     """Compare SQS clients with moto's server, and single sends with raftq's own API."""
     port = free_port()
-    moto = [cluster.beside("moto_server"), "-H", "127.0.0.1", "-p", str(port)]
-    found: dict[str, list[Sequence[float]]] = {"raftq, three nodes": [], "moto, one process": []}
+    moto = [cluster.find_command("moto_server"), "-H", "127.0.0.1", "-p", str(port)]
+    results: dict[str, list[Sequence[float]]] = {"raftq, three nodes": [], "moto, one process": []}
     singles: dict[int, list[Sequence[float]]] = {connections: [] for connections in _CONNECTIONS}
-    with cluster.running(folder) as nodes, cluster.process(moto, nodes.folder) as server:
-        cluster.wait(lambda: cluster.listens(port), "moto answers")
-        for turn in range(rounds):
-            say(f"round {turn + 1}")
-            url, queue = nodes.leader().api_url, f"queue-{turn}"
+    with cluster.running(folder) as nodes, cluster.running_process(moto, nodes.folder) as server:
+        cluster.wait_until(lambda: cluster.is_listening(port), "moto answers")
+        for round_index in range(rounds):
+            print_progress(f"round {round_index + 1}")
+            url, queue = nodes.leader().api_url, f"queue-{round_index}"
             pids = [node.pid for node in nodes.nodes()]
             servers = ((url, pids), (f"http://127.0.0.1:{port}", [server.pid]))
-            for rows, asked in zip(found.values(), servers, strict=True):
-                rows.append(_worked(*asked, queue, seconds))
+            for rows, target in zip(results.values(), servers, strict=True):
+                rows.append(_measure_workers(*target, queue, seconds))
             for connections, rows in singles.items():
                 rows.append(_single_sends(nodes, connections, seconds))
-    found_singles = {connections: medians(rows) for connections, rows in singles.items()}
+    single_medians = {connections: medians(rows) for connections, rows in singles.items()}
     parts = (
         Table(
             (f"{_WORKERS} boto3 workers", "messages / s", "p99 of a request, ms", "CPU us / message"),
-            [(name, *medians(rows)) for name, rows in found.items()],
+            [(name, *medians(rows)) for name, rows in results.items()],
         ),
         Table(
             ("connections", "SQS: messages / s", "CPU us / message", "own API: messages / s", "CPU us / message"),
-            [(str(connections), *rows[:4]) for connections, rows in found_singles.items()],
+            [(str(connections), *rows[:4]) for connections, rows in single_medians.items()],
         ),
         f"Medians of {rounds} rounds of {seconds} s. A worker sends, receives and deletes {_BATCH} messages at a time. "
         "A single send has the head of boto3, or for raftq's own API, a `request_id`. The CPU is that of all servers. "
         "Clients and servers share the machine.",
     )
-    most = max(ratio for *_, ratio in found_singles.values())
-    return Outcome(
+    most = max(ratio for *_, ratio in single_medians.values())
+    return BenchmarkResult(
         parts, [at_most("CPU of a send through SQS", most, SINGLE_SENDS_MAX, "times that of raftq's own API")]
     )
 
@@ -73,15 +73,24 @@ def _single_sends(nodes: cluster.Cluster, connections: int, seconds: int) -> tup
     the first takes."""
     _client(nodes.leader().api_url).create_queue(QueueName="single")
     sqs, own = (
-        nodes.offer(talk, connections=connections, seconds=seconds)
-        for talk in (partial(_send, "single"), partial(_enqueue, "single"))
+        nodes.run_load(script, connections=connections, seconds=seconds)
+        for script in (partial(_send, "single"), partial(_enqueue, "single"))
     )
-    return sqs.load.checked().rate, sqs.cpu_us, own.load.checked().rate, own.cpu_us, sqs.cpu_us / own.cpu_us
+    return (
+        sqs.load.require_success().rate,
+        sqs.cpu_us,
+        own.load.require_success().rate,
+        own.cpu_us,
+        sqs.cpu_us / own.cpu_us,
+    )
 
 
-def _send(queue: str, _place: int) -> talks.Conversation:
+def _send(queue: str, _connection_index: int) -> request_scripts.Conversation:
     """Send messages as boto3 does. Each send has an id of its own: equal ones count as repeated."""
-    content = {"QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}", "MessageBody": "x" * talks.BODY_CHARACTERS}
+    content = {
+        "QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}",
+        "MessageBody": "x" * request_scripts.BODY_CHARACTERS,
+    }
     headers = {
         "Accept-Encoding": "identity",
         "Content-Type": "application/x-amz-json-1.0",
@@ -94,30 +103,32 @@ def _send(queue: str, _place: int) -> talks.Conversation:
         "amz-sdk-request": "attempt=1",
     }
     while True:
-        yield request("POST", "/", content, headers | {"amz-sdk-invocation-id": str(uuid4())})
-        yield talks.Done()
+        yield encode_request("POST", "/", content, headers | {"amz-sdk-invocation-id": str(uuid4())})
+        yield request_scripts.Done()
 
 
-def _enqueue(queue: str, _place: int) -> talks.Conversation:
+def _enqueue(queue: str, _connection_index: int) -> request_scripts.Conversation:
     """Enqueue messages as raftq's own client does."""
     while True:
-        yield request("POST", f"/v1/queues/{queue}/messages", talks.messages() | {"request_id": uuid4().hex})
-        yield talks.Done()
+        yield encode_request(
+            "POST", f"/v1/queues/{queue}/messages", request_scripts.messages() | {"request_id": uuid4().hex}
+        )
+        yield request_scripts.Done()
 
 
-def _worked(url: str, pids: Sequence[int], queue: str, seconds: float) -> tuple[float, float, float]:
+def _measure_workers(url: str, pids: Sequence[int], queue: str, seconds: float) -> tuple[float, float, float]:
     """Return the messages a second, the 99th percentile of the time of a request in ms, and the CPU time of the server
     for a message in us."""
     _client(url).create_queue(QueueName=queue)
-    ready = traffic.SPAWN.Barrier(_WORKERS + 1)
-    with traffic.SPAWN.Pool(_WORKERS, _prepare, (ready,)) as pool:
+    ready = load_generator.SPAWN.Barrier(_WORKERS + 1)
+    with load_generator.SPAWN.Pool(_WORKERS, _prepare, (ready,)) as pool:
         ready.wait()
-        before = sum(map(measure.cpu_seconds, pids))
+        before = sum(map(system_stats.cpu_seconds, pids))
         done = pool.starmap(_work, [(url, queue, seconds)] * _WORKERS, chunksize=1)
-        cpu = sum(map(measure.cpu_seconds, pids)) - before
+        cpu = sum(map(system_stats.cpu_seconds, pids)) - before
     messages = sum(count for count, _ in done)
-    took = sorted(ms for _, requests in done for ms in requests)
-    return messages / seconds, measure.percentile(took, 0.99), cpu / messages * 1e6
+    durations = sorted(ms for _, requests in done for ms in requests)
+    return messages / seconds, system_stats.percentile(durations, 0.99), cpu / messages * 1e6
 
 
 def _client(url: str) -> Any:
@@ -137,21 +148,21 @@ def _work(url: str, name: str, seconds: float) -> tuple[int, list[float]]:
     """Send, receive and delete messages. Return their number, and the milliseconds of each request."""
     client = _client(url)
     queue = client.get_queue_url(QueueName=name)["QueueUrl"]
-    entries = [{"Id": str(at), "MessageBody": "x" * talks.BODY_CHARACTERS} for at in range(_BATCH)]
+    entries = [{"Id": str(at), "MessageBody": "x" * request_scripts.BODY_CHARACTERS} for at in range(_BATCH)]
     messages = 0
-    took: list[float] = []
+    durations: list[float] = []
 
     def timed(call: Callable[..., Any], **options: Any) -> Any:
-        began = time.perf_counter()
-        answer = call(QueueUrl=queue, **options)
-        took.append((time.perf_counter() - began) * 1e3)
-        return answer
+        start = time.perf_counter()
+        response = call(QueueUrl=queue, **options)
+        durations.append((time.perf_counter() - start) * 1e3)
+        return response
 
     until = time.monotonic() + seconds
     while time.monotonic() < until:
         timed(client.send_message_batch, Entries=entries)
-        if found := timed(client.receive_message, MaxNumberOfMessages=_BATCH).get("Messages"):
-            done = [{"Id": str(at), "ReceiptHandle": one["ReceiptHandle"]} for at, one in enumerate(found)]
+        if received := timed(client.receive_message, MaxNumberOfMessages=_BATCH).get("Messages"):
+            done = [{"Id": str(at), "ReceiptHandle": one["ReceiptHandle"]} for at, one in enumerate(received)]
             timed(client.delete_message_batch, Entries=done)
-            messages += len(found)
-    return messages, took
+            messages += len(received)
+    return messages, durations

@@ -15,11 +15,11 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated, Final, NamedTuple
 
-from raftq.bench import cluster, measure
-from raftq.bench.bars import at_least
+from raftq.bench import cluster, system_stats
 from raftq.bench.cluster import Cluster
-from raftq.bench.measure import medians
-from raftq.bench.report import Outcome, Table, say
+from raftq.bench.report import BenchmarkResult, Table, print_progress
+from raftq.bench.system_stats import medians
+from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port
 
 #: Name -> options of the handler, and whether it is async.
@@ -31,9 +31,9 @@ RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
 }
 CELERY: Final = "Celery, 2 processes"
 #: Least rate, where Celery's is 1.
-LEAST: Final = {"raftq, 5 threads (the default)": 1.5, "raftq, 2 processes": 1.0}
+RATIO_MIN: Final = {"raftq, 5 threads (the default)": 1.5, "raftq, 2 processes": 1.0}
 #: Share of the jobs after which the measurement begins: the worker has started, and has found its pace.
-_WARM: Final = 0.2
+_WARMUP_SHARE: Final = 0.2
 
 _RAFTQ_PROGRAM = """
 from raftq import Worker
@@ -60,7 +60,7 @@ if __name__ == "__main__":
 """
 
 
-class Worked(NamedTuple):
+class WorkerResult(NamedTuple):
     per_second: float
     #: CPU of the worker for a job.
     cpu_ms: float
@@ -68,32 +68,32 @@ class Worked(NamedTuple):
 
 def run(
     folder: Path, *, jobs: Annotated[int, "per measurement"] = 3000, rounds: Annotated[int, "over all workers"] = 3
-) -> Outcome:
+) -> BenchmarkResult:
     """Compare raftq's workers with Celery's."""
-    port, found = free_port(), {name: list[Sequence[float]]() for name in (CELERY, *RAFTQ)}
+    port, results = free_port(), {name: list[Sequence[float]]() for name in (CELERY, *RAFTQ)}
     with ExitStack() as stack:
         nodes = stack.enter_context(cluster.running(folder))
         redis = ["redis-server", "--port", str(port), "--save", "", "--appendonly", "no"]
-        stack.enter_context(cluster.process(redis, nodes.folder))
-        cluster.wait(lambda: cluster.listens(port), "redis-server answers")
-        for turn in range(rounds):
-            say(f"round {turn + 1}")
+        stack.enter_context(cluster.running_process(redis, nodes.folder))
+        cluster.wait_until(lambda: cluster.is_listening(port), "redis-server answers")
+        for round_index in range(rounds):
+            print_progress(f"round {round_index + 1}")
             celery = _celery(nodes.folder, port, jobs)
-            for name, measured in found.items():
-                worked = celery if name == CELERY else _raftq(nodes, name, turn, jobs)
-                measured.append((worked.per_second / celery.per_second, *worked))
-    rows = {name: medians(some) for name, some in found.items()}
+            for name, measured in results.items():
+                result = celery if name == CELERY else _raftq(nodes, name, round_index, jobs)
+                measured.append((result.per_second / celery.per_second, *result))
+    rows = {name: medians(some) for name, some in results.items()}
     text = (
         f"Each worker has {jobs:,} jobs that do nothing. Celery's are in a Redis server that writes nothing to a disk. "
         f"Medians of {rounds} rounds; a ratio is the median of those of each round. Workers and servers share the "
         "machine."
     )
     head = ("worker", "jobs a second, Celery = 1", "jobs a second", "CPU ms of the worker for a job")
-    bars = [at_least(name, rows[name][0], least, "of Celery's rate") for name, least in LEAST.items()]
-    return Outcome([Table(head, [(name, *row) for name, row in rows.items()]), text], bars)
+    thresholds = [at_least(name, rows[name][0], least, "of Celery's rate") for name, least in RATIO_MIN.items()]
+    return BenchmarkResult([Table(head, [(name, *row) for name, row in rows.items()]), text], thresholds)
 
 
-def _celery(folder: Path, port: int, jobs: int) -> Worked:
+def _celery(folder: Path, port: int, jobs: int) -> WorkerResult:
     (folder / "celery_jobs.py").write_text(_CELERY_PROGRAM.format(port=port))
     subprocess.run([sys.executable, "celery_jobs.py", str(jobs)], cwd=folder, check=True)
 
@@ -104,11 +104,13 @@ def _celery(folder: Path, port: int, jobs: int) -> Worked:
             return sum(int(lines.readline()[1:]) for _ in range(2))
 
     options = ["--concurrency", "2", "--loglevel", "ERROR", "--without-gossip", "--without-mingle"]
-    return _worked([cluster.beside("celery"), "-A", "celery_jobs", "worker", *options], folder, left, jobs)
+    return _measure_worker(
+        [cluster.find_command("celery"), "-A", "celery_jobs", "worker", *options], folder, left, jobs
+    )
 
 
-def _raftq(nodes: Cluster, name: str, turn: int, jobs: int) -> Worked:
-    (options, is_async), queue = RAFTQ[name], f"jobs-{list(RAFTQ).index(name)}-{turn}"
+def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResult:
+    (options, is_async), queue = RAFTQ[name], f"jobs-{list(RAFTQ).index(name)}-{round_index}"
     program = _RAFTQ_PROGRAM.format(
         url=nodes.leader().api_url,
         processes="process" in options,
@@ -119,29 +121,31 @@ def _raftq(nodes: Cluster, name: str, turn: int, jobs: int) -> Worked:
     (nodes.folder / "raftq_jobs.py").write_text(program)
     for first in range(0, jobs, 1000):
         messages = [{"body": number} for number in range(first, min(first + 1000, jobs))]
-        nodes.ask("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
+        nodes.request("POST", f"/v1/queues/{queue}/messages", {"messages": messages})
 
     def left() -> int:
         stats = nodes.stats(queue)
         return int(stats["ready"] + stats["leased"])
 
-    return _worked([cluster.beside("raftq"), "worker", "raftq_jobs:worker"], nodes.folder, left, jobs)
+    return _measure_worker([cluster.find_command("raftq"), "worker", "raftq_jobs:worker"], nodes.folder, left, jobs)
 
 
-def _worked(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> Worked:
+def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> WorkerResult:
     """Run a worker until no job is left."""
-    with cluster.process(command, folder) as worker:
-        at_first = cluster.wait(lambda: 0 < (count := left()) <= jobs * (1 - _WARM) and count, "the worker works")
-        began, cpu_before = time.monotonic(), _session_cpu(worker.pid)
-        cluster.wait(lambda: not left(), "all jobs are done")
-        seconds = time.monotonic() - began
-        return Worked(at_first / seconds, (_session_cpu(worker.pid) - cpu_before) / at_first * 1000)
+    with cluster.running_process(command, folder) as worker:
+        remaining = cluster.wait_until(
+            lambda: 0 < (count := left()) <= jobs * (1 - _WARMUP_SHARE) and count, "the worker works"
+        )
+        start, cpu_before = time.monotonic(), _session_cpu(worker.pid)
+        cluster.wait_until(lambda: not left(), "all jobs are done")
+        seconds = time.monotonic() - start
+        return WorkerResult(remaining / seconds, (_session_cpu(worker.pid) - cpu_before) / remaining * 1000)
 
 
 def _session_cpu(session: int) -> float:
     """Return the CPU seconds of a program and all processes that it has started."""
     pids = [int(folder.name) for folder in Path("/proc").glob("[0-9]*")]
-    return sum(measure.cpu_seconds(pid) for pid in pids if _is_in(pid, session))
+    return sum(system_stats.cpu_seconds(pid) for pid in pids if _is_in(pid, session))
 
 
 def _is_in(pid: int, session: int) -> bool:

@@ -14,21 +14,21 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from raftq.chaos.checkers import file_copy
+from raftq.chaos.checkers.workload import Op, OpResult
 from raftq.chaos.clusters.cluster import Cluster, authorization
 from raftq.chaos.history import Complete, Invoke, Writer
-from raftq.chaos.promises import files
-from raftq.chaos.promises.steps import Op, OpResult
-from raftq.client.calls import FORWARD_HEADERS, LEADER_HEADER, Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.models import Enqueued, NewMessage, NextMessage, Published, Settled
+from raftq.client.request_retries import FORWARD_HEADERS, LEADER_HEADER, Patience
 from raftq.client.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 
 #: Shorter than most faults, so that many operations end without an answer.
-SHORT: Final = Patience(timeout_seconds=3.0, attempt_seconds=1.5, look_seconds=0.5, max_delay_seconds=0.2)
+SHORT_TIMEOUTS: Final = Patience(timeout_seconds=3.0, attempt_seconds=1.5, look_seconds=0.5, max_delay_seconds=0.2)
 
 
-class Done(NamedTuple):
+class OperationResponse(NamedTuple):
     got: dict[str, Any]
     #: Index of the entry in the log.
     log_index: int | None = None
@@ -45,7 +45,7 @@ class Client:
         ids: itertools.count[int],
         *,
         folder: Path,
-        patience: Patience = SHORT,
+        patience: Patience = SHORT_TIMEOUTS,
         to_followers: bool = False,
     ) -> None:
         """folder: contains the files that this client copies. to_followers: never ask the leader."""
@@ -53,39 +53,39 @@ class Client:
         #: Node -> URL.
         self.urls = {node: cluster.url(node) for node in cluster.nodes}
         self._patience, self.access, self._to_followers = patience, cluster.access, to_followers
-        self.client = self._connected()
+        self.client = self._connect()
         self._history, self._ids = history, ids
-        self._lives = 1
+        self._incarnation = 1
 
-    def _connected(self) -> AsyncClient:
+    def _connect(self) -> AsyncClient:
         urls, (_, token, ca_file) = list(self.urls.values()), self.access
-        transport = ToFollowers(urls, ca_file) if self._to_followers else None
+        transport = FollowerTransport(urls, ca_file) if self._to_followers else None
         return AsyncClient(urls, patience=self._patience, transport=transport, token=token, ca_file=ca_file)
 
     async def close(self) -> None:
         await self.client.close()
 
-    async def do(self, op: Op) -> OpResult:
+    async def invoke(self, op: Op) -> OpResult:
         if op.dies_seconds is None:
-            return await self._do(op)
+            return await self._invoke(op)
         try:
             async with asyncio.timeout(op.dies_seconds):
-                return await self._do(op)
+                return await self._invoke(op)
         except TimeoutError:
-            return await self._die()
+            return await self._crash()
 
-    async def _die(self) -> OpResult:
+    async def _crash(self) -> OpResult:
         """Break the connections, and continue as a new client."""
         await self.close()
-        self.client = self._connected()
-        self._lives += 1
+        self.client = self._connect()
+        self._incarnation += 1
         return OpResult("unknown")
 
-    async def _do(self, op: Op) -> OpResult:
-        name = self.name if self._lives == 1 else f"{self.name}.{self._lives}"
-        asked = Invoke(id=next(self._ids), client=name, op=op.op, queue=op.queue, node=op.node, given=op.given)
-        self._history.write(asked)
-        completed = Complete(id=asked.id, outcome="ok")
+    async def _invoke(self, op: Op) -> OpResult:
+        name = self.name if self._incarnation == 1 else f"{self.name}.{self._incarnation}"
+        invocation = Invoke(id=next(self._ids), client=name, op=op.op, queue=op.queue, node=op.node, given=op.given)
+        self._history.write(invocation)
+        completed = Complete(id=invocation.id, outcome="ok")
         try:
             completed.got, completed.index = await _OPERATIONS[op.op](self, op)
         except NotApplied as error:
@@ -99,99 +99,107 @@ class Client:
 # Operations. Each takes what is `given`, and returns what the history records.
 
 
-def _send(verb: str) -> Callable[[Client, Op], Awaitable[Done]]:
-    async def send(by: Client, op: Op) -> Done:
-        done: Enqueued | Published = await getattr(by.client, verb)(
-            op.queue, _new(op.given["messages"]), **_request(op)
+def _send(verb: str) -> Callable[[Client, Op], Awaitable[OperationResponse]]:
+    async def send(actor: Client, op: Op) -> OperationResponse:
+        result: Enqueued | Published = await getattr(actor.client, verb)(
+            op.queue, _build_messages(op.given["messages"]), **_request_id_option(op)
         )
-        return Done({"messages": msgspec.to_builtins(done.messages)}, done.index)
+        return OperationResponse({"messages": msgspec.to_builtins(result.messages)}, result.index)
 
     return send
 
 
-async def _lease(by: Client, op: Op) -> Done:
-    leased = await by.client.lease(op.queue, **{"request_id": None, **op.given})
+async def _lease(actor: Client, op: Op) -> OperationResponse:
+    leased = await actor.client.lease(op.queue, **{"request_id": None, **op.given})
     messages = [msgspec.to_builtins(message) for message in leased]
     for message in messages:
         message["key"] = message.pop("body").rstrip()
-    return Done({"messages": messages})
+    return OperationResponse({"messages": messages})
 
 
-def _settle(verb: str) -> Callable[[Client, Op], Awaitable[Done]]:
-    async def settle(by: Client, op: Op) -> Done:
-        results: list[Settled] = await getattr(by.client, verb)(op.queue, **{"request_id": None, **op.given})
-        return Done({"results": msgspec.to_builtins(results)})
+def _settle(verb: str) -> Callable[[Client, Op], Awaitable[OperationResponse]]:
+    async def settle(actor: Client, op: Op) -> OperationResponse:
+        results: list[Settled] = await getattr(actor.client, verb)(op.queue, **{"request_id": None, **op.given})
+        return OperationResponse({"results": msgspec.to_builtins(results)})
 
     return settle
 
 
-async def _transact(by: Client, op: Op) -> Done:
+async def _transact(actor: Client, op: Op) -> OperationResponse:
     operations = [
-        {kind: {**given, "messages": _new(given["messages"])} if kind == "enqueue" else given}
+        {kind: {**given, "messages": _build_messages(given["messages"])} if kind == "enqueue" else given}
         for operation in op.given["operations"]
         for kind, given in operation.items()
     ]
-    done = await by.client.transact(operations, **_request(op))
-    return Done({"operations": msgspec.to_builtins(done.operations)}, done.index)
+    result = await actor.client.transact(operations, **_request_id_option(op))
+    return OperationResponse({"operations": msgspec.to_builtins(result.operations)}, result.index)
 
 
-async def _redrive(by: Client, op: Op) -> Done:
-    return Done(msgspec.to_builtins(await by.client.redrive(op.queue, **{"request_id": None, **op.given})))
+async def _redrive(actor: Client, op: Op) -> OperationResponse:
+    return OperationResponse(
+        msgspec.to_builtins(await actor.client.redrive(op.queue, **{"request_id": None, **op.given}))
+    )
 
 
-async def _read(by: Client, op: Op) -> Done:
+async def _read(actor: Client, op: Op) -> OperationResponse:
     """Read the counts of the queue. A stale read asks one node by name."""
     if op.node is None:
-        return Done(dict(await by.client.stats(op.queue)))
-    transport = AiohttpTransport(ca_file=by.access.ca_file)
+        return OperationResponse(dict(await actor.client.stats(op.queue)))
+    transport = AiohttpTransport(ca_file=actor.access.ca_file)
     try:
-        url = f"{by.urls[op.node]}/v1/queues/{op.queue}/stats?consistency={op.given['consistency']}"
-        answer = await transport.send(Exchange("GET", url, authorization(by.access), None, SHORT.attempt_seconds))
+        url = f"{actor.urls[op.node]}/v1/queues/{op.queue}/stats?consistency={op.given['consistency']}"
+        response = await transport.send(
+            Exchange("GET", url, authorization(actor.access), None, SHORT_TIMEOUTS.attempt_seconds)
+        )
     except (NotSent, Lost) as error:  # a read that was not answered changed nothing
         raise NotApplied(str(error)) from error
     finally:
         await transport.close()
-    if answer.status != 200:
-        raise NotApplied(f"{url} answered {answer.status}")
-    return Done(msgspec.json.decode(answer.body))
+    if response.status != 200:
+        raise NotApplied(f"{url} answered {response.status}")
+    return OperationResponse(msgspec.json.decode(response.body))
 
 
-async def _define_topic(by: Client, op: Op) -> Done:
-    await by.client.define_topic(op.queue)
-    return Done({})
+async def _define_topic(actor: Client, op: Op) -> OperationResponse:
+    await actor.client.define_topic(op.queue)
+    return OperationResponse({})
 
 
-async def _subscribe(by: Client, op: Op) -> Done:
-    await by.client.subscribe(op.given["topic"], op.queue, op.given.get("filter"))
-    return Done({})
+async def _subscribe(actor: Client, op: Op) -> OperationResponse:
+    await actor.client.subscribe(op.given["topic"], op.queue, op.given.get("filter"))
+    return OperationResponse({})
 
 
-async def _schedule(by: Client, op: Op) -> Done:
+async def _schedule(actor: Client, op: Op) -> OperationResponse:
     """`queue` receives the schedule's messages. Without a schedule, remove the one of that name."""
     name, given = op.given["name"], op.given.get("schedule")
     if given is None:
-        state = await by.client.schedule(name)
-        await by.client.delete_schedule(name)
-        return Done(dict(state))
+        state = await actor.client.schedule(name)
+        await actor.client.delete_schedule(name)
+        return OperationResponse(dict(state))
     message = NewMessage(body=op.given["key"])
-    return Done(dict(await by.client.define_schedule(name, {"queue": op.queue, "message": message, **given})))
+    return OperationResponse(
+        dict(await actor.client.define_schedule(name, {"queue": op.queue, "message": message, **given}))
+    )
 
 
-async def _create_batch(by: Client, op: Op) -> Done:
+async def _create_batch(actor: Client, op: Op) -> OperationResponse:
     """`queue` receives the message that follows the batch."""
-    batch = by.client.batch(op.given["batch"], then=NextMessage(queue=op.queue, body=op.given["key"]))
-    return Done(dict(await batch.create()))
+    batch = actor.client.batch(op.given["batch"], then=NextMessage(queue=op.queue, body=op.given["key"]))
+    return OperationResponse(dict(await batch.create()))
 
 
-async def _close_batch(by: Client, op: Op) -> Done:
-    return Done(dict(await by.client.batch(op.given["batch"]).close()))
+async def _close_batch(actor: Client, op: Op) -> OperationResponse:
+    return OperationResponse(dict(await actor.client.batch(op.given["batch"]).close()))
 
 
-async def _move_file(by: Client, op: Op) -> Done:
-    return Done(await files.move(op.op, op.queue, op.given, by.folder, list(by.urls.values())))
+async def _move_file(actor: Client, op: Op) -> OperationResponse:
+    return OperationResponse(
+        await file_copy.transfer(op.op, op.queue, op.given, actor.folder, list(actor.urls.values()))
+    )
 
 
-_OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[Done]]]] = {
+_OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[OperationResponse]]]] = {
     **{verb: _send(verb) for verb in ("enqueue", "publish")},
     "lease": _lease,
     **{verb: _settle(verb) for verb in ("ack", "nack", "release", "reject", "extend")},
@@ -208,7 +216,7 @@ _OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[Done]]]] = {
 }
 
 
-def _new(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
+def _build_messages(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
     """Make messages whose body is their key, filled up with spaces to `bytes`."""
     return [
         NewMessage(
@@ -220,31 +228,31 @@ def _new(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
     ]
 
 
-def _request(op: Op) -> dict[str, Any]:
+def _request_id_option(op: Op) -> dict[str, Any]:
     return {"request_id": op.given.get("request_id")}
 
 
-class ToFollowers:
+class FollowerTransport:
     """A transport that sends requests only to nodes that do not lead, and asks them to serve these requests. It learns
     who leads from the answers: only another node names the leader."""
 
     def __init__(self, urls: Sequence[str], ca_file: str | None = None) -> None:
         self._real = AiohttpTransport(ca_file=ca_file)
-        self._turns = itertools.cycle(urls)
+        self._round_robin = itertools.cycle(urls)
         self._leader: str | None = None
 
     async def send(self, exchange: Exchange) -> Response:
         path = exchange.url[exchange.url.index("/", exchange.url.index("://") + 3) :]
         if path.startswith("/v1/cluster"):
             return await self._real.send(exchange)
-        url = next(url for url in self._turns if url != self._leader)
+        url = next(url for url in self._round_robin if url != self._leader)
         headers = {**exchange.headers, **FORWARD_HEADERS}
-        answer = await self._real.send(exchange._replace(url=url + path, headers=headers))
-        if LEADER_HEADER in answer.headers:
+        response = await self._real.send(exchange._replace(url=url + path, headers=headers))
+        if LEADER_HEADER in response.headers:
             self._leader = None if self._leader == url else self._leader
-        elif answer.status < 300:
+        elif response.status < 300:
             self._leader = url
-        return answer
+        return response
 
     async def receive(self, exchange: Exchange, take: Callable[[bytes], Awaitable[None]]) -> Response:
         return await self._real.receive(exchange, take)

@@ -109,7 +109,7 @@ class Final(Line, kw_only=True):
 
 
 AnyLine = Run | Invoke | Complete | Fault | Sample | Phase | Final
-Written = TypeVar("Written", Run, Invoke, Complete, Fault, Sample, Phase, Final)
+LineT = TypeVar("LineT", Run, Invoke, Complete, Fault, Sample, Phase, Final)
 
 
 class Writer:
@@ -121,7 +121,7 @@ class Writer:
         self._clock = clock
         self._began = clock()
 
-    def write(self, line: Written) -> Written:
+    def write(self, line: LineT) -> LineT:
         """Set `at`, and write the line."""
         line.at = round(self._clock() - self._began, 6)
         self._file.write(self._encoder.encode(line) + b"\n")

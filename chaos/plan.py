@@ -7,10 +7,10 @@ from typing import Literal
 
 import msgspec
 
-from raftq.chaos.clusters.cluster import Cluster, Need, Unable
-from raftq.chaos.nemeses import parsed
+from raftq.chaos.checkers import WORKLOADS
+from raftq.chaos.clusters.cluster import Capability, Cluster, Unsupported
+from raftq.chaos.nemeses import parse_nemesis
 from raftq.chaos.nemeses.nemesis import Nemesis, Target
-from raftq.chaos.promises import WORKLOADS
 
 
 class Plan(msgspec.Struct, kw_only=True, frozen=True):
@@ -45,14 +45,14 @@ class Plan(msgspec.Struct, kw_only=True, frozen=True):
         )
 
 
-def strikers(plan: Plan) -> list[tuple[str, Nemesis, Target | None]]:
+def parse_nemeses(plan: Plan) -> list[tuple[str, Nemesis, Target | None]]:
     """Return (name, nemesis, target) of each fault. Raises ValueError."""
-    return [parsed(text) for text in plan.nemeses if text != "none"]
+    return [parse_nemesis(text) for text in plan.nemeses if text != "none"]
 
 
-def wants(plan: Plan) -> set[Need]:
+def wanted_capabilities(plan: Plan) -> set[Capability]:
     """Return the abilities that the plan needs or uses."""
-    return {need for _, nemesis, _ in strikers(plan) for need in (*nemesis.needs, *nemesis.uses)}
+    return {capability for _, nemesis, _ in parse_nemeses(plan) for capability in (*nemesis.needs, *nemesis.uses)}
 
 
 def check_names(plan: Plan) -> None:
@@ -61,18 +61,18 @@ def check_names(plan: Plan) -> None:
         raise ValueError(f"there is no workload {plan.workload}: there are {', '.join(WORKLOADS)}")
     if plan.messages and plan.workload == "schedules":
         raise ValueError("--messages takes a workload whose clients enqueue: schedules does it by itself")
-    wanted = wants(plan)
+    wanted = wanted_capabilities(plan)
     if (plan.cluster == "remote") != bool(plan.urls) or (plan.commands and not plan.urls):
         raise ValueError("--cluster remote and the commands for it take each node's URL: --node n1=https://...")
     if plan.upgrade_from and "older" not in wanted:
         raise ValueError("--upgrade-from takes a nemesis that upgrades: --nemesis upgrade")
 
 
-def check(plan: Plan, cluster: Cluster) -> None:
+def check_supported(plan: Plan, cluster: Cluster) -> None:
     """Raises Unable when the cluster cannot do what the plan needs."""
-    for name, nemesis, _ in strikers(plan):
+    for name, nemesis, _ in parse_nemeses(plan):
         if plan.nodes < nemesis.nodes:
-            raise Unable(f"{name} takes {nemesis.nodes} nodes or more: --nodes {nemesis.nodes}")
-        for need in nemesis.needs:
-            if why := cluster.lacks(need):
-                raise Unable(f"{name} cannot strike a {cluster.kind} cluster: {why}")
+            raise Unsupported(f"{name} takes {nemesis.nodes} nodes or more: --nodes {nemesis.nodes}")
+        for capability in nemesis.needs:
+            if why := cluster.why_unsupported(capability):
+                raise Unsupported(f"{name} cannot strike a {cluster.kind} cluster: {why}")

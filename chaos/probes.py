@@ -16,7 +16,7 @@ from raftq.client.transport import AiohttpTransport, Exchange, Lost, NotSent
 _SECONDS = 1.0
 _ROLE = re.compile(r'^raftq_role\{.*role="(\w+)".*\} 1', re.MULTILINE)
 #: Field of a sample -> metric.
-_MEASURES = {
+_METRICS = {
     "term": "raftq_raft_term",
     "commit_index": "raftq_raft_commit_index",
     "applied_index": "raftq_raft_applied_index",
@@ -39,14 +39,14 @@ class Probes:
         url, headers = self._cluster.direct_url(node) + path, authorization(self._cluster.access)
         exchange = Exchange("GET", url, headers, None, seconds)
         try:
-            answer = await self._transport.send(exchange)
+            response = await self._transport.send(exchange)
         except (NotSent, Lost):
             return None
-        return answer.body if answer.status == 200 else None
+        return response.body if response.status == 200 else None
 
     async def describe(self, node: str) -> dict[str, Any] | None:
         """Return the node's `/v1/cluster`."""
-        return _decoded(await self.get(node, "/v1/cluster"))
+        return _decode(await self.get(node, "/v1/cluster"))
 
     async def leader(self) -> str | None:
         """Return the node that claims to lead in the highest term."""
@@ -64,13 +64,13 @@ class Probes:
         view = None if leader is None else await self.describe(leader)
         return [node["id"] for node in view["nodes"] if node["voter"]] if view else None
 
-    async def heard(self, node: str, seconds: float = 60.0) -> None:
+    async def wait_ready(self, node: str, seconds: float = 60.0) -> None:
         """Return when the node can serve requests. Raises TimeoutError."""
         async with asyncio.timeout(seconds):
             while await self.get(node, "/readyz") is None:
                 await asyncio.sleep(0.05)
 
-    async def caught_up(self, nodes: list[str], seconds: float = 60.0) -> None:
+    async def wait_caught_up(self, nodes: list[str], seconds: float = 60.0) -> None:
         """Return when these nodes, one of which must lead, have all that is committed now. Raises TimeoutError."""
         committed = None
         async with asyncio.timeout(seconds):
@@ -87,7 +87,7 @@ class Probes:
 
     async def counts(self, node: str) -> dict[str, dict[str, int]] | None:
         """Return queue -> {"ready", "leased", "delayed"} as this node has applied it."""
-        page = _decoded(await self.get(node, "/healthz?queues=true&limit=500", seconds=5.0))
+        page = _decode(await self.get(node, "/healthz?queues=true&limit=500", seconds=5.0))
         if page is None:
             return None
         kinds = ("ready", "leased", "delayed")
@@ -96,7 +96,7 @@ class Probes:
     async def digests(self) -> dict[str, Any]:
         """Return the digests of all nodes at one index, or {} without a leader."""
         leader = await self.leader()
-        return {} if leader is None else _decoded(await self.get(leader, "/v1/cluster/digest", seconds=30.0)) or {}
+        return {} if leader is None else _decode(await self.get(leader, "/v1/cluster/digest", seconds=30.0)) or {}
 
     async def sample(self, node: str) -> Sample:
         if not self._cluster.is_up(node):
@@ -107,16 +107,16 @@ class Probes:
             text = page.decode()
             role = _ROLE.search(text)
             sample.role = role[1] if role else None
-            for field, value in _measured(text).items():
+            for field, value in _parse_metrics(text).items():
                 setattr(sample, field, value)
         return sample
 
 
-def _measured(text: str) -> Mapping[str, int]:
+def _parse_metrics(text: str) -> Mapping[str, int]:
     """Read the measured values from a page of metrics."""
-    found = {name: re.search(rf"^{metric} (\S+)$", text, re.MULTILINE) for name, metric in _MEASURES.items()}
+    found = {name: re.search(rf"^{metric} (\S+)$", text, re.MULTILINE) for name, metric in _METRICS.items()}
     return {name: int(float(match[1])) for name, match in found.items() if match}
 
 
-def _decoded(body: bytes | None) -> dict[str, Any] | None:
+def _decode(body: bytes | None) -> dict[str, Any] | None:
     return None if body is None else msgspec.json.decode(body, type=dict[str, Any])

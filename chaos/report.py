@@ -7,9 +7,9 @@ from html import escape
 from pathlib import Path
 from typing import Final
 
-from raftq.chaos.ledger import Ledger
-from raftq.chaos.promises import Judgement
-from raftq.chaos.promises.verdict import Event, Finding, Verdict
+from raftq.chaos.checkers import Analysis
+from raftq.chaos.checkers.verdict import Event, Finding, Verdict
+from raftq.chaos.history_db import HistoryDb
 from raftq.chaos.timeline import Timeline
 
 _STYLE: Final = Path(__file__).with_name("report.css")
@@ -20,29 +20,29 @@ _HEADLINES: Final = {
 }
 
 
-def page(ledger: Ledger, judgement: Judgement) -> str:
+def render_page(db: HistoryDb, analysis: Analysis) -> str:
     """Return HTML. `judgement` must be that of the ledger's run."""
-    run = judgement.run
+    run = analysis.run
     title = f"{run.workload} under {', '.join(run.nemeses) or 'no fault'}"
     body = [
-        f'<header class="{judgement.outcome}"><h1>{_HEADLINES[judgement.outcome]}</h1><p>{escape(title)}, '
+        f'<header class="{analysis.outcome}"><h1>{_HEADLINES[analysis.outcome]}</h1><p>{escape(title)}, '
         f"{run.seconds:g} s on {len(run.nodes)} {run.cluster} nodes, seed {run.seed}</p></header>",
-        f'<dl class="figures">{"".join(_figures(judgement))}</dl>',
-        f"<figure>{Timeline(ledger).svg()}<figcaption>{_LEGEND}</figcaption></figure>",
-        f"<table>{''.join(_rows(judgement))}</table>",
+        f'<dl class="figures">{"".join(_figures(analysis))}</dl>',
+        f"<figure>{Timeline(db).svg()}<figcaption>{_LEGEND}</figcaption></figure>",
+        f"<table>{''.join(_rows(analysis))}</table>",
         f"<footer><p>The same again: <code>{escape(run.command)}</code></p><p>raftq {escape(run.raftq)}. What is drawn "
         "follows from the seed; real time does not, so it is a run of the same kind.</p></footer>",
     ]
     style = _STYLE.read_text(encoding="utf-8")
-    head = f'<meta charset="utf-8"><title>{escape(title)}: {judgement.outcome}</title><style>{style}</style>'
+    head = f'<meta charset="utf-8"><title>{escape(title)}: {analysis.outcome}</title><style>{style}</style>'
     return f'<!doctype html><html lang="en"><head>{head}</head><body>{"".join(body)}</body></html>'
 
 
-def _figures(judgement: Judgement) -> Iterator[str]:
-    messages, available = judgement.verdicts["messages"].counts, judgement.verdicts["availability"].counts
+def _figures(analysis: Analysis) -> Iterator[str]:
+    messages, available = analysis.verdicts["messages"].counts, analysis.verdicts["availability"].counts
     figures = {
-        "operations": f"{judgement.operations:,}",
-        "faults": f"{judgement.faults:,}",
+        "operations": f"{analysis.operations:,}",
+        "faults": f"{analysis.faults:,}",
         "acknowledged": f"{messages['acknowledged']:,.0f}",
         "lost": f"{messages['lost']:,.0f}" if "lost" in messages else "?",
         "doubled": f"{messages['doubled']:,.0f}",
@@ -53,10 +53,10 @@ def _figures(judgement: Judgement) -> Iterator[str]:
         yield f"<div{' class=bad' if bad else ''}><dt>{name}</dt><dd>{value}</dd></div>"
 
 
-def _rows(judgement: Judgement) -> Iterator[str]:
+def _rows(analysis: Analysis) -> Iterator[str]:
     """Yield the worst verdicts first."""
     worst_first = sorted(
-        judgement.verdicts.items(), key=lambda item: ("violated", "undecided", "valid").index(item[1].outcome)
+        analysis.verdicts.items(), key=lambda item: ("violated", "undecided", "valid").index(item[1].outcome)
     )
     for name, verdict in worst_first:
         yield (
@@ -66,8 +66,8 @@ def _rows(judgement: Judgement) -> Iterator[str]:
 
 
 def _findings(verdict: Verdict) -> Iterator[str]:
-    for place, finding in enumerate(verdict.findings):
-        shown = " open" if place == 0 else ""
+    for index, finding in enumerate(verdict.findings):
+        shown = " open" if index == 0 else ""
         yield f"<details{shown}><summary>{escape(finding.says)}</summary>{_slice(finding)}</details>"
 
 

@@ -19,21 +19,21 @@ from typing import Any, Final
 import msgspec
 
 import raftq
-from raftq.chaos.clients import SHORT, Client
-from raftq.chaos.clusters import clocks
-from raftq.chaos.clusters.cluster import Cluster, Ended, Unable
+from raftq.chaos.checkers import get_workload
+from raftq.chaos.checkers.workload import Op, OpResult, Script
+from raftq.chaos.clients import SHORT_TIMEOUTS, Client
+from raftq.chaos.clusters import faketime
+from raftq.chaos.clusters.cluster import Cluster, NodeExit, Unsupported
 from raftq.chaos.clusters.local import LocalCluster
 from raftq.chaos.clusters.remote import RemoteCluster
 from raftq.chaos.history import Fault, Phase, Run, Writer
 from raftq.chaos.history import Final as LastLine
 from raftq.chaos.nemeses import NEMESES
-from raftq.chaos.nemeses.nemesis import Context, Nemesis, Restarter, Target
-from raftq.chaos.plan import Plan, check, check_names, strikers, wants
+from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, Restarter, Target
+from raftq.chaos.plan import Plan, check_names, check_supported, parse_nemeses, wanted_capabilities
 from raftq.chaos.probes import Probes
-from raftq.chaos.promises import workload
-from raftq.chaos.promises.steps import Op, OpResult, Script
-from raftq.client.calls import Patience
 from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.request_retries import Patience
 
 #: Time for which clients continue after the faults.
 HEALED_SECONDS: Final = 3.0
@@ -41,9 +41,9 @@ READY_SECONDS: Final = 60.0
 DRAIN_SECONDS: Final = 120.0
 SAMPLE_SECONDS: Final = 0.5
 #: Shortest and longest pause between two strikes of a nemesis.
-REST_SECONDS: Final = (0.5, 2.5)
+PAUSE_SECONDS: Final = (0.5, 2.5)
 
-_LONG = Patience(timeout_seconds=30.0, attempt_seconds=3.0, look_seconds=0.5)
+_LONG_TIMEOUTS = Patience(timeout_seconds=30.0, attempt_seconds=3.0, look_seconds=0.5)
 _DEFECT = re.compile(rb"Traceback|should not have happened|never retrieved|never awaited")
 _STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOTALL)  # it may be killed as it stops
 _LINES_MAX = 20
@@ -54,11 +54,11 @@ async def run(plan: Plan, folder: Path, tell: Callable[[str], None]) -> Path:
     check_names(plan)
     cluster = _cluster(plan, folder)
     try:
-        check(plan, cluster)
-        await cluster.begin()
+        check_supported(plan, cluster)
+        await cluster.set_up()
         path = folder / "history.jsonl"
         with closing(Writer(path)) as history:
-            await Conductor(plan, cluster, folder, history, tell).run()
+            await Runner(plan, cluster, folder, history, tell).run()
         return path
     finally:
         await cluster.close()
@@ -68,7 +68,7 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
     """Raises Unable."""
     if plan.cluster == "remote":
         return RemoteCluster(folder, plan.urls, plan.commands)
-    with_clocks = "clocks" in wants(plan) and not clocks.lacking()
+    with_clocks = "clocks" in wanted_capabilities(plan) and not faketime.why_unavailable()
     if plan.cluster == "local":
         return LocalCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
     from raftq.chaos.clusters.docker import DockerCluster  # brings a library along
@@ -76,50 +76,50 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
     return DockerCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
 
 
-class Conductor:
+class Runner:
     """Leads the run through its phases."""
 
     def __init__(
         self, plan: Plan, cluster: Cluster, folder: Path, history: Writer, tell: Callable[[str], None]
     ) -> None:
         """folder: contains the files that clients copy."""
-        self.plan, self._cluster, self._folder, self._history, self._tell = plan, cluster, folder, history, tell
-        self._workload = workload(plan.workload, plan.messages)
+        self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, tell
+        self._workload = get_workload(plan.workload, plan.messages)
         #: Acknowledged messages, or lines of a file.
         self._enqueued = 0
         self._probes = Probes(cluster)
         self._operations, self._faults = itertools.count(1), itertools.count(1)
-        self._restarter = Restarter(cluster, self._on_end)
-        self._losses = asyncio.Lock()
+        self._restarter = Restarter(cluster, self._on_exit)
+        self._data_loss_lock = asyncio.Lock()
         self._unrecovered = asyncio.Event()
-        self._ending = False
+        self._is_stopping = False
         self._errors: list[str] = []
-        self._expected = {code for _, nemesis, _ in strikers(plan) for code in nemesis.exits}
+        self._expected_exit_codes = {code for _, nemesis, _ in parse_nemeses(plan) for code in nemesis.exits}
 
     async def run(self) -> None:
         """Use a running cluster, and leave it running."""
-        await self._ready()
+        await self._wait_for_leader()
         self._history.write(self._first_line())
-        setup, drain = self._client("setup", _LONG), self._client("drain", _LONG)
+        setup, drain = self._client("setup", _LONG_TIMEOUTS), self._client("drain", _LONG_TIMEOUTS)
         tasks = [asyncio.create_task(self._sample()), asyncio.create_task(self._restarter.run())]
         try:
             await self._define_queues(setup)
-            await _each(setup, self._workload.first)
-            self._phase("faults")
-            clients = [asyncio.create_task(self._live(name, script)) for name, script in self._scripts()]
+            await _invoke_all(setup, self._workload.first)
+            self._enter_phase("faults")
+            clients = [asyncio.create_task(self._run_client(name, script)) for name, script in self._scripts()]
             tasks += clients
-            await self._strike_all()
+            await self._run_nemeses()
             if not await self._heal():
                 self._history.write(LastLine(errors=[*self._errors, *self._defects()]))
                 return
-            self._phase("healed")
+            self._enter_phase("healed")
             await asyncio.sleep(HEALED_SECONDS)
-            self._ending = True
+            self._is_stopping = True
             await asyncio.gather(*clients)
-            self._phase("drain")
-            await _each(setup, self._workload.last)
+            self._enter_phase("drain")
+            await _invoke_all(setup, self._workload.last)
             await self._drain(drain)
-            self._phase("end")
+            self._enter_phase("end")
             await self._finish(drain)
             with suppress(NotApplied, OutcomeUnknown):  # the next run in this cluster names a queue that stays
                 for queue in self._workload.queues:
@@ -145,21 +145,21 @@ class Conductor:
             queues={queue: dict(settings) for queue, settings in self._workload.queues.items()},
         )
 
-    def _phase(self, name: Any) -> None:
-        self._tell(name)
+    def _enter_phase(self, name: Any) -> None:
+        self._log(name)
         self._history.write(Phase(name=name))
 
     async def _define_queues(self, setup: Client) -> None:
         """Raises Unable if a queue exists: its messages may be needed."""
         queues = self._workload.queues
         if existing := queues.keys() & {queue["name"] for queue in await setup.client.queues()}:
-            raise Unable(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
+            raise Unsupported(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
         for queue, settings in queues.items():
             await setup.client.define_queue(queue, settings)
 
     # Clients
 
-    def _client(self, name: str, patience: Patience = SHORT) -> Client:
+    def _client(self, name: str, patience: Patience = SHORT_TIMEOUTS) -> Client:
         return Client(
             name,
             self._cluster,
@@ -175,19 +175,19 @@ class Conductor:
             for number in range(count):
                 yield f"{prefix}{number}", script
 
-    async def _live(self, name: str, script: Script) -> None:
+    async def _run_client(self, name: str, script: Script) -> None:
         client = self._client(name)
         steps = script(name, random.Random(f"{self.plan.seed}/{name}"))
         try:
             step = next(steps)
-            while not self._ending:
+            while not self._is_stopping:
                 if isinstance(step, Op):
-                    answer = await client.do(step)
-                    self._enqueued += _enqueued(step) if answer.outcome == "ok" else 0
+                    response = await client.invoke(step)
+                    self._enqueued += _message_count(step) if response.outcome == "ok" else 0
                 else:
                     await asyncio.sleep(step.seconds)
-                    answer = OpResult("ok")
-                step = steps.send(answer)
+                    response = OpResult("ok")
+                step = steps.send(response)
         except StopIteration:
             pass  # it has done all that it wanted
         finally:
@@ -195,45 +195,48 @@ class Conductor:
 
     # Faults
 
-    async def _strike_all(self) -> None:
-        chances = {name: random.Random(f"{self.plan.seed}/{name}") for name, _, _ in strikers(self.plan)}
+    async def _run_nemeses(self) -> None:
+        rngs = {name: random.Random(f"{self.plan.seed}/{name}") for name, _, _ in parse_nemeses(self.plan)}
         while True:
             end = time.monotonic() + self.plan.seconds
-            striking = [
-                self._strike(end, chances[name], name, nemesis, target) for name, nemesis, target in strikers(self.plan)
+            nemeses = [
+                self._run_nemesis(end, rngs[name], name, nemesis, target)
+                for name, nemesis, target in parse_nemeses(self.plan)
             ]
-            await asyncio.gather(self._wait(self.plan.seconds), *striking)
+            await asyncio.gather(self._wait(self.plan.seconds), *nemeses)
             if self._enqueued >= self.plan.messages or self._unrecovered.is_set():
                 return
             # On a slow machine clients may get nothing done during faults.
             with suppress(TimeoutError):
-                await self._ready()
+                await self._wait_for_leader()
 
     async def _wait(self, seconds: float) -> None:
         """Wait, but not longer than the cluster recovers from faults."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._unrecovered.wait(), seconds)
 
-    async def _strike(self, end: float, rng: random.Random, name: str, nemesis: Nemesis, target: Target | None) -> None:
+    async def _run_nemesis(
+        self, end: float, rng: random.Random, name: str, nemesis: Nemesis, target: Target | None
+    ) -> None:
         """Strike repeatedly until `end`, a time of the monotonic clock, or until the cluster fails to recover. Another
         strike then would exceed the failures that the cluster tolerates."""
-        await asyncio.sleep(rng.uniform(*REST_SECONDS))
+        await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
         while (left := end - time.monotonic()) > nemesis.seconds[0] and not self._unrecovered.is_set():
-            await self._strike_once(name, nemesis, target, rng, min(rng.uniform(*nemesis.seconds), left))
-            await asyncio.sleep(rng.uniform(*REST_SECONDS))
+            await self._inject_fault(name, nemesis, target, rng, min(rng.uniform(*nemesis.seconds), left))
+            await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
 
-    async def _strike_once(
+    async def _inject_fault(
         self, name: str, nemesis: Nemesis, target: Target | None, rng: random.Random, seconds: float
     ) -> None:
         begun: list[Fault] = []
 
         def tell(what: str, nodes: list[str]) -> None:
-            self._tell(f"  {name}: {what} ({', '.join(nodes)})")
+            self._log(f"  {name}: {what} ({', '.join(nodes)})")
             fault = Fault(id=next(self._faults), nemesis=name, what=what, nodes=nodes, phase="begin")
             begun.append(self._history.write(fault))
 
-        context = Context(
-            self._cluster, self._probes, self._restarter, rng, tell, self._errors.append, target, self._losses
+        context = NemesisContext(
+            self._cluster, self._probes, self._restarter, rng, tell, self._errors.append, target, self._data_loss_lock
         )
         try:
             async with nemesis.strike(context):
@@ -241,7 +244,7 @@ class Conductor:
         except TimeoutError as error:
             what = begun[-1].what if begun else "it"
             self._errors.append(f"{name}: the cluster did not recover from {what}: {error}")
-            self._tell(f"  {self._errors[-1]}")
+            self._log(f"  {self._errors[-1]}")
             self._unrecovered.set()
         finally:
             for fault in begun:
@@ -255,16 +258,16 @@ class Conductor:
             await self._cluster.resume(node)
             await self._cluster.start(node)
         try:
-            await self._ready()
-            while self._cluster.older:  # no strike came to these
-                await self._strike_once("upgrade", NEMESES["upgrade"], None, random.Random(self.plan.seed), 0.0)
-                await self._ready()
+            await self._wait_for_leader()
+            while self._cluster.old_version_nodes:  # no strike came to these
+                await self._inject_fault("upgrade", NEMESES["upgrade"], None, random.Random(self.plan.seed), 0.0)
+                await self._wait_for_leader()
         except TimeoutError:
             self._errors.append(f"the nodes agree on no leader {READY_SECONDS:.0f} s after the last fault")
             return False
         return True
 
-    async def _ready(self) -> None:
+    async def _wait_for_leader(self) -> None:
         """Return when every node names the same leader. Raises TimeoutError."""
         async with asyncio.timeout(READY_SECONDS):
             while True:
@@ -274,11 +277,11 @@ class Conductor:
                     return
                 await asyncio.sleep(0.1)
 
-    def _on_end(self, ended: Ended) -> None:
-        said = f"{ended.node} ended with {ended.code}: {ended.last_line}"
-        self._tell(f"  {said}")
-        if ended.code not in self._expected:
-            self._errors.append(said)
+    def _on_exit(self, node_exit: NodeExit) -> None:
+        text = f"{node_exit.node} ended with {node_exit.code}: {node_exit.last_line}"
+        self._log(f"  {text}")
+        if node_exit.code not in self._expected_exit_codes:
+            self._errors.append(text)
 
     async def _sample(self) -> None:
         while True:
@@ -294,7 +297,7 @@ class Conductor:
             async with asyncio.timeout(DRAIN_SECONDS):
                 seen_empty = 0  # twice in a row: between two looks a message may go from one queue to another
                 while seen_empty < 2:
-                    found = [queue for queue in self._workload.queues if await _drained(client, queue)]
+                    found = [queue for queue in self._workload.queues if await _drain_queue(client, queue)]
                     seen_empty = 0 if found else seen_empty + 1
 
     async def _finish(self, client: Client) -> None:
@@ -307,11 +310,11 @@ class Conductor:
     def _defects(self) -> Iterator[str]:
         """Yield the first defects in each node's log."""
         for node in self._cluster.nodes:
-            for line in defects(self._cluster.log(node).read_bytes(), older=self.plan.upgrade_from is not None):
+            for line in find_defects(self._cluster.log(node).read_bytes(), older=self.plan.upgrade_from is not None):
                 yield f"{node}: {line.decode(errors='replace')}"
 
 
-def defects(log: bytes, *, older: bool = False) -> list[bytes]:
+def find_defects(log: bytes, *, older: bool = False) -> list[bytes]:
     """Return the first lines that report a defect. older: leave out what the node logged while it stopped, since an
     older version may have defects there that are fixed now."""
     if older:
@@ -319,26 +322,26 @@ def defects(log: bytes, *, older: bool = False) -> list[bytes]:
     return list(itertools.islice(filter(_DEFECT.search, log.splitlines()), _LINES_MAX))
 
 
-def _enqueued(op: Op) -> int:
+def _message_count(op: Op) -> int:
     return int(op.given["lines"]) if op.op == "write_file" else len(op.given.get("messages", ()))
 
 
-async def _each(client: Client, ops: tuple[Op, ...]) -> None:
+async def _invoke_all(client: Client, ops: tuple[Op, ...]) -> None:
     for op in ops:
-        answer = await client.do(op)
-        assert answer.outcome == "ok", f"{op.op} of {op.queue}: {answer.outcome}"
+        response = await client.invoke(op)
+        assert response.outcome == "ok", f"{op.op} of {op.queue}: {response.outcome}"
 
 
-async def _drained(client: Client, queue: str) -> bool:
+async def _drain_queue(client: Client, queue: str) -> bool:
     """Return whether there may be more messages: some were found, or are leased or delayed."""
     found = False
     while True:
-        leased = await client.do(Op("lease", queue, {"max": 500, "lease_seconds": 30.0}))
+        leased = await client.invoke(Op("lease", queue, {"max": 500, "lease_seconds": 30.0}))
         if not leased.messages:
             break
         found = True
-        await client.do(Op("ack", queue, {"receipts": [message["receipt"] for message in leased.messages]}))
-    stats = await client.do(Op("read", queue, {"what": "stats", "consistency": "linearizable"}))
+        await client.invoke(Op("ack", queue, {"receipts": [message["receipt"] for message in leased.messages]}))
+    stats = await client.invoke(Op("read", queue, {"what": "stats", "consistency": "linearizable"}))
     left = stats.outcome != "ok" or any(stats.got[state] for state in ("ready", "leased", "delayed"))
     if left and not found:
         await asyncio.sleep(0.1)

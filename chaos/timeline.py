@@ -11,8 +11,8 @@ from html import escape
 from itertools import groupby
 from typing import Final, NamedTuple
 
-from raftq.chaos.ledger import Ledger, Strike
-from raftq.chaos.promises import nodes
+from raftq.chaos.checkers import cluster_health
+from raftq.chaos.history_db import FaultSpan, HistoryDb
 
 _WIDTH: Final = 1080
 _LEFT: Final = 124
@@ -20,7 +20,7 @@ _RIGHT: Final = 1040
 _BUCKETS: Final = 240
 _BUCKET_SECONDS_MIN: Final = 0.2
 #: Width of a character in charts.
-_CHARACTER: Final = 6.1
+_CHARACTER_WIDTH: Final = 6.1
 _LATENCIES: Final = (0.001, 0.01, 0.1, 1.0, 10.0)
 
 _DONE: Final = """SELECT CAST(coalesce(ended, began) / ? AS INTEGER) AS bucket, sum(outcome = 'ok'),
@@ -50,13 +50,13 @@ class Segment(NamedTuple):
 
 
 class Timeline:
-    def __init__(self, ledger: Ledger) -> None:
-        self._ledger = ledger
+    def __init__(self, db: HistoryDb) -> None:
+        self._db = db
         #: From the start of the clients to the end.
-        self._began, self._ended = ledger.phases.get("faults", 0.0), ledger.ended
+        self._began, self._ended = db.phases.get("faults", 0.0), db.ended
         self._seconds = max(self._ended - self._began, 1.0)
         self._bucket = max(self._seconds / _BUCKETS, _BUCKET_SECONDS_MIN)
-        self._lanes = _lanes(ledger.strikes, lambda strike: self._fault_width(strike) / self._per_second)
+        self._lanes = _lanes(db.faults, lambda fault: self._fault_width(fault) / self._per_second)
 
     @property
     def _per_second(self) -> float:
@@ -72,8 +72,8 @@ class Timeline:
             Row("latency", 130, self._latency),
             Row("nodes", len(self._nodes) * 26 + 4, self._leaders),
         ]
-        if self._ledger.ended >= nodes.TREND_SECONDS:
-            rows += [Row(bound.name.split()[-1], 90, self._measure(bound)) for bound in nodes.BOUNDS]
+        if self._db.ended >= cluster_health.TREND_SECONDS:
+            rows += [Row(limit.name.split()[-1], 90, self._measure(limit)) for limit in cluster_health.RESOURCE_LIMITS]
         parts, y = [], 18
         for row in rows:
             parts += [_text(0, y + 12, row.title, "title"), *row.draw(y)]
@@ -88,47 +88,47 @@ class Timeline:
     def _bands(self) -> Iterator[tuple[float, float]]:
         """Mark the times with any fault."""
         end = -1.0
-        for strike in sorted(self._ledger.strikes, key=lambda strike: strike.began):
-            began, ended = max(self.x(strike.began), end), self.x(strike.ended)
+        for fault in sorted(self._db.faults, key=lambda fault: fault.began):
+            began, ended = max(self.x(fault.began), end), self.x(fault.ended)
             if ended > began:
                 yield began, round(ended - began, 1)
                 end = ended
 
-    def _fault_width(self, strike: Strike) -> float:
+    def _fault_width(self, fault: FaultSpan) -> float:
         """Return the width in pixels, including the text beside the box if it does not fit inside."""
-        inside, words = (strike.ended - strike.began) * self._per_second, len(strike.what) * _CHARACTER + 10
-        return max(inside, 4) if self._crowded else inside if inside > words else inside + words
+        inside, label_width = (fault.ended - fault.began) * self._per_second, len(fault.what) * _CHARACTER_WIDTH + 10
+        return max(inside, 4) if self._crowded else inside if inside > label_width else inside + label_width
 
     @property
     def _crowded(self) -> bool:
         """Return whether there are too many faults to name each."""
-        return len(self._ledger.strikes) > 24
+        return len(self._db.faults) > 24
 
     def _faults(self, top: int) -> Iterator[str]:
-        if not self._ledger.strikes:
+        if not self._db.faults:
             yield _text(_LEFT, top + 12, "none", "quiet")
-        for lane, strikes in enumerate(self._lanes):
-            for strike in strikes:
-                x, y = self.x(strike.began), top + lane * 20
-                width = max(self.x(strike.ended) - x, 3)
-                tip = f"{strike.what} ({', '.join(strike.nodes)}), {strike.began:.1f} to {strike.ended:.1f} s"
+        for lane, faults in enumerate(self._lanes):
+            for fault in faults:
+                x, y = self.x(fault.began), top + lane * 20
+                width = max(self.x(fault.ended) - x, 3)
+                tip = f"{fault.what} ({', '.join(fault.nodes)}), {fault.began:.1f} to {fault.ended:.1f} s"
                 yield _box("fault", x, y, width, 16, tip)
                 if not self._crowded:
-                    yield self._name(strike, x, width, y + 12)
+                    yield self._name(fault, x, width, y + 12)
 
-    def _name(self, strike: Strike, x: float, width: float, y: float) -> str:
+    def _name(self, fault: FaultSpan, x: float, width: float, y: float) -> str:
         """Write the fault's name in its box, or next to it."""
-        words = len(strike.what) * _CHARACTER + 10
-        if width > words:
-            return _text(x + 5, y, strike.what, "on-fault")
-        if x + width + words > _WIDTH:
-            return _text(x - 5, y, strike.what, "beside end")
-        return _text(x + width + 5, y, strike.what, "beside")
+        label_width = len(fault.what) * _CHARACTER_WIDTH + 10
+        if width > label_width:
+            return _text(x + 5, y, fault.what, "on-fault")
+        if x + width + label_width > _WIDTH:
+            return _text(x - 5, y, fault.what, "beside end")
+        return _text(x + width + 5, y, fault.what, "beside")
 
     def _phases(self, height: int) -> Iterator[str]:
         for name in ("healed", "drain"):
-            if name in self._ledger.phases:
-                x = self.x(self._ledger.phases[name])
+            if name in self._db.phases:
+                x = self.x(self._db.phases[name])
                 yield f'<line class="phase" x1="{x}" x2="{x}" y1="2" y2="{height}"/>'
                 yield _text(x - 4, 10, name, "end") if name == "healed" else _text(x + 4, 10, name, "quiet")
 
@@ -138,40 +138,40 @@ class Timeline:
         height = 170
         rates = [
             (bucket, ok / self._bucket, bad / self._bucket)
-            for bucket, ok, bad in self._ledger.ask(_DONE, self._bucket, self._began)
+            for bucket, ok, bad in self._db.query(_DONE, self._bucket, self._began)
         ]
-        most = _round_up(max((ok + bad for _, ok, bad in rates), default=1.0))
-        for value in (0.0, most / 2, most):
-            yield from self._grid(top + height * (1 - value / most), f"{value:,.0f}")
+        maximum = _round_up(max((ok + bad for _, ok, bad in rates), default=1.0))
+        for value in (0.0, maximum / 2, maximum):
+            yield from self._grid(top + height * (1 - value / maximum), f"{value:,.0f}")
         for bucket, ok, bad in rates:
             x, width = self.x(bucket * self._bucket), round(self._bucket * self._per_second + 0.15, 2)
             for kind, low, high in (("ok", 0.0, ok), ("bad", ok, ok + bad)):
                 if high > low:
-                    y, tall = top + height * (1 - high / most), height * (high - low) / most
+                    y, tall = top + height * (1 - high / maximum), height * (high - low) / maximum
                     yield _box(kind, x, y, width, tall)
         yield from self._longest(top + height)
 
     def _longest(self, y: int) -> Iterator[str]:
         """Mark the longest time without a success."""
-        window = max(nodes.windows(self._ledger), key=lambda window: window.seconds, default=None)
+        window = max(cluster_health.success_gaps(self._db), key=lambda window: window.seconds, default=None)
         if window is not None and window.seconds >= 0.5:
             x, end = self.x(window.began), self.x(window.ended)
             yield f'<path class="gap" d="M{x} {y - 5}v5H{end}v-5"/>'
-            says = f"{window.seconds:.1f} s without success"
-            middle = min((x + end) / 2, _WIDTH - len(says) * _CHARACTER / 2 - 5)
-            yield _text(middle, y - 9, says, "gap-text")
+            label = f"{window.seconds:.1f} s without success"
+            middle = min((x + end) / 2, _WIDTH - len(label) * _CHARACTER_WIDTH / 2 - 5)
+            yield _text(middle, y - 9, label, "gap-text")
 
     def _latency(self, top: int) -> Iterator[str]:
         height, low, high = 130, math.log10(_LATENCIES[0]), math.log10(_LATENCIES[-1])
 
         def y(seconds: float) -> float:
-            place = (min(max(math.log10(max(seconds, 1e-9)), low), high) - low) / (high - low)
-            return round(top + height * (1 - place), 1)
+            fraction = (min(max(math.log10(max(seconds, 1e-9)), low), high) - low) / (high - low)
+            return round(top + height * (1 - fraction), 1)
 
         for value in _LATENCIES:
             yield from self._grid(y(value), f"{value:g} s" if value >= 1 else f"{value * 1000:g} ms")
         lines: dict[str, list[tuple[float, float]]] = {"p50": [], "p99": []}
-        for bucket, rows in groupby(self._ledger.ask(_DURATIONS, self._bucket), key=lambda row: row[0]):
+        for bucket, rows in groupby(self._db.query(_DURATIONS, self._bucket), key=lambda row: row[0]):
             seconds = [seconds for _, seconds in rows]
             for name, share in (("p50", 0.5), ("p99", 0.99)):
                 lines[name].append(((bucket + 0.5) * self._bucket, seconds[int(len(seconds) * share)]))
@@ -192,7 +192,7 @@ class Timeline:
 
     @property
     def _nodes(self) -> list[str]:
-        return [node for (node,) in self._ledger.ask("SELECT DISTINCT node FROM sample ORDER BY node")]
+        return [node for (node,) in self._db.query("SELECT DISTINCT node FROM sample ORDER BY node")]
 
     def _leaders(self, top: int) -> Iterator[str]:
         for row, node in enumerate(self._nodes):
@@ -203,15 +203,15 @@ class Timeline:
                 width = max(self.x(segment.ended) - x, 1)
                 tip = f"{node}: {segment.state}, term {segment.term}, {segment.began:.1f} to {segment.ended:.1f} s"
                 yield _box(segment.state, x, y, width, 20, tip)
-                says = next((says for says in _words(segment) if len(says) * _CHARACTER + 8 < width), None)
-                if says is not None:
-                    yield _text(x + 5, y + 14, says, f"on-{segment.state}")
+                label = next((label for label in _labels(segment) if len(label) * _CHARACTER_WIDTH + 8 < width), None)
+                if label is not None:
+                    yield _text(x + 5, y + 14, label, f"on-{segment.state}")
 
     def _segments(self, node: str) -> Iterator[Segment]:
         """Yield times in which the samples of a node do not change."""
         query = "SELECT at, up, role, term FROM sample WHERE node = ? ORDER BY at"
         current: Segment | None = None
-        for at, up, role, term in self._ledger.ask(query, node):
+        for at, up, role, term in self._db.query(query, node):
             state = "down" if not up else "silent" if role is None else "leader" if role == "leader" else "follower"
             if current is not None and (state, term if state == "leader" else None) == (current.state, current.term):
                 continue
@@ -221,31 +221,31 @@ class Timeline:
         if current is not None:
             yield current._replace(ended=self._ended)
 
-    def _measure(self, bound: nodes.Bound) -> Callable[[int], Iterator[str]]:
+    def _measure(self, limit: cluster_health.ResourceLimit) -> Callable[[int], Iterator[str]]:
         """Return a chart with one line per node: memory, descriptors or disk."""
 
         def draw(top: int) -> Iterator[str]:
-            column = bound.column
+            column = limit.column
             query = f"SELECT at, {column} FROM sample WHERE node = ? AND {column} IS NOT NULL ORDER BY at"
-            most = _round_up(float(self._ledger.one(f"SELECT max({column}) FROM sample") or 1) / bound.unit)
+            maximum = _round_up(float(self._db.scalar(f"SELECT max({column}) FROM sample") or 1) / limit.unit)
 
             def y(value: float) -> float:
-                return round(top + 90 * (1 - value / most), 1)
+                return round(top + 90 * (1 - value / maximum), 1)
 
-            for value in (0.0, most):
-                yield from self._grid(y(value), f"{value:,.0f}" + (" MiB" if bound.unit > 1 else ""))
-            for place, node in enumerate(self._nodes):
-                points = [(at, value / bound.unit) for at, value in self._ledger.ask(query, node)]
+            for value in (0.0, maximum):
+                yield from self._grid(y(value), f"{value:,.0f}" + (" MiB" if limit.unit > 1 else ""))
+            for index, node in enumerate(self._nodes):
+                points = [(at, value / limit.unit) for at, value in self._db.query(query, node)]
                 path = self._path(points[:: max(len(points) // 500, 1)], y, gap=30.0)
-                yield f'<path class="line node{place % 5}" d="{path}"><title>{node}</title></path>'
+                yield f'<path class="line node{index % 5}" d="{path}"><title>{node}</title></path>'
 
         return draw
 
     # Axes
 
-    def _grid(self, y: float, says: str) -> Iterator[str]:
+    def _grid(self, y: float, label: str) -> Iterator[str]:
         yield f'<line class="grid" x1="{_LEFT}" x2="{_RIGHT}" y1="{y:.1f}" y2="{y:.1f}"/>'
-        yield _text(_LEFT - 8, y + 4, says, "end")
+        yield _text(_LEFT - 8, y + 4, label, "end")
 
     def _axis(self, y: int) -> Iterator[str]:
         step = next(step for step in (1, 2, 5, 10, 20, 60, 120, 300, 600, 1800, 36000) if self._seconds / step <= 14)
@@ -270,28 +270,28 @@ def _box(kind: str, x: float, y: float, width: float, height: float, tip: str = 
     return f"{shape}><title>{escape(tip)}</title></rect>" if tip else f"{shape}/>"
 
 
-def _text(x: float, y: float, says: str, kind: str) -> str:
-    return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}">{escape(says)}</text>'
+def _text(x: float, y: float, label: str, kind: str) -> str:
+    return f'<text class="{kind}" x="{x:.1f}" y="{y:.1f}">{escape(label)}</text>'
 
 
-def _words(segment: Segment) -> tuple[str, ...]:
+def _labels(segment: Segment) -> tuple[str, ...]:
     """Return texts for the segment, the longest first."""
     if segment.state == "leader":
         return f"leader, term {segment.term}", f"term {segment.term}", str(segment.term)
     return {"down": ("down",), "silent": ("no answer",), "follower": ()}[segment.state]
 
 
-def _lanes(strikes: Iterable[Strike], seconds: Callable[[Strike], float]) -> list[list[Strike]]:
+def _lanes(faults: Iterable[FaultSpan], seconds: Callable[[FaultSpan], float]) -> list[list[FaultSpan]]:
     """Arrange faults in rows, so that they do not overlap."""
-    lanes: list[list[Strike]] = []
+    lanes: list[list[FaultSpan]] = []
     ends: list[float] = []
-    for strike in sorted(strikes, key=lambda strike: strike.began):
-        lane = next((lane for lane, end in enumerate(ends) if end <= strike.began), len(lanes))
+    for fault in sorted(faults, key=lambda fault: fault.began):
+        lane = next((lane for lane, end in enumerate(ends) if end <= fault.began), len(lanes))
         if lane == len(lanes):
             lanes.append([])
             ends.append(0.0)
-        lanes[lane].append(strike)
-        ends[lane] = strike.began + seconds(strike)
+        lanes[lane].append(fault)
+        ends[lane] = fault.began + seconds(fault)
     return lanes
 
 

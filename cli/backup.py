@@ -17,19 +17,26 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftq import disk, files
+from raftq import disk_errors, text_files
 from raftq.cli.backup_age import backup_warning
-from raftq.cli.connection import Hints, access, ask, connection_options, prints_json, queue_options
+from raftq.cli.connection import (
+    ErrorHints,
+    call_cluster,
+    connection_options,
+    queue_options,
+    resolve_credentials,
+    wants_json,
+)
 from raftq.cli.name_arguments import queue_option
-from raftq.cli.node import config, setting_flags
+from raftq.cli.node import load_config, setting_flags
 from raftq.cli.option_types import FILE_OR_STREAM, Number
-from raftq.cli.progress import growing
-from raftq.client.backups import keep_mode, sync_folder
-from raftq.client.bodies import json_encoded
+from raftq.cli.progress import with_byte_count
+from raftq.client.backups import copy_mode, sync_folder
+from raftq.client.body_encoding import encode_json
 from raftq.client.models import BackedUp
-from raftq.node import config_sources, probe
+from raftq.node import config_sources, http_probe
 from raftq.node.config import Config
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local_cluster import FIRST_PORT
 
 if TYPE_CHECKING:
@@ -37,7 +44,7 @@ if TYPE_CHECKING:
 
 
 _STREAM = Path("-")
-_HINTS = Hints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
+_HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and name one of them in --url")
 
 
 @click.command()
@@ -51,25 +58,25 @@ def backup(file: Path) -> None:
     standard output, and messages to standard error.
     """
     is_stream = file == _STREAM
-    cluster_id, saved = (None, _to_stdout()) if is_stream else _to_file(file)
-    state = probe.cluster(saved.url, access=access())
+    cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
+    state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
     if state is not None and state["leader"] is None:
         line = "has no contact with a leader, so the backup may lack the newest changes: name another node in --url"
         click.echo(f"raftq: {saved.url} {line}", err=True)
     if cluster_id is None and state is not None:
         cluster_id = state["cluster_id"]
-    if prints_json():
-        told = {"cluster_id": cluster_id, "index": saved.index, "bytes": saved.bytes, "url": saved.url}
-        click.echo(json_encoded(told), err=is_stream)
+    if wants_json():
+        result = {"cluster_id": cluster_id, "index": saved.index, "bytes": saved.bytes, "url": saved.url}
+        click.echo(encode_json(result), err=is_stream)
     else:
         what = f"{f'cluster {cluster_id}' if cluster_id else 'the cluster'} at entry {saved.index:,}"
         where = "standard output" if is_stream else file
         click.echo(f"saved {what} to {where}: {saved.bytes:,} bytes, from {saved.url}", err=is_stream)
 
 
-def _to_file(file: Path) -> tuple[str, BackedUp]:
+def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
     """Return also the id of the cluster. Raises Fatal."""
-    from raftq.node import restoring  # imports the storage
+    from raftq.node import restore  # imports the storage
 
     if file.exists() and not file.is_file():
         line = f"{file} is a device or a pipe, and a backup replaces FILE: name another file, or - for standard output"
@@ -79,17 +86,17 @@ def _to_file(file: Path) -> tuple[str, BackedUp]:
         line = f"{file} is part of the data of a node, and a backup replaces FILE: name another file"
         raise Fatal(Exit.FILE_REFUSED, line)
     try:
-        with _unread(target) as unread:
-            unread.touch()
-            keep_mode(target, unread)
-            part = unread.with_name(f"{unread.name}.part")
+        with _staging_file(target) as staging:
+            staging.touch()
+            copy_mode(target, staging)
+            part = staging.with_name(f"{staging.name}.part")
             size = lambda: part.stat().st_size if part.exists() else 0  # noqa: E731
-            saved = ask(lambda client: growing(size, client.backup(unread)), hints=_HINTS)
-            head = restoring.checked(unread)
-            unread.replace(target)
+            saved = call_cluster(lambda client: with_byte_count(size, client.backup(staging)), hints=_HINTS)
+            head = restore.verify_backup(staging)
+            staging.replace(target)
             sync_folder(target.parent)
     except OSError as error:
-        raise Fatal(Exit.FILE_REFUSED, disk.cannot_write(file, error)) from error
+        raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error
     return head.cluster_id, saved
 
 
@@ -99,7 +106,7 @@ def _is_node_data(file: Path) -> bool:
     return file.name in ("data.mdb", "lock.mdb") and any(file.parent.glob("log.*"))
 
 
-class _Counted(io.BufferedWriter):
+class _CountingWriter(io.BufferedWriter):
     size = 0
 
     def write(self, data: ReadableBuffer) -> int:
@@ -108,13 +115,13 @@ class _Counted(io.BufferedWriter):
         return written
 
 
-def _to_stdout() -> BackedUp:
+def _backup_to_stdout() -> BackedUp:
     """Raises Fatal, and BrokenPipeError if the next program has ended."""
     if sys.stdout.isatty():
         raise Fatal(Exit.USAGE, "standard output is a terminal: add > FILE, or | and a program that takes the backup")
     try:
-        with _Counted(io.FileIO(sys.stdout.fileno(), "wb", closefd=False)) as out:
-            saved = ask(lambda client: growing(lambda: out.size, client.backup(out)), hints=_HINTS)
+        with _CountingWriter(io.FileIO(sys.stdout.fileno(), "wb", closefd=False)) as out:
+            saved = call_cluster(lambda client: with_byte_count(lambda: out.size, client.backup(out)), hints=_HINTS)
             out.flush()
             if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
                 os.fsync(out.fileno())
@@ -126,12 +133,12 @@ def _to_stdout() -> BackedUp:
 
 
 @contextmanager
-def _unread(file: Path) -> Iterator[Path]:
+def _staging_file(file: Path) -> Iterator[Path]:
     """Yield the path of a new backup that will replace `file`, and delete what is left there at the end.
 
     Raises Fatal if another `raftq backup` uses it: their backups would mix.
     """
-    unread, lock_file = (file.with_name(f"{file.name}.{end}") for end in ("unread", "raftq-lock"))
+    staging, lock_file = (file.with_name(f"{file.name}.{suffix}") for suffix in ("unread", "raftq-lock"))
     with lock_file.open("wb") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -142,9 +149,9 @@ def _unread(file: Path) -> Iterator[Path]:
         except OSError:  # a network file system without locks
             pass
         try:
-            yield unread
+            yield staging
         finally:
-            unread.unlink(missing_ok=True)
+            staging.unlink(missing_ok=True)
             lock_file.unlink(missing_ok=True)
 
 
@@ -196,10 +203,10 @@ def restore(
     if queue is not None:
         if settings:
             raise click.UsageError(f"--queue restores into a running cluster: leave out {settings[0]}")
-        with _whole(file) as whole:
+        with _rereadable_file(file) as backup_file:
             from raftq.cli.restore_queue import restore_queue  # imports the storage and the queues
 
-            restore_queue(whole, queue, target or queue, adds=adds)
+            restore_queue(backup_file, queue, target or queue, adds=adds)
         return
     variables = (config_sources.FILE_VARIABLE, config_sources.variable("node_id"))
     if config_file or flags["node_id"] or any(name in os.environ for name in variables):
@@ -208,20 +215,27 @@ def restore(
                 "--nodes and --port are for raftq up, and the settings of a node are given, too: leave one of them out"
             )
             raise click.UsageError(line)
-        read = config(config_file, flags)
-        with _whole(file) as whole:
-            _restore_node(whole, at_ms or 0, read)
+        node_config = load_config(config_file, flags)
+        with _rereadable_file(file) as backup_file:
+            _restore_node(backup_file, at_ms or 0, node_config)
         return
-    if others := [config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"]:
-        raise click.UsageError(f"{others[0]} is a setting of a single node: add --node-id, or leave it out")
+    if node_flags := [
+        config_sources.flag(name) for name, value in flags.items() if value is not None and name != "data"
+    ]:
+        raise click.UsageError(f"{node_flags[0]} is a setting of a single node: add --node-id, or leave it out")
     if at_ms is not None:
         raise click.UsageError("--at-ms is for a single node: add --node-id, or leave it out")
-    with _whole(file) as whole:
-        _restore_local(whole, files.path(flags["data"] or "data"), nodes or 3, FIRST_PORT if port is None else port)
+    with _rereadable_file(file) as backup_file:
+        _restore_local(
+            backup_file,
+            text_files.expand_path(flags["data"] or "data"),
+            nodes or 3,
+            FIRST_PORT if port is None else port,
+        )
 
 
 @contextmanager
-def _whole(file: Path) -> Iterator[Path]:
+def _rereadable_file(file: Path) -> Iterator[Path]:
     """Yield a file that can be read more than once: a copy of standard input or of a pipe. Raises Fatal."""
     if file != _STREAM and not file.is_fifo():
         yield file
@@ -234,7 +248,9 @@ def _whole(file: Path) -> Iterator[Path]:
                 shutil.copyfileobj(source, copy)
             copy.flush()
         except OSError as error:
-            line = f"{disk.cannot_write(Path(copy.name), error)}. TMPDIR names another folder for this copy"
+            line = (
+                f"{disk_errors.format_write_error(Path(copy.name), error)}. TMPDIR names another folder for this copy"
+            )
             raise Fatal(Exit.FILE_REFUSED, line) from error
         try:
             yield Path(copy.name)
@@ -243,30 +259,30 @@ def _whole(file: Path) -> Iterator[Path]:
             raise Fatal(error.code, str(error).replace(copy.name, name)) from error
 
 
-def _restore_node(file: Path, at_ms: int, read: Config) -> None:
-    from raftq.node import restoring
+def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
+    from raftq.node import restore
 
-    if read.join:
+    if node_config.join:
         raise Fatal(Exit.CONFIG, "a restored node starts a new cluster and cannot join another one: leave out join")
-    head = restoring.node(
+    head = restore.restore_node(
         file,
-        read.data,
-        cluster_id=read.cluster_id,
-        node_id=read.node_id,
-        members=read.first_members,
+        node_config.data,
+        cluster_id=node_config.cluster_id,
+        node_id=node_config.node_id,
+        members=node_config.first_members,
         wall_ms=at_ms,
     )
     click.echo(backup_warning(head))
     click.echo(
-        f"{read.data} is {read.node_id} of the new cluster {read.cluster_id}, with the data of {head.cluster_id} at "
-        f"entry {head.index:,}. Restore all members before you start one: {', '.join(read.first_members)}"
+        f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, with the data of {head.cluster_id} at "
+        f"entry {head.index:,}. Restore all members before you start one: {', '.join(node_config.first_members)}"
     )
 
 
 def _restore_local(file: Path, data: Path, nodes: int, port: int) -> None:
-    from raftq.node import restoring
+    from raftq.node import restore
 
-    state, head = restoring.local(file, data, nodes, port)
+    state, head = restore.restore_local_cluster(file, data, nodes, port)
     click.echo(backup_warning(head))
     click.echo(
         f"{data} is the new cluster {state.cluster_id} of {nodes} nodes, with the data of {head.cluster_id} at entry "

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli import message_text
-from raftq.cli.connection import Hints, ask, print_result, printed_as_json, queue_options
-from raftq.cli.groups import Group
+from raftq.cli import message_output
+from raftq.cli.chain_options import chain_options, next_messages
+from raftq.cli.command_group import CommandGroup
+from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.name_arguments import batch_argument
 from raftq.cli.option_types import Duration
 from raftq.cli.paged_lists import Columns, print_list
-from raftq.cli.progress import bar
-from raftq.cli.tables import formatted, print_table, utc
-from raftq.cli.then_options import next_messages, then_options
-from raftq.client.bodies import JsonText, json_encoded
+from raftq.cli.progress import progress_bar
+from raftq.cli.table_output import format_utc, format_value, print_table
+from raftq.client.body_encoding import JsonText, encode_json
 from raftq.client.errors import NotFound
 from raftq.client.models import PendingParts
 
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from raftq.client.models import BatchState, PendingPart
 
 #: Time between two looks at a batch while a progress bar is shown.
-_LOOK_SECONDS = 0.5
+_POLL_SECONDS = 0.5
 _COUNTS = ("parts", "left", "dead_letters", "acked", "cancelled", "lost")
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq batches create import-7 --then publish 'import 7'",
         "raftq batches close import-7",
@@ -58,7 +58,7 @@ def list_all(prefix: str, undone: bool) -> None:
 
 @batches.command()
 @click.argument("batch")
-@then_options("all parts have ended", "always")
+@chain_options("all parts have ended", "always")
 @click.option("--body-json", is_flag=True, help="BODY is JSON, not text.")
 @click.option(
     "--open", "open_seconds", type=Duration(0.001), help="The batch fails unless it is closed within this time.  [1h]"
@@ -69,11 +69,11 @@ def create(batch: str, open_seconds: float | None, **then: Any) -> None:
 
     Its parts are the messages of raftq enqueue --batch. Close it when it has all of them."""
     messages = next_messages(**then)
-    found = ask(
+    state = call_cluster(
         lambda client: client.batch(batch, then=messages, open_seconds=open_seconds).create(),
-        hints=Hints(unknown="repeat it"),
+        hints=ErrorHints(unknown="repeat it"),
     )
-    print_result(dict(found), f"{batch} is {found.state}, with {found.parts:,} parts")
+    print_result(dict(state), f"{batch} is {state.state}, with {state.parts:,} parts")
 
 
 @batches.command()
@@ -84,19 +84,25 @@ def show(batch: str, wait: float) -> None:
     """Show how many parts of a batch have ended, and which it waits for. On a terminal, --wait shows a bar."""
 
     async def read(client: AsyncClient) -> tuple[BatchState, PendingParts]:
-        state = await _followed(client, batch, wait)
-        return state, await _pending(client, state)
+        state = await _wait_with_progress(client, batch, wait)
+        return state, await _fetch_pending_parts(client, state)
 
-    found, pending = ask(read)
-    if printed_as_json({**dict(found), "pending": [dict(part) for part in pending.parts]}):
+    batch_state, pending = call_cluster(read)
+    if print_if_json({**dict(batch_state), "pending": [dict(part) for part in pending.parts]}):
         return
-    rows = [("batch", batch), ("state", found.state)]
-    rows += [(_title(name), formatted(found[name])) for name in _COUNTS]
-    rows += [("dead letters in", ", ".join(found.dead_letter_queues) or "-"), ("created", utc(found.created_at_ms))]
-    rows += [("fails unless closed", utc(found.fails_at_ms)), ("ended", utc(found.ended_at_ms))]
+    rows = [("batch", batch), ("state", batch_state.state)]
+    rows += [(_title(name), format_value(batch_state[name])) for name in _COUNTS]
+    rows += [
+        ("dead letters in", ", ".join(batch_state.dead_letter_queues) or "-"),
+        ("created", format_utc(batch_state.created_at_ms)),
+    ]
+    rows += [
+        ("fails unless closed", format_utc(batch_state.fails_at_ms)),
+        ("ended", format_utc(batch_state.ended_at_ms)),
+    ]
     print_table([row for row in rows if row[1] != "-"])
-    if not found.has_ended:
-        _print_pending(found, pending)
+    if not batch_state.has_ended:
+        _print_pending(batch_state, pending)
 
 
 @batches.command()
@@ -104,11 +110,11 @@ def show(batch: str, wait: float) -> None:
 @queue_options
 def results(batch: str) -> None:
     """Show what the work on each part has returned, one line for each, in the order of the parts."""
-    found = ask(lambda client: client.batch(batch).results())
-    if printed_as_json({"results": found}):
+    part_results = call_cluster(lambda client: client.batch(batch).results())
+    if print_if_json({"results": part_results}):
         return
-    for result in found:
-        message_text.print_body("", JsonText(json_encoded(result)))
+    for result in part_results:
+        message_output.print_body("", JsonText(encode_json(result)))
 
 
 @batches.command()
@@ -116,24 +122,24 @@ def results(batch: str) -> None:
 @queue_options
 def close(batch: str) -> None:
     """Let a batch end when all of its parts have ended."""
-    found = ask(lambda client: client.batch(batch).close(), hints=Hints(unknown="repeat it"))
-    print_result(dict(found), f"{batch} is {found.state}: {found.left:,} of {found.parts:,} parts are left")
+    state = call_cluster(lambda client: client.batch(batch).close(), hints=ErrorHints(unknown="repeat it"))
+    print_result(dict(state), f"{batch} is {state.state}: {state.left:,} of {state.parts:,} parts are left")
 
 
-async def _followed(client: AsyncClient, name: str, wait_seconds: float) -> BatchState:
-    batch, until = client.batch(name), monotonic() + wait_seconds
-    found = await batch.wait(0)
-    if not wait_seconds or found.has_ended:
-        return found
-    with bar(name, found.parts) as show:
-        while not found.has_ended and (left := until - monotonic()) > 0:
-            show(found.parts - found.left, found.parts)
-            found = await batch.wait(min(left, _LOOK_SECONDS))
-        show(found.parts - found.left, found.parts)
-    return found
+async def _wait_with_progress(client: AsyncClient, name: str, wait_seconds: float) -> BatchState:
+    batch, deadline = client.batch(name), monotonic() + wait_seconds
+    state = await batch.wait(0)
+    if not wait_seconds or state.has_ended:
+        return state
+    with progress_bar(name, state.parts) as show:
+        while not state.has_ended and (remaining_seconds := deadline - monotonic()) > 0:
+            show(state.parts - state.left, state.parts)
+            state = await batch.wait(min(remaining_seconds, _POLL_SECONDS))
+        show(state.parts - state.left, state.parts)
+    return state
 
 
-async def _pending(client: AsyncClient, batch: BatchState) -> PendingParts:
+async def _fetch_pending_parts(client: AsyncClient, batch: BatchState) -> PendingParts:
     if batch.left and not batch.has_ended:
         with suppress(NotFound):  # an older node has no such route
             return await client.batch(batch.name).pending()
@@ -144,21 +150,21 @@ def _print_pending(batch: BatchState, pending: PendingParts) -> None:
     if pending.parts:
         click.echo()
         print_table([("waits for", "queue", "state", "failures", "worker"), *map(_part_row, pending.parts)], head=True)
-    others = batch.left - len(pending.parts)
-    if others > 0 and pending.complete:
-        click.echo(f"\nparts that follow other messages, and were not sent yet: {others:,}")
-    elif others > 0 and pending.parts:
-        click.echo(f"and {others:,} more")
+    unlisted = batch.left - len(pending.parts)
+    if unlisted > 0 and pending.complete:
+        click.echo(f"\nparts that follow other messages, and were not sent yet: {unlisted:,}")
+    elif unlisted > 0 and pending.parts:
+        click.echo(f"and {unlisted:,} more")
 
 
 def _part_row(part: PendingPart) -> tuple[str, ...]:
     state = part.state
     if part.leased_at_ms is not None:
-        state = f"leased since {utc(part.leased_at_ms)}"
+        state = f"leased since {format_utc(part.leased_at_ms)}"
     elif part.due_ms is not None:
-        state = f"delayed until {utc(part.due_ms)}"
+        state = f"delayed until {format_utc(part.due_ms)}"
     state = f"dead letter, {state}" if part.dead_letter else state
-    return part.id, part.queue, state, formatted(part.failures), part.worker or "-"
+    return part.id, part.queue, state, format_value(part.failures), part.worker or "-"
 
 
 def _title(name: str) -> str:
@@ -166,4 +172,4 @@ def _title(name: str) -> str:
 
 
 def _row(batch: dict[str, Any]) -> tuple[str, ...]:
-    return batch["name"], batch["state"], *[formatted(batch[name]) for name in _COUNTS]
+    return batch["name"], batch["state"], *[format_value(batch[name]) for name in _COUNTS]

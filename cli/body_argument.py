@@ -12,18 +12,18 @@ from typing import Any
 import click
 import msgspec
 
-from raftq import files, units
-from raftq.client.bodies import JsonText
+from raftq import text_files, units
+from raftq.client.body_encoding import JsonText
 
 #: The largest body that a node can be set to accept.
 _INPUT_BYTES_MAX = 32 * 1024 * 1024
 #: An option after a word processor has replaced its hyphens.
-_DASHED = re.compile(r"[\u2010-\u2015\u2212]-?([a-z-]+)(=.*)?", re.DOTALL)
+_OPTION_WITH_TYPOGRAPHIC_DASH = re.compile(r"[\u2010-\u2015\u2212]-?([a-z-]+)(=.*)?", re.DOTALL)
 #: Quotes of a word processor, which a shell does not remove.
-_OPENING, _CLOSING = ("“", "„", "«"), ("”", "“", "»")
+_OPENING_QUOTES, _CLOSING_QUOTES = ("“", "„", "«"), ("”", "“", "»")
 
 
-class Plain(str):
+class LiteralArgument(str):
     """An argument after `--`: always text, also if it is `-` or looks like an option."""
 
     __slots__ = ()
@@ -33,23 +33,25 @@ class BodyCommand(click.Command):
     """A command with BODY. It marks the arguments after `--` as `Plain`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        at = args.index("--") + 1 if "--" in args else len(args)
-        before = args[:at]
-        left = super().parse_args(ctx, [*before, *map(Plain, args[at:])])
+        literal_start = args.index("--") + 1 if "--" in args else len(args)
+        before = args[:literal_start]
+        remaining = super().parse_args(ctx, [*before, *map(LiteralArgument, args[literal_start:])])
         if isinstance(bodies := ctx.params.get("body"), tuple) and len(bodies) > 1:
-            _check_split(before, bodies)
-        return left
+            _check_accidental_split(before, bodies)
+        return remaining
 
 
-def _check_split(arguments: list[str], bodies: tuple[str, ...]) -> None:
+def _check_accidental_split(arguments: list[str], bodies: tuple[str, ...]) -> None:
     """Raises UsageError if one argument became several BODYs: `--delay 5 minutes`, or a text in “curly quotes”."""
     for option, number, unit in zip(arguments, arguments[1:], arguments[2:], strict=False):
         is_split = option == "--delay" and number.isdecimal() and unit.isalpha() and _is_duration(number + unit)
         if is_split and unit in bodies:  # else it is the queue
             raise click.UsageError(f"{unit} would be a message: write --delay {number}{unit}, or -- before the texts")
     first, last = bodies[0], bodies[-1]
-    is_quoted = first.startswith(_OPENING) and last.endswith(_CLOSING) and not first.endswith(_CLOSING)
-    if is_quoted and not isinstance(first, Plain) and not any(re.search(r"\s", body) for body in bodies):
+    is_quoted = (
+        first.startswith(_OPENING_QUOTES) and last.endswith(_CLOSING_QUOTES) and not first.endswith(_CLOSING_QUOTES)
+    )
+    if is_quoted and not isinstance(first, LiteralArgument) and not any(re.search(r"\s", body) for body in bodies):
         line = f"{first} begins with a quote of a word processor, which shells ignore"
         raise click.UsageError(f"{line}: type \" or ', or put -- before the texts")
 
@@ -61,52 +63,52 @@ def _is_duration(text: str) -> bool:
         return False
 
 
-def is_input(typed: str) -> bool:
+def is_stdin(argument: str) -> bool:
     """Return whether BODY stands for standard input."""
-    return typed == "-" and not isinstance(typed, Plain)
+    return argument == "-" and not isinstance(argument, LiteralArgument)
 
 
-def body_of(typed: str, *, is_json: bool) -> Any:
+def parse_body(argument: str, *, is_json: bool) -> Any:
     """Return the body for BODY. Raises UsageError."""
-    if is_input(typed):
-        data = _standard_input()
-        return _json(data) if is_json else _text(data)
-    if not isinstance(typed, Plain):
-        _check(typed, is_json=is_json)
-    body = as_typed(str(typed))
+    if is_stdin(argument):
+        data = _read_stdin()
+        return _json_body(data) if is_json else _text_body(data)
+    if not isinstance(argument, LiteralArgument):
+        _check_mistyped_body(argument, is_json=is_json)
+    body = decode_argument(str(argument))
     if is_json:
-        return _json(body.encode() if isinstance(body, str) else body)
+        return _json_body(body.encode() if isinstance(body, str) else body)
     return body
 
 
-def _check(typed: str, *, is_json: bool) -> None:
+def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
     """Raises UsageError for BODY that was meant as an option or as a file, and warns if it may have been."""
-    dashed = _DASHED.fullmatch(typed)
+    dashed = _OPTION_WITH_TYPOGRAPHIC_DASH.fullmatch(argument)
     options = [option for parameter in click.get_current_context().command.params for option in parameter.opts]
     if dashed and f"--{dashed[1]}" in options:
-        line = f"{typed} begins with a dash, not with hyphens: write --{dashed[1]}, or put -- before a text"
+        line = f"{argument} begins with a dash, not with hyphens: write --{dashed[1]}, or put -- before a text"
         raise click.UsageError(line)
-    if typed.startswith("@") and _is_file(typed[1:]):
-        instead = f"for the content of the file, write - < {shlex.quote(typed[1:])}"
+    if argument.startswith("@") and _is_file(argument[1:]):
+        instead = f"for the content of the file, write - < {shlex.quote(argument[1:])}"
         if is_json:
-            raise click.UsageError(f"{typed} is not JSON: {instead}")
-        click.echo(f"raftq: the body is the text {typed}: {instead}", err=True)
+            raise click.UsageError(f"{argument} is not JSON: {instead}")
+        click.echo(f"raftq: the body is the text {argument}: {instead}", err=True)
 
 
-def as_typed(text: str) -> str | bytes:
+def decode_argument(text: str) -> str | bytes:
     """Return an argument as text, or as bytes if it is not UTF-8. The locale may be another one."""
     try:
         text.encode()
         return text
     except UnicodeEncodeError:
-        typed = os.fsencode(text)
+        raw = os.fsencode(text)
     try:
-        return typed.decode()
+        return raw.decode()
     except UnicodeDecodeError:
-        return typed
+        return raw
 
 
-def _standard_input() -> bytes:
+def _read_stdin() -> bytes:
     if sys.stdin.isatty():
         click.echo("raftq: type the body, then press Ctrl-D", err=True)
     data = sys.stdin.buffer.read(_INPUT_BYTES_MAX + 1)
@@ -118,10 +120,10 @@ def _standard_input() -> bytes:
     return data
 
 
-def _text(data: bytes) -> str | bytes:
+def _text_body(data: bytes) -> str | bytes:
     """Return text without the line end that `echo` adds, or the bytes unchanged if they are not text."""
     try:
-        return re.sub(r"\r?\n\Z", "", files.decoded(data))
+        return re.sub(r"\r?\n\Z", "", text_files.decode(data))
     except ValueError:
         from raftq.cli.file_checks import is_legacy_text
 
@@ -133,17 +135,19 @@ def _text(data: bytes) -> str | bytes:
         return data
 
 
-def _json(data: bytes) -> JsonText:
-    from raftq.api.http import explanations
+def _json_body(data: bytes) -> JsonText:
+    from raftq.api.http import decode_errors
 
-    text = explanations.as_utf8(data) or data
+    text = decode_errors.as_utf8(data) or data
     try:
         text.decode()
         return JsonText(text)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        why = explanations.undecodable(error, text).detail.replace("The request", "BODY", 1)
-        why = why.replace('several messages go into {"messages": [...]}.', "for a message per line, use raftq write.")
-        raise click.UsageError(f"{why} To send it as text, leave out --body-json.") from error
+        reason = decode_errors.decode_problem(error, text).detail.replace("The request", "BODY", 1)
+        reason = reason.replace(
+            'several messages go into {"messages": [...]}.', "for a message per line, use raftq write."
+        )
+        raise click.UsageError(f"{reason} To send it as text, leave out --body-json.") from error
 
 
 def _is_file(name: str) -> bool:

@@ -17,13 +17,13 @@ from raftq.cli.option_types import EXISTING_FILE, FILE, FOLDER, Duration, Number
 from raftq.urls import node_url
 
 if TYPE_CHECKING:
-    from raftq.chaos.promises import Judgement
-    from raftq.chaos.promises.verdict import Finding
+    from raftq.chaos.checkers import Analysis
+    from raftq.chaos.checkers.verdict import Finding
 
 T = TypeVar("T")
 
 #: Option -> what its command does on another machine.
-_COMMANDS = {
+_FAULT_COMMAND_HELP = {
     "kill": "Command that ends {node} with SIGKILL, such as 'ssh {host} sudo systemctl kill -s KILL raftq'.",
     "stop": "Command that ends {node} with SIGTERM.",
     "start": "Command that starts {node} again.",
@@ -32,17 +32,17 @@ _COMMANDS = {
     "cut": "Command that lets {host} drop all packets from the host {from}.",
     "reconnect": "Command that undoes --cut.",
 }
-_MARKS = {"valid": "ok        ", "undecided": "undecided ", "violated": "VIOLATED  "}
+_OUTCOME_LABELS = {"valid": "ok        ", "undecided": "undecided ", "violated": "VIOLATED  "}
 
 
-def _with_commands(run: Callable[..., None]) -> Callable[..., None]:
+def _fault_command_options(run: Callable[..., None]) -> Callable[..., None]:
     """Add the options of _COMMANDS."""
-    for name, does in reversed(_COMMANDS.items()):
-        run = click.option(f"--{name}", metavar="COMMAND", help=does)(run)
+    for name, help_text in reversed(_FAULT_COMMAND_HELP.items()):
+        run = click.option(f"--{name}", metavar="COMMAND", help=help_text)(run)
     return run
 
 
-def _node(text: str) -> tuple[str, str]:
+def _parse_node(text: str) -> tuple[str, str]:
     """Return the name and the URL of a node. Raises UsageError."""
     name, _, url = text.partition("=")
     try:
@@ -99,7 +99,7 @@ def check(history: Path, report: Path | None, porcupine: Path | None, *, as_json
     multiple=True,
     help="Node of a cluster that runs on other machines. Give all its nodes, and commands for the faults.",
 )
-@_with_commands
+@_fault_command_options
 def run(
     cluster: str,
     workload: str,
@@ -118,7 +118,7 @@ def run(
 
     The exit codes are those of `raftq chaos check`.
     """
-    from raftq.chaos.clusters.cluster import Unable
+    from raftq.chaos.clusters.cluster import Unsupported
     from raftq.chaos.plan import Plan
     from raftq.chaos.run import run as conduct
 
@@ -134,7 +134,7 @@ def run(
         messages=messages,
         clients=clients,
         upgrade_from=upgrade_from,
-        urls=dict(map(_node, urls)),
+        urls=dict(map(_parse_node, urls)),
         commands={name: command for name, command in commands.items() if command},
     )
     folder = out or Path("chaos-runs", f"{cluster}-{workload}-{nemesis.replace(',', '+').replace(':', '-')}-{seed}")
@@ -142,10 +142,10 @@ def run(
     try:
         folder.mkdir(parents=True)
         logging.getLogger("raftq.client").setLevel(logging.ERROR)  # clients are expected to wait
-        history = asyncio.run(_until_sigterm(conduct(plan, folder.absolute(), click.echo)))
+        history = asyncio.run(_cancel_on_sigterm(conduct(plan, folder.absolute(), click.echo)))
     except asyncio.CancelledError as error:  # by SIGTERM
         raise click.Abort from error
-    except (Unable, ValueError, FileExistsError) as error:
+    except (Unsupported, ValueError, FileExistsError) as error:
         with suppress(OSError):  # not empty: it belongs to another run
             folder.rmdir()
         raise click.UsageError(str(error)) from error
@@ -156,21 +156,21 @@ def run(
 @chaos.command("list")
 def list_all() -> None:
     """Show the workloads and the nemeses."""
+    from raftq.chaos.checkers import WORKLOADS
     from raftq.chaos.nemeses import NEMESES
-    from raftq.chaos.promises import WORKLOADS
 
-    for title, each in (("Workloads", WORKLOADS), ("Nemeses", NEMESES)):
+    for title, registry in (("Workloads", WORKLOADS), ("Nemeses", NEMESES)):
         click.echo(f"{title}:")
-        for name, described in each.items():
-            click.echo(f"  {name:<14} {described.summary}")
+        for name, entry in registry.items():
+            click.echo(f"  {name:<14} {entry.summary}")
 
 
-async def _until_sigterm(running: Awaitable[T]) -> T:
+async def _cancel_on_sigterm(awaitable: Awaitable[T]) -> T:
     """Clean up on SIGTERM as on Ctrl-C."""
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    return await running
+    return await awaitable
 
 
 def judge_history(
@@ -179,22 +179,22 @@ def judge_history(
     """Print the verdicts and return the exit code. Raises UsageError if the file is not a history."""
     import msgspec
 
-    from raftq.chaos.ledger import Ledger
-    from raftq.chaos.promises import judge
+    from raftq.chaos.checkers import analyze
+    from raftq.chaos.history_db import HistoryDb
 
     try:
-        ledger = Ledger(history)
+        ledger = HistoryDb(history)
     except ValueError as error:
         raise click.UsageError(str(error)) from error
-    judgement = judge(ledger)
+    judgement = analyze(ledger)
     if report is not None:
-        from raftq.chaos.report import page
+        from raftq.chaos.report import render_page
 
-        report.write_text(page(ledger, judgement), encoding="utf-8")
+        report.write_text(render_page(ledger, judgement), encoding="utf-8")
     if porcupine is not None:
-        from raftq.chaos import to_porcupine
+        from raftq.chaos import porcupine_export
 
-        to_porcupine.write(ledger, porcupine)
+        porcupine_export.write(ledger, porcupine)
     ledger.close()
     if as_json:
         click.echo(msgspec.json.encode(judgement))
@@ -205,9 +205,9 @@ def judge_history(
     return {"valid": 0, "violated": 1, "undecided": 3}[judgement.outcome]
 
 
-def _print_judgement(judgement: Judgement) -> None:
+def _print_judgement(judgement: Analysis) -> None:
     for name, verdict in judgement.verdicts.items():
-        click.echo(f"{_MARKS[verdict.outcome]}{name:<13} {verdict.says}")
+        click.echo(f"{_OUTCOME_LABELS[verdict.outcome]}{name:<13} {verdict.says}")
         for finding in verdict.findings:
             _print_finding(finding)
     click.echo(

@@ -9,30 +9,30 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli import members
+from raftq.cli import cluster_members
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.connection import (
-    ask,
+    call_cluster,
     connection_options,
+    print_if_json,
     print_result,
-    printed_as_json,
-    prints_json,
     queue_options,
+    wants_json,
 )
-from raftq.cli.groups import Group
 from raftq.cli.name_arguments import queue_option
-from raftq.cli.option_types import Number, Past, PeriodEnd, period_end
-from raftq.cli.restarts import restarts
-from raftq.cli.tables import formatted, headline, print_table, role, utc
+from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_end
+from raftq.cli.restart_safety import check_restarts
+from raftq.cli.table_output import cluster_headline, format_role, format_utc, format_value, print_table
 from raftq.client.errors import Refused
 from raftq.client.models import Action, Activity, Restart
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq cluster",
         "raftq cluster can-restart n2",
@@ -51,26 +51,26 @@ def cluster(context: click.Context) -> None:
     knows, and the exit code is 30.
     """
     if context.invoked_subcommand is not None:
-        if prints_json() or context.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
+        if wants_json() or context.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError(f"put --url and --json after {context.invoked_subcommand}")
         return
-    found = ask(lambda client: client.cluster(of_leader=True))
-    if not printed_as_json(found):
-        click.echo(headline(found))
-        known = [] if found.leader is None else ask(lambda client: restarts(client, found))
-        reasons = {one.node: one.reason for one in known}
+    state = call_cluster(lambda client: client.cluster(of_leader=True))
+    if not print_if_json(state):
+        click.echo(cluster_headline(state))
+        restart_checks = [] if state.leader is None else call_cluster(lambda client: check_restarts(client, state))
+        reasons = {item.node: item.reason for item in restart_checks}
         rows = [
             (
-                *(node.id, node.api_url, role(node), formatted(node.applied_index), node.version or "-"),
+                *(node.id, node.api_url, format_role(node), format_value(node.applied_index), node.version or "-"),
                 "-" if node.id not in reasons else "not now" if reasons[node.id] else "safe",
             )
-            for node in found.nodes
+            for node in state.nodes
         ]
         print_table([("node", "url", "role", "applied", "version", "restart"), *rows], head=True)
         for reason in dict.fromkeys(filter(None, reasons.values())):
-            needed = ", ".join(node for node, one in reasons.items() if one == reason)
+            needed = ", ".join(node for node, item in reasons.items() if item == reason)
             click.echo(f"do not restart {needed} now: {reason}")
-    if found.leader is None:
+    if state.leader is None:
         advice = "start the nodes that are down. If they run, their logs say why they do not reach each other"
         raise Fatal(Exit.UNAVAILABLE, f"the cluster has no leader and accepts no requests: {advice}")
 
@@ -87,23 +87,23 @@ def can_restart(node: str) -> None:
     """
 
     async def find(client: AsyncClient) -> list[Restart]:
-        return await restarts(client, await client.cluster(of_leader=True))
+        return await check_restarts(client, await client.cluster(of_leader=True))
 
-    found = {one.node: one for one in ask(find)}
-    if node not in found:
-        raise Fatal(Exit.REFUSED, f"nothing is known of {node}: the nodes are {', '.join(found)}")
-    if not found[node].safe:
-        raise Fatal(Exit.NEEDED, f"do not restart {node} now: {found[node].reason}")
-    print_result(found[node], f"{node} can be restarted")
+    restart_checks = {item.node: item for item in call_cluster(find)}
+    if node not in restart_checks:
+        raise Fatal(Exit.REFUSED, f"nothing is known of {node}: the nodes are {', '.join(restart_checks)}")
+    if not restart_checks[node].safe:
+        raise Fatal(Exit.NEEDED, f"do not restart {node} now: {restart_checks[node].reason}")
+    print_result(restart_checks[node], f"{node} can be restarted")
 
 
-for _command in (members.add, members.remove, members.replace, members.transfer):
+for _command in (cluster_members.add, cluster_members.remove, cluster_members.replace, cluster_members.transfer):
     cluster.add_command(_command)
 
 
 @click.command()
 @queue_option("--queue", help="Only what was done to this queue.")
-@click.option("--since", type=Past(), help="Only what happened from then on, such as 14:00 (UTC) or 2h ago.")
+@click.option("--since", type=PastTime(), help="Only what happened from then on, such as 14:00 (UTC) or 2h ago.")
 @click.option("--until", "end", type=PeriodEnd(), help="Only what happened until then.")
 @click.option("--limit", type=Number(1, 500), default=100, help="Maximum number of actions.  [100]")
 @queue_options
@@ -113,9 +113,9 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
     It also has new leaders, restarts of nodes, and what `raftq why` would have said then. The newest action is first.
     Each node keeps its last 1,000.
     """
-    until = None if end is None else period_end(end, since, datetime.now(UTC))
+    until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
     if since is not None and until is not None and until < since:
-        times = [utc(int(moment.timestamp() * 1000)) for moment in (until, since)]
+        times = [format_utc(int(timestamp.timestamp() * 1000)) for timestamp in (until, since)]
         raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
 
     async def find(client: AsyncClient) -> Activity:
@@ -125,30 +125,32 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
             )
         return await client.activity(queue=queue, limit=limit, since=since, until=until)
 
-    found = ask(find)
-    if printed_as_json(found):
+    log = call_cluster(find)
+    if print_if_json(log):
         return
-    if found.actions:
-        print_table([("when", "who", "did", "what", "changes"), *map(_action, found.actions)], head=True)
+    if log.actions:
+        print_table([("when", "who", "did", "what", "changes"), *map(_action_row, log.actions)], head=True)
     else:
-        narrowed = f" for {queue}" * (queue is not None) + " in that period" * bool(since or until)
-        click.echo(f"no actions are known{narrowed}", err=True)
-    if found.silent_nodes:
-        click.echo(f"actions on {', '.join(found.silent_nodes)} are missing: no answer", err=True)
+        filter_text = f" for {queue}" * (queue is not None) + " in that period" * bool(since or until)
+        click.echo(f"no actions are known{filter_text}", err=True)
+    if log.silent_nodes:
+        click.echo(f"actions on {', '.join(log.silent_nodes)} are missing: no answer", err=True)
 
 
-def _action(action: Action) -> tuple[str, ...]:
+def _action_row(action: Action) -> tuple[str, ...]:
     name = action.name if action.namespace in (None, "default") else f"{action.namespace}/{action.name}"
-    told = action.did in ("paused", "resumed")
-    changes = ", ".join(f"{setting}={formatted(value)}" for setting, value in action.changes.items() if not told)
+    is_self_explanatory = action.did in ("paused", "resumed")
+    changes = ", ".join(
+        f"{setting}={format_value(value)}" for setting, value in action.changes.items() if not is_self_explanatory
+    )
     if "text" in action.changes:
-        changes = _past(action.changes)
-    return utc(action.at_ms), action.by, action.did, f"{action.kind} {name}", changes
+        changes = _describe_past_cause(action.changes)
+    return format_utc(action.at_ms), action.by, action.did, f"{action.kind} {name}", changes
 
 
-def _past(cause: Mapping[str, Any]) -> str:
+def _describe_past_cause(cause: Mapping[str, Any]) -> str:
     """Return until when a cause held, and its sentence."""
-    ended = "lasts" if cause["ended_at_ms"] is None else f"ended {utc(cause['ended_at_ms'])}"
+    ended = "lasts" if cause["ended_at_ms"] is None else f"ended {format_utc(cause['ended_at_ms'])}"
     times = f", {cause['times']:,} times" if "times" in cause else ""
     others = f", with {cause['others']:,} others" if "others" in cause else ""
     return f"{ended}{times}{others}: {cause['text']}"

@@ -9,12 +9,12 @@ from pathlib import Path
 import click
 
 from raftq.cli.commands import raftq, sections
-from raftq.node.docs_tables import with_table
+from raftq.node.docs_tables import replace_table
 
 PAGE, MARK = "cli.md", "commands"
 
 
-def commands() -> str:
+def commands_table() -> str:
     """Return the table: each command with its arguments and the first paragraph of its help.
 
     A command that has two names appears once, and a group only if it does something by itself.
@@ -36,9 +36,9 @@ def _rows(context: click.Context, shown: set[click.Command]) -> Iterator[str]:
     if command in shown:
         return
     shown.add(command)
-    takes = [piece for piece in command.collect_usage_pieces(context) if piece != "[OPTIONS]"]
+    arguments = [usage_part for usage_part in command.collect_usage_pieces(context) if usage_part != "[OPTIONS]"]
     members = command.commands if isinstance(command, click.Group) else {}
-    usage = context.command_path if members else " ".join([context.command_path, *takes])
+    usage = context.command_path if members else " ".join([context.command_path, *arguments])
     if not members or not command.no_args_is_help:
         summary = " ".join((command.help or "").split("\n\n")[0].split())
         yield f"| `{usage}` | {summary} |".replace("{bash|zsh|fish}", "SHELL")
@@ -48,7 +48,7 @@ def _rows(context: click.Context, shown: set[click.Command]) -> Iterator[str]:
 
 def main(folder: Path) -> None:
     page = folder / PAGE
-    page.write_text(with_table(page.read_text(encoding="utf-8"), MARK, commands()), encoding="utf-8")
+    page.write_text(replace_table(page.read_text(encoding="utf-8"), MARK, commands_table()), encoding="utf-8")
 
 
 if __name__ == "__main__":

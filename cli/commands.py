@@ -10,10 +10,10 @@ import click
 
 import raftq as package
 from raftq import terminals
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 
 
-class Entry(NamedTuple):
+class CommandEntry(NamedTuple):
     #: Module with a click command of the entry's name.
     module: str
     #: Line in `raftq --help`. A test checks that it is the first sentence of the command's own help.
@@ -21,43 +21,49 @@ class Entry(NamedTuple):
 
 
 COMMANDS = {
-    "up": Entry("raftq.cli.up", "Run a cluster on this machine."),
-    "trial": Entry("raftq.cli.trial", "Run a single node for tests and first looks."),
-    "kill": Entry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
-    "start": Entry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
-    "node": Entry("raftq.cli.node", "Run one node."),
-    "doctor": Entry("raftq.cli.node", "Check the settings, certificates and secrets of a node without starting it."),
-    "enqueue": Entry("raftq.cli.messages", "Enqueue messages."),
-    "lease": Entry("raftq.cli.messages", "Lease messages from a queue."),
-    "ack": Entry("raftq.cli.messages", "Ack leased messages: their work is done."),
-    "nack": Entry("raftq.cli.messages", "Return leased messages to the queue and count a failure."),
-    "stats": Entry("raftq.cli.stats", "Show the counts of one queue, or of all queues together."),
-    "why": Entry("raftq.cli.why", "Say why work is stuck, and what helps."),
-    "reasons": Entry("raftq.cli.reasons", "Show why messages of a queue failed, with counts."),
-    "queues": Entry("raftq.cli.queues", "List, create and change queues."),
-    "messages": Entry("raftq.cli.messages", "Enqueue, lease, settle and show messages."),
-    "leases": Entry("raftq.cli.leases", "Take messages from workers that hang."),
-    "topics": Entry("raftq.cli.topics", "Publish a message to many queues at once."),
-    "schedules": Entry("raftq.cli.schedules", "Enqueue messages at set times."),
-    "batches": Entry("raftq.cli.batches", "Send messages when others are done."),
-    "top": Entry("raftq.cli.top", "Watch queues and nodes, live."),
-    "tail": Entry("raftq.cli.tail", "Show new messages of a queue without leasing them."),
-    "stress": Entry("raftq.cli.stress", "Put a cluster under load, and measure its throughput, latency and errors."),
-    "completion": Entry("raftq.cli.completion", "Let the shell complete commands and names of queues."),
-    "cluster": Entry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
-    "activity": Entry("raftq.cli.cluster", "Show who deleted, purged, paused or changed what."),
-    "backup": Entry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
-    "restore": Entry("raftq.cli.backup", "Create a new cluster from a backup."),
-    "recover": Entry("raftq.cli.recover", "Make one node a new cluster after a majority of nodes is permanently lost."),
-    "tokens": Entry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
-    "tls": Entry("raftq.cli.tls", "Create certificates for tests."),
-    "secret": Entry("raftq.cli.secret", "Create the secret that the nodes of a cluster share."),
-    "write": Entry("raftq.cli.files", "Write a file into a queue, one message per line."),
-    "read": Entry("raftq.cli.files", "Read a queue into a file, one line per message."),
-    "worker": Entry("raftq.cli.worker", "Run the worker of a program."),
-    "outbox": Entry("raftq.cli.outbox", "Send messages that commit with the rows of a database."),
-    "chaos": Entry("raftq.cli.chaos", "Run a cluster under faults, and check what clients saw."),
-    "simulate": Entry("raftq.cli.simulate", "Simulate a cluster under faults, and check what clients saw."),
+    "up": CommandEntry("raftq.cli.up", "Run a cluster on this machine."),
+    "trial": CommandEntry("raftq.cli.trial_node", "Run a single node for tests and first looks."),
+    "kill": CommandEntry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
+    "start": CommandEntry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
+    "node": CommandEntry("raftq.cli.node", "Run one node."),
+    "doctor": CommandEntry(
+        "raftq.cli.node", "Check the settings, certificates and secrets of a node without starting it."
+    ),
+    "enqueue": CommandEntry("raftq.cli.messages", "Enqueue messages."),
+    "lease": CommandEntry("raftq.cli.messages", "Lease messages from a queue."),
+    "ack": CommandEntry("raftq.cli.messages", "Ack leased messages: their work is done."),
+    "nack": CommandEntry("raftq.cli.messages", "Return leased messages to the queue and count a failure."),
+    "stats": CommandEntry("raftq.cli.stats", "Show the counts of one queue, or of all queues together."),
+    "why": CommandEntry("raftq.cli.why_stuck", "Say why work is stuck, and what helps."),
+    "reasons": CommandEntry("raftq.cli.failure_reasons", "Show why messages of a queue failed, with counts."),
+    "queues": CommandEntry("raftq.cli.queues", "List, create and change queues."),
+    "messages": CommandEntry("raftq.cli.messages", "Enqueue, lease, settle and show messages."),
+    "leases": CommandEntry("raftq.cli.leases", "Take messages from workers that hang."),
+    "topics": CommandEntry("raftq.cli.topics", "Publish a message to many queues at once."),
+    "schedules": CommandEntry("raftq.cli.schedules", "Enqueue messages at set times."),
+    "batches": CommandEntry("raftq.cli.batches", "Send messages when others are done."),
+    "top": CommandEntry("raftq.cli.top", "Watch queues and nodes, live."),
+    "tail": CommandEntry("raftq.cli.tail", "Show new messages of a queue without leasing them."),
+    "stress": CommandEntry(
+        "raftq.cli.stress", "Put a cluster under load, and measure its throughput, latency and errors."
+    ),
+    "completion": CommandEntry("raftq.cli.shell_completion", "Let the shell complete commands and names of queues."),
+    "cluster": CommandEntry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
+    "activity": CommandEntry("raftq.cli.cluster", "Show who deleted, purged, paused or changed what."),
+    "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
+    "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
+    "recover": CommandEntry(
+        "raftq.cli.recover", "Make one node a new cluster after a majority of nodes is permanently lost."
+    ),
+    "tokens": CommandEntry("raftq.cli.tokens", "Create, list, show and revoke tokens."),
+    "tls": CommandEntry("raftq.cli.tls", "Create certificates for tests."),
+    "secret": CommandEntry("raftq.cli.cluster_secret", "Create the secret that the nodes of a cluster share."),
+    "write": CommandEntry("raftq.cli.file_transfer", "Write a file into a queue, one message per line."),
+    "read": CommandEntry("raftq.cli.file_transfer", "Read a queue into a file, one line per message."),
+    "worker": CommandEntry("raftq.cli.worker", "Run the worker of a program."),
+    "outbox": CommandEntry("raftq.cli.outbox", "Send messages that commit with the rows of a database."),
+    "chaos": CommandEntry("raftq.cli.chaos", "Run a cluster under faults, and check what clients saw."),
+    "simulate": CommandEntry("raftq.cli.simulate", "Simulate a cluster under faults, and check what clients saw."),
 }
 
 #: Sections of `raftq --help`, in the order in which a new user needs them. The last one has all other commands.
@@ -105,17 +111,22 @@ class LazyGroup(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         name = args[0]
-        if name not in COMMANDS and not ctx.resilient_parsing and (meant := self._meant(ctx, name)):
-            ctx.fail(f"There is no command {name!r}: did you mean raftq {meant}?")
+        if name not in COMMANDS and not ctx.resilient_parsing and (suggestion := self._suggest_command(ctx, name)):
+            ctx.fail(f"There is no command {name!r}: did you mean raftq {suggestion}?")
         return super().resolve_command(ctx, args)
 
-    def _meant(self, ctx: click.Context, name: str) -> str | None:
+    def _suggest_command(self, ctx: click.Context, name: str) -> str | None:
         """Return a command with a similar name, or the subcommand with this name."""
         if close := get_close_matches(name.lower(), COMMANDS, 1):
             return close[0]
         groups = ((group, self.get_command(ctx, group)) for group in SECTIONS["Queues"])
         return next(
-            (f"{at} {name}" for at, one in groups if isinstance(one, click.Group) and name in one.commands), None
+            (
+                f"{group_name} {name}"
+                for group_name, command in groups
+                if isinstance(command, click.Group) and name in command.commands
+            ),
+            None,
         )
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 
 def yes_option(command: Callable[..., Any]) -> Callable[..., Any]:

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
-from raftq import files, terminals, units
+from raftq import terminals, text_files, units
 from raftq.cli.option_types import FILE
-from raftq.client.bodies import json_encoded
-from raftq.client.checks import checked_token
-from raftq.client.errors import Busy, FileRefused, OutcomeUnknown, Refused, Unauthorized, Unavailable, reworded
-from raftq.node import secret_file, secure_folder
+from raftq.client.body_encoding import encode_json
+from raftq.client.errors import Busy, FileRefused, OutcomeUnknown, Refused, Unauthorized, Unavailable, reword
+from raftq.client.validation import checked_token
+from raftq.node import local_credentials, secret_file
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
-from raftq.node.exits import Exit, Fatal
-from raftq.node.probe import Access
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.http_probe import Credentials
 from raftq.urls import DEFAULT_URL, node_urls
 
 if TYPE_CHECKING:  # completions do not need the client, and importing aiohttp would make them slow
@@ -41,14 +41,14 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         "--url",
         envvar="RAFTQ_URL",
         show_envvar=True,
-        callback=_keep,
+        callback=_store_option,
         expose_value=False,
         help=f"One or more nodes, separated by commas.  [default: those in ./data/cluster.json, else {DEFAULT_URL}]",
     )
     token = click.option(
         "--token-file",
         type=FILE,
-        callback=_remember_token_file,
+        callback=_store_token_file,
         expose_value=False,
         help=f"File that contains the token.  [default: the token in {TOKEN_VARIABLE}]",
     )
@@ -57,7 +57,7 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
         type=FILE,
         envvar="RAFTQ_CA",
         show_envvar=True,
-        callback=remember,
+        callback=store_cleaned_option,
         expose_value=False,
         help="File with the CA certificates of the nodes, in PEM.  [default: that of ./data, else the system's]",
     )
@@ -65,7 +65,9 @@ def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def json_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    option = click.option("--json", "as_json", is_flag=True, callback=_keep, expose_value=False, help="Print JSON.")
+    option = click.option(
+        "--json", "as_json", is_flag=True, callback=_store_option, expose_value=False, help="Print JSON."
+    )
     return option(command)
 
 
@@ -74,7 +76,7 @@ def namespace_option(command: Callable[..., Any]) -> Callable[..., Any]:
         "--namespace",
         envvar="RAFTQ_NAMESPACE",
         show_envvar=True,
-        callback=remember,
+        callback=store_cleaned_option,
         expose_value=False,
         help="Namespace of the queues, topics and schedules.  [default: that of the token, else `default`]",
     )(command)
@@ -85,46 +87,48 @@ def queue_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return namespace_option(connection_options(command))
 
 
-def _keep(context: click.Context, parameter: click.Parameter, given: Any) -> None:
-    context.meta[f"raftq.{parameter.name}"] = given
+def _store_option(context: click.Context, parameter: click.Parameter, value: Any) -> None:
+    context.meta[f"raftq.{parameter.name}"] = value
 
 
-def remember(context: click.Context, parameter: click.Parameter, given: str | Path | None) -> str | Path | None:
+def store_cleaned_option(
+    context: click.Context, parameter: click.Parameter, value: str | Path | None
+) -> str | Path | None:
     """Store an option in click's context, where `access` and `ask` find it."""
-    if isinstance(given, str):
-        given = units.bare(given)
-    elif given is not None and not given.exists():
-        given = Path(units.bare(str(given)))
-    if given is not None:
-        context.meta[f"raftq.{parameter.name}"] = given
-    return given
+    if isinstance(value, str):
+        value = units.strip_quotes(value)
+    elif value is not None and not value.exists():
+        value = Path(units.strip_quotes(str(value)))
+    if value is not None:
+        context.meta[f"raftq.{parameter.name}"] = value
+    return value
 
 
-def _remember_token_file(context: click.Context, parameter: click.Parameter, given: Path | None) -> None:
+def _store_token_file(context: click.Context, parameter: click.Parameter, value: Path | None) -> None:
     """Also warn if every user can read the file. A node refuses such files, but scripts may already use this one."""
-    file = remember(context, parameter, given)
+    file = store_cleaned_option(context, parameter, value)
     if not isinstance(file, Path) or not file.exists() or context.resilient_parsing:
         return
-    if (line := secret_file.exposed(file, file.stat())) is not None:
+    if (line := secret_file.permission_problem(file, file.stat())) is not None:
         click.echo(f"raftq: {line}", err=True)
 
 
-def access(url: str | None = None) -> Access:
+def resolve_credentials(url: str | None = None) -> Credentials:
     """Return the token and the CA: from the flags, else from the environment, else from the cluster in ./data. Raises
     Fatal.
 
     url: by default --url. The cluster in ./data is used only if this is one of its nodes."""
-    given = click.get_current_context().meta
-    url = url or given.get("raftq.url")
-    ca, data = given.get("raftq.ca"), given.get("raftq.data")
+    options = click.get_current_context().meta
+    url = url or options.get("raftq.url")
+    ca, data = options.get("raftq.ca"), options.get("raftq.data")
     if ca is None:
         folder = data or LOCAL_CLUSTER
-        state = _local_cluster(folder) if data or not url else _cluster_of(url)
-        ca = secure_folder.authority(folder) if state is not None and state.secure else None
-    return Access(_token(given.get("raftq.token_file")), ca)
+        state = _read_local_cluster(folder) if data or not url else _local_cluster_with_url(url)
+        ca = local_credentials.ca_file_path(folder) if state is not None and state.secure else None
+    return Credentials(_read_token(options.get("raftq.token_file")), ca)
 
 
-def _local_cluster(folder: Path) -> LocalClusterState | None:
+def _read_local_cluster(folder: Path) -> LocalClusterState | None:
     """Return the state of the cluster that `raftq up` created in `folder`, or None. Raises Fatal."""
     if folder.is_file():
         return None
@@ -135,24 +139,24 @@ def _local_cluster(folder: Path) -> LocalClusterState | None:
         raise Fatal(error.code, f"{error}: {hint}") from error
 
 
-def _cluster_of(url: str) -> LocalClusterState | None:
+def _local_cluster_with_url(url: str) -> LocalClusterState | None:
     """Return the cluster in ./data if `url` names one of its nodes by HTTPS. Ignore any other ./data."""
     if "https://" not in url:
         return None
     try:
         state = ClusterFile(LOCAL_CLUSTER).read()
-        asked = set(node_urls(url))
+        requested_urls = set(node_urls(url))
     except (Fatal, ValueError):  # `ask` reports a wrong URL
         return None
-    return state if state is not None and asked & {node.api_url for node in state.nodes} else None
+    return state if state is not None and requested_urls & {node.api_url for node in state.nodes} else None
 
 
-def _token(file: Path | None) -> str | None:
-    given = units.bare(os.environ.get(TOKEN_VARIABLE, ""))
-    if not (given or file):
+def _read_token(file: Path | None) -> str | None:
+    from_environment = units.strip_quotes(os.environ.get(TOKEN_VARIABLE, ""))
+    if not (from_environment or file):
         return None
     try:
-        return checked_token(given if file is None else files.read(file))
+        return checked_token(from_environment if file is None else text_files.read(file))
     except OSError as error:
         if str(file).startswith("rq_"):
             line = f"--token-file takes the name of a file. For the token itself, set {TOKEN_VARIABLE}"
@@ -162,19 +166,19 @@ def _token(file: Path | None) -> str | None:
         raise Fatal(Exit.USAGE, f"{file or TOKEN_VARIABLE}: {error}") from error
 
 
-def urls(given: str | None = None, *, secure: bool = False) -> list[str]:
+def resolve_urls(url: str | None = None, *, secure: bool = False) -> list[str]:
     """Return the URLs of the nodes: `given` or --url, else those of the cluster in ./data, else the default URL. Raises
     ValueError for an invalid URL.
 
     secure: a URL without a scheme means https."""
-    if given := given or click.get_current_context().meta.get("raftq.url"):
-        return node_urls(given, secure=secure)
-    state = _local_cluster(LOCAL_CLUSTER)
+    if url := url or click.get_current_context().meta.get("raftq.url"):
+        return node_urls(url, secure=secure)
+    state = _read_local_cluster(LOCAL_CLUSTER)
     return [node.api_url for node in state.nodes] if state and state.nodes else [DEFAULT_URL]
 
 
 #: Advice of a node names HTTP requests. These are the commands that do the same.
-_COMMANDS_OF_REQUESTS = (
+_ROUTE_TO_COMMAND = (
     (r"PUT /v1/queues/([\w.-]*\w)", r"raftq queues create \1"),
     (r"PUT /v1/topics/([\w.-]*\w)", r"raftq topics create \1"),
     (r"PUT /v1/schedules/([\w.-]*\w)", r"raftq schedules set \1"),
@@ -187,17 +191,17 @@ _COMMANDS_OF_REQUESTS = (
 _CA_HINT = "add --ca FILE or set RAFTQ_CA, with the CA certificate of the nodes"
 
 
-class Hints(NamedTuple):
+class ErrorHints(NamedTuple):
     """Advice for the user if no node accepted the request, and if the answer was lost."""
 
     unavailable: str = "check that the cluster runs, or add --url"
     unknown: str = "check whether it happened before you repeat it"
 
 
-def ask(
-    question: Callable[[AsyncClient], Awaitable[T]],
+def call_cluster(
+    operation: Callable[[AsyncClient], Awaitable[T]],
     timeout_seconds: float = 30.0,
-    hints: Hints | None = None,
+    hints: ErrorHints | None = None,
     attempt_seconds: float = 5.0,
     url: str | None = None,
 ) -> T:
@@ -205,24 +209,24 @@ def ask(
 
     attempt_seconds: how long one node may take before another is asked.
     url: by default --url."""
-    from raftq.client.calls import Patience
     from raftq.client.json_text_client import JsonTextClient
+    from raftq.client.request_retries import Patience
 
-    token, ca_file = access(url)
+    token, ca_file = resolve_credentials(url)
     namespace = click.get_current_context().meta.get("raftq.namespace")
 
     async def run() -> T:
         patience = Patience(timeout_seconds=timeout_seconds, attempt_seconds=attempt_seconds)
         async with JsonTextClient(
-            urls(url, secure=bool(token or ca_file)),
+            resolve_urls(url, secure=bool(token or ca_file)),
             namespace=namespace,
             patience=patience,
             token=token,
             ca_file=ca_file,
         ) as client:
-            return await question(client)
+            return await operation(client)
 
-    with _errors_as_fatal(hints or Hints()), _warnings_on_stderr():
+    with _errors_as_fatal(hints or ErrorHints()), _warnings_on_stderr():
         return asyncio.run(run())
 
 
@@ -240,25 +244,25 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _errors_as_fatal(hints: Hints) -> Iterator[None]:
+def _errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
     try:
         yield
     except Busy as error:
         raise Fatal(Exit.UNAVAILABLE, str(error)) from error
     except Unavailable as error:
-        why = str(error)
-        if "is not trusted" not in why:
-            why += f": {hints.unavailable}"
-        elif "check the CA file" in why:
-            why += f": {_CA_HINT}"
-        raise Fatal(Exit.UNAVAILABLE, why) from error
+        message = str(error)
+        if "is not trusted" not in message:
+            message += f": {hints.unavailable}"
+        elif "check the CA file" in message:
+            message += f": {_CA_HINT}"
+        raise Fatal(Exit.UNAVAILABLE, message) from error
     except OutcomeUnknown as error:
         raise Fatal(Exit.OUTCOME_UNKNOWN, f"{error}: {hints.unknown}") from error
     except Unauthorized as error:
         hint = f"set {TOKEN_VARIABLE}, or add --token-file FILE"
         raise Fatal(Exit.REFUSED, f"{error.detail or error.title} ({hint})") from error
     except Refused as error:
-        raise Fatal(Exit.REFUSED, reworded(error.detail or error.title, _COMMANDS_OF_REQUESTS)) from error
+        raise Fatal(Exit.REFUSED, reword(error.detail or error.title, _ROUTE_TO_COMMAND)) from error
     except FileRefused as error:
         raise Fatal(Exit.FILE_REFUSED, str(error)) from error
     except ValueError as error:
@@ -266,7 +270,7 @@ def _errors_as_fatal(hints: Hints) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def after_a_change() -> Iterator[None]:
+def after_partial_change() -> Iterator[None]:
     """The command has changed something: an error in the block does not say that it had no effect."""
     try:
         yield
@@ -274,23 +278,23 @@ def after_a_change() -> Iterator[None]:
         raise OutcomeUnknown(f"a part was done, and then {error}") from error
 
 
-def prints_json() -> bool:
+def wants_json() -> bool:
     return bool(click.get_current_context().meta.get("raftq.as_json"))
 
 
 def print_result(value: Any, line: str) -> None:
     """Print `value` with --json, else `line`."""
-    if not printed_as_json(value):
+    if not print_if_json(value):
         click.echo(line)
 
 
-def printed_as_json(value: Any) -> bool:
+def print_if_json(value: Any) -> bool:
     """Print `value` if there is --json. Return whether there is."""
-    if prints_json():
+    if wants_json():
         print_json(value)
-    return prints_json()
+    return wants_json()
 
 
 def print_json(value: Any) -> None:
     """Print `value` as one line of JSON."""
-    click.echo(json_encoded(value))
+    click.echo(encode_json(value))

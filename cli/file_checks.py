@@ -17,22 +17,22 @@ from typing import Any
 
 import msgspec
 
-from raftq.api.http import explanations, problems
-from raftq.api.http.answers import JSON
-from raftq.api.http.schemas import MessageGiven
-from raftq.api.ports import Limits as NodeLimits
+from raftq.api.http import decode_errors, problems
+from raftq.api.http.request_schemas import MessageRequest
+from raftq.api.http.responses import JSON
+from raftq.api.interfaces import Limits as NodeLimits
 from raftq.api.routes.messages import message_content
 from raftq.client.errors import FileRefused
-from raftq.client.files.lines import Form, json_message
-from raftq.client.files.source import Batch, Limits, LongLine, SourceFile
+from raftq.client.files.line_format import LineFormat, json_message
+from raftq.client.files.source_file import Chunk, Limits, LongLine, SourceFile
 
 #: `ask` prints its warnings.
 _log = logging.getLogger("raftq.client.files")
 
 #: Number of bytes at the start of a file that are checked for its encoding and line ends.
-_START_BYTES = 64 * 1024
+_HEAD_BYTES = 64 * 1024
 #: First bytes of files made by gzip, zip (also .xlsx), zstd, xz, bzip2 and old versions of Excel.
-_PACKED = (b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY", b"\xd0\xcf\x11\xe0")
+_BINARY_SIGNATURES = (b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY", b"\xd0\xcf\x11\xe0")
 _JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 _CSV_SUFFIXES = (".csv", ".tsv")
 _DELIMITERS = ",;\t|"
@@ -42,47 +42,51 @@ _MESSAGE_BYTES_MAX = 48 * 1024 * 1024
 #: Only the node knows how long its bodies may be.
 _NO_LIMITS = NodeLimits(body_bytes=_MESSAGE_BYTES_MAX)
 #: They check the syntax without building values.
-_any_json, _message = msgspec.json.Decoder(msgspec.Raw), msgspec.json.Decoder(MessageGiven)
-_AS_IS = "or add --as-is to write its lines unchecked"
+_json_decoder, _message_decoder = msgspec.json.Decoder(msgspec.Raw), msgspec.json.Decoder(MessageRequest)
+_AS_IS_HINT = "or add --as-is to write its lines unchecked"
 
 
-def form_of(file: Path) -> Form:
+def format_from_suffix(file: Path) -> LineFormat:
     """Return what the lines of the file are by its name."""
     return "json" if file.suffix.lower() in _JSON_SUFFIXES else "bytes"
 
 
-def check(source: SourceFile, form: Form) -> Iterator[None]:
+def check(source: SourceFile, form: LineFormat) -> Iterator[None]:
     """Yield after each part of the file. Raises FileRefused."""
     with source.path.open("rb") as opened:
-        start = opened.read(_START_BYTES)
-    if why := _unreadable(source.path, start):
-        raise FileRefused(why)
+        start = opened.read(_HEAD_BYTES)
+    if reason := _unreadable_reason(source.path, start):
+        raise FileRefused(reason)
     text = start.removeprefix(codecs.BOM_UTF8)
     if form != "messages" and _is_message(text.partition(b"\n")[0]):
         line = f"the lines of {source.path} look like messages that raftq read --json-lines wrote"
         _log.warning("%s: to write them with their attributes and groups, add --json-lines", line)
     if form != "bytes":
-        if why := _one_message(source.path, start):
-            raise FileRefused(why)
+        if reason := _carriage_return_warning(source.path, start):
+            raise FileRefused(reason)
         yield from _check_json(source, text, form)
         return
     if source.path.suffix.lower() in _CSV_SUFFIXES:
         yield from _check_csv(source, start)
-    if note := _note(source.path, start) or _one_message(source.path, start):
-        _log.warning(note)
+    if warning := _encoding_warning(source.path, start) or _carriage_return_warning(source.path, start):
+        _log.warning(warning)
 
 
-def _unreadable(file: Path, start: bytes) -> str | None:
+def _unreadable_reason(file: Path, start: bytes) -> str | None:
     """Return why the file has no lines of text that a worker could read."""
-    if start.startswith(_PACKED):
-        return f"{file} is a compressed file or a workbook, not lines of text: unpack it or save it as CSV, {_AS_IS}"
-    if encoding := _utf16(start):
+    if start.startswith(_BINARY_SIGNATURES):
+        return (
+            f"{file} is a compressed file or a workbook, not lines of text: unpack it or save it as CSV, {_AS_IS_HINT}"
+        )
+    if encoding := _detect_utf16(start):
         convert = f"iconv -f {encoding} -t UTF-8 {shlex.quote(str(file))}"
-        return f"{file} is UTF-16, and its lines would be cut within a character: convert it with {convert}, {_AS_IS}"
+        return (
+            f"{file} is UTF-16, and its lines would be cut within a character: convert it with {convert}, {_AS_IS_HINT}"
+        )
     return None
 
 
-def _utf16(start: bytes) -> str | None:
+def _detect_utf16(start: bytes) -> str | None:
     """Return the name of the encoding if a file with this start is UTF-16, also without a byte-order mark."""
     if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "UTF-16"
@@ -93,7 +97,7 @@ def _utf16(start: bytes) -> str | None:
     return encoding if is_text else None
 
 
-def _note(file: Path, start: bytes) -> str | None:
+def _encoding_warning(file: Path, start: bytes) -> str | None:
     """Return a warning if programs may not read the messages as the text that the file shows."""
     if start.startswith(codecs.BOM_UTF8):
         return f"{file} begins with a byte-order mark, which becomes part of the first message"
@@ -105,7 +109,7 @@ def _note(file: Path, start: bytes) -> str | None:
     return None
 
 
-def _one_message(file: Path, start: bytes) -> str | None:
+def _carriage_return_warning(file: Path, start: bytes) -> str | None:
     """Return a warning if the line ends are those of an old Macintosh."""
     if b"\n" in start or b"\r" not in start.rstrip(b"\r"):
         return None
@@ -122,11 +126,11 @@ def is_legacy_text(start: bytes) -> bool:
     return False
 
 
-def _cuts(source: SourceFile) -> Iterator[Batch | LongLine]:
+def _iter_chunks(source: SourceFile) -> Iterator[Chunk | LongLine]:
     offset, limits = 0, Limits()
-    while cut := source.cut(offset, limits):
-        yield cut
-        offset = cut.end
+    while chunk := source.read_chunk(offset, limits):
+        yield chunk
+        offset = chunk.end
 
 
 def _is_message(line: bytes) -> bool:
@@ -137,75 +141,77 @@ def _is_message(line: bytes) -> bool:
     return True
 
 
-def _check_json(source: SourceFile, start: bytes, form: Form) -> Iterator[None]:
+def _check_json(source: SourceFile, start: bytes, form: LineFormat) -> Iterator[None]:
     file, number = source.path, 0
-    mistake = _json_mistake if form == "json" else _message_mistake
-    for cut in _cuts(source):
-        lines = _lines(source, cut, number + 1, form)
-        if not cut.offset:
+    find_error = _json_error if form == "json" else _message_error
+    for chunk in _iter_chunks(source):
+        lines = _lines_to_check(source, chunk, number + 1, form)
+        if not chunk.offset:
             lines[0] = lines[0].removeprefix(codecs.BOM_UTF8)
-        for at, line in enumerate(lines, number + 1):
-            if why := mistake(line):
-                place = f"line {at} of {file}"
-                what = why.replace("The request", place) if "The request" in why else f"{place}: {why}"
-                raise FileRefused(f"{what} {_advice(file, line, why, form)}")
+        for line_number, line in enumerate(lines, number + 1):
+            if reason := find_error(line):
+                location = f"line {line_number} of {file}"
+                description = (
+                    reason.replace("The request", location) if "The request" in reason else f"{location}: {reason}"
+                )
+                raise FileRefused(f"{description} {_advice(file, line, reason, form)}")
         number += len(lines)
         yield
     if form == "json" and number == 1 and start.startswith(b"["):
-        _log.warning("%s has one list, which becomes one message: for one per item, use %s", file, _one_a_line(file))
+        _log.warning("%s has one list, which becomes one message: for one per item, use %s", file, _jq_command(file))
 
 
-def _lines(source: SourceFile, cut: Batch | LongLine, number: int, form: Form) -> list[bytes]:
+def _lines_to_check(source: SourceFile, chunk: Chunk | LongLine, number: int, form: LineFormat) -> list[bytes]:
     """Return the lines to check, or a valid one in place of a long one that needs no check. Raises FileRefused.
 
     number: that of the first line."""
-    if isinstance(cut, Batch):
-        return cut.lines
-    place = f"line {number} of {source.path} has {cut.line_bytes:,} bytes"
+    if isinstance(chunk, Chunk):
+        return chunk.lines
+    location = f"line {number} of {source.path} has {chunk.line_bytes:,} bytes"
     if form == "json":
-        _log.warning("%s: raftq read puts it together again, but other workers get an empty message", place)
+        _log.warning("%s: raftq read puts it together again, but other workers get an empty message", location)
         return [b"null"]
-    if cut.line_bytes > _MESSAGE_BYTES_MAX:
-        raise FileRefused(f"{place}, which is more than a message can have: split it")
-    return source.whole(cut).lines
+    if chunk.line_bytes > _MESSAGE_BYTES_MAX:
+        raise FileRefused(f"{location}, which is more than a message can have: split it")
+    return source.as_chunk(chunk).lines
 
 
-def _json_mistake(line: bytes) -> str | None:
+def _json_error(line: bytes) -> str | None:
     """Return why the line is not a JSON value. A blank line is no mistake."""
     try:
         line.decode()
-        _any_json.decode(line)
+        _json_decoder.decode(line)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        return _explained(error, line)
+        return _explain_decode_error(error, line)
     return None
 
 
-def _message_mistake(line: bytes) -> str | None:
+def _message_error(line: bytes) -> str | None:
     """Return why a node would refuse the line as a message. A blank line is no mistake."""
     try:
         line.decode()
-        message_content.packed(_message.decode(line), JSON, "", _NO_LIMITS)
+        message_content.pack(_message_decoder.decode(line), JSON, "", _NO_LIMITS)
     except problems.Problem as problem:
         return problem.detail
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        return _explained(error, line, MessageGiven)
+        return _explain_decode_error(error, line, MessageRequest)
     return None
 
 
-def _explained(error: Exception, line: bytes, kind: Any = None) -> str | None:
+def _explain_decode_error(error: Exception, line: bytes, kind: Any = None) -> str | None:
     if not line.strip():
         return None
-    detail = explanations.undecodable(error, line, kind).detail
+    detail = decode_errors.decode_problem(error, line, kind).detail
     return detail.removeprefix("request: ").partition(" Send one value; several")[0]
 
 
-def _advice(file: Path, line: bytes, why: str, form: Form) -> str:
-    if "incomplete" in why or "more follows" in why:
-        return f"Each line must be one JSON value: to convert the file, use {_one_a_line(file, line)}"
-    return "Correct the file" + (f", {_AS_IS}" if form == "json" else "")
+def _advice(file: Path, line: bytes, reason: str, form: LineFormat) -> str:
+    if "incomplete" in reason or "more follows" in reason:
+        return f"Each line must be one JSON value: to convert the file, use {_jq_command(file, line)}"
+    return "Correct the file" + (f", {_AS_IS_HINT}" if form == "json" else "")
 
 
-def _one_a_line(file: Path, start: bytes = b"[") -> str:
+def _jq_command(file: Path, start: bytes = b"[") -> str:
     """Return the command that writes each item of a list, or any other value, as one line."""
     values = "'.[]'" if start.lstrip().startswith(b"[") else "."
     return f"jq -c {values} {shlex.quote(str(file))}"
@@ -215,22 +221,22 @@ def _check_csv(source: SourceFile, start: bytes) -> Iterator[None]:
     """Refuse cells that contain line ends."""
     lines = start.decode("latin-1").split("\n")
     first = next((line for line in lines if any(map(line.count, _DELIMITERS))), "")  # below a title
-    rows, done = csv.reader(_text_lines(source), delimiter=max(_DELIMITERS, key=first.count)), 0
+    rows, lines_done = csv.reader(_text_lines(source), delimiter=max(_DELIMITERS, key=first.count)), 0
     while True:
         try:
             if next(rows, None) is None:
                 return
         except csv.Error:  # a cell of more than 128 KiB
             pass
-        if rows.line_num > done + 1:
-            why = "a cell in quotes contains a line break, so its row would become several messages"
-            raise FileRefused(f"line {done + 1} of {source.path}: {why}. Remove the line break, {_AS_IS}")
-        done = rows.line_num
-        if not done % 1000:
+        if rows.line_num > lines_done + 1:
+            reason = "a cell in quotes contains a line break, so its row would become several messages"
+            raise FileRefused(f"line {lines_done + 1} of {source.path}: {reason}. Remove the line break, {_AS_IS_HINT}")
+        lines_done = rows.line_num
+        if not lines_done % 1000:
             yield
 
 
 def _text_lines(source: SourceFile) -> Iterator[str]:
-    for cut in _cuts(source):
-        for line in cut.lines if isinstance(cut, Batch) else [b""]:
+    for chunk in _iter_chunks(source):
+        for line in chunk.lines if isinstance(chunk, Chunk) else [b""]:
             yield line.decode("latin-1").replace("\r", " ")

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import click
 
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import Hints, ask, print_json, prints_json, queue_options
-from raftq.cli.groups import Group
+from raftq.cli.connection import ErrorHints, call_cluster, print_json, queue_options, wants_json
 from raftq.cli.name_arguments import queue_argument
 
-_MAY_RUN = "The worker may still be running, so the work may be done twice."
+_DUPLICATE_WORK_WARNING = "The worker may still be running, so the work may be done twice."
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq leases end jobs --worker worker-3",
         "raftq leases end jobs --group customer-4711",
@@ -41,15 +41,17 @@ def end(queue: str, ids: tuple[str, ...], group: str | None, worker: str | None,
     """
     if [bool(ids), group is not None, worker is not None].count(True) != 1:
         raise click.UsageError("add exactly one of --message, --group and --worker")
-    what = f"of the worker {worker}" if worker is not None else f"of the group {group}"
-    confirm(f"{_MAY_RUN} End the leases {f'of {len(ids):,} messages' if ids else what} in {queue}?", yes)
-    found = ask(
-        lambda client: client.end_leases(queue, ids=ids or None, group=group, worker=worker),
-        hints=Hints(unknown=f"check with raftq queues consumers {queue}"),
+    selection = f"of the worker {worker}" if worker is not None else f"of the group {group}"
+    confirm(
+        f"{_DUPLICATE_WORK_WARNING} End the leases {f'of {len(ids):,} messages' if ids else selection} in {queue}?", yes
     )
-    if prints_json():
-        print_json(found)
-    elif found.messages:
-        click.echo(f"ended the leases of {found.messages:,} messages of {queue}")
+    result = call_cluster(
+        lambda client: client.end_leases(queue, ids=ids or None, group=group, worker=worker),
+        hints=ErrorHints(unknown=f"check with raftq queues consumers {queue}"),
+    )
+    if wants_json():
+        print_json(result)
+    elif result.messages:
+        click.echo(f"ended the leases of {result.messages:,} messages of {queue}")
     else:
         click.echo(f"nothing was changed: no such message of {queue} is leased", err=True)

@@ -18,8 +18,8 @@ import click
 from raftq.cli.option_types import FOLDER
 from raftq.node import folder_lock
 from raftq.node.cluster_file import ClusterFile, LocalNode
-from raftq.node.exits import Exit, Fatal
-from raftq.node.waiting import wait_until
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.polling import wait_until
 
 WAIT_SECONDS = 60.0
 
@@ -37,7 +37,7 @@ def kill(node_id: str, data: Path) -> None:
 
     The node gets SIGKILL, and stays down until `raftq start ID` or the next `raftq up`.
     """
-    file = running_cluster(data)
+    file = require_running_cluster(data)
     with file.change() as state:
         node = state.node(node_id)
         node.kept_down, pid = True, node.pid
@@ -45,7 +45,7 @@ def kill(node_id: str, data: Path) -> None:
         click.echo(f"{node_id} was already down; to start it: raftq start {node_id} --data {shlex.quote(str(data))}")
         return
     os.kill(pid, signal.SIGKILL)
-    wait_for(lambda: node_of(file, node_id).pid is None, f"the end of {node_id}")
+    wait_or_fail(lambda: read_node(file, node_id).pid is None, f"the end of {node_id}")
     click.echo(
         f"killed {node_id} (process {pid}); to start it again: raftq start {node_id} --data {shlex.quote(str(data))}"
     )
@@ -56,18 +56,18 @@ def kill(node_id: str, data: Path) -> None:
 @data_option
 def start(node_id: str, data: Path) -> None:
     """Start a node that `raftq kill` killed."""
-    file = running_cluster(data)
+    file = require_running_cluster(data)
     with file.change() as state:
         node = state.node(node_id)
         node.kept_down, pid = False, node.pid
     if pid is not None:
         click.echo(f"{node_id} is already running (process {pid})")
         return
-    wait_for(lambda: node_of(file, node_id).pid is not None, f"raftq up to start {node_id}")
-    click.echo(f"started {node_id} (process {node_of(file, node_id).pid}), {node.api_url}")
+    wait_or_fail(lambda: read_node(file, node_id).pid is not None, f"raftq up to start {node_id}")
+    click.echo(f"started {node_id} (process {read_node(file, node_id).pid}), {node.api_url}")
 
 
-def running_cluster(data: Path) -> ClusterFile:
+def require_running_cluster(data: Path) -> ClusterFile:
     """Raises Fatal."""
     file = ClusterFile(data)
     exists = file.read() is not None
@@ -80,13 +80,13 @@ def running_cluster(data: Path) -> ClusterFile:
     return file
 
 
-def node_of(file: ClusterFile, node_id: str) -> LocalNode:
+def read_node(file: ClusterFile, node_id: str) -> LocalNode:
     state = file.read()
     assert state is not None, f"{file.path} is gone"
     return state.node(node_id)
 
 
-def wait_for(condition: Callable[[], bool], what: str) -> None:
+def wait_or_fail(condition: Callable[[], bool], what: str) -> None:
     """Raises Fatal(NOT_READY) after WAIT_SECONDS."""
     try:
         wait_until(condition, WAIT_SECONDS, what)

@@ -11,7 +11,7 @@ import signal
 import sys
 from typing import TYPE_CHECKING, NoReturn
 
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from types import FrameType
@@ -26,15 +26,15 @@ _ALTERNATIVES = {"--token": "Set RAFTQ_TOKEN or add --token-file: every user of 
 
 
 def main() -> NoReturn:
-    """Run the command line of this process, and end it with an exit code of `raftq.node.exits`."""
+    """Run the command line of this process, and end it with an exit code of `raftq.node.exit_codes`."""
     try:
         check_system()
         enable_ctrl_c()
         enable_sigterm()
-        open_streams()
+        configure_streams()
         sys.exit(run(sys.argv[1:]))
     except Fatal as error:
-        end(error.code, str(error))
+        exit_with_error(error.code, str(error))
     except KeyboardInterrupt:
         sys.exit(130)
 
@@ -42,8 +42,8 @@ def main() -> NoReturn:
 def check_system() -> None:
     """Raises Fatal if this Python or this system cannot run raftq."""
     if sys.version_info[:2] < PYTHON_MIN:
-        have = ".".join(map(str, sys.version_info[:3]))
-        raise Fatal(Exit.PYTHON_TOO_OLD, f"raftq needs Python 3.11 or newer, not {have} ({sys.executable})")
+        version = ".".join(map(str, sys.version_info[:3]))
+        raise Fatal(Exit.PYTHON_TOO_OLD, f"raftq needs Python 3.11 or newer, not {version} ({sys.executable})")
     if sys.platform not in ("linux", "darwin"):
         raise Fatal(Exit.UNSUPPORTED_SYSTEM, f"raftq runs on Linux and macOS, not {sys.platform}: use a container")
     if sys.maxsize < 2**32:
@@ -73,7 +73,7 @@ def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
     raise KeyboardInterrupt
 
 
-def open_streams() -> None:
+def configure_streams() -> None:
     """Make the standard streams usable with any locale, even if the caller closed them.
 
     A pipe or a file gets UTF-8. A terminal gets its own encoding, with escapes for characters that it lacks.
@@ -103,8 +103,10 @@ def run(arguments: list[str]) -> int:
         click.echo(error.format_message(), err=True)
         return Exit.USAGE
     except click.UsageError as error:
-        where = error.ctx.command_path if error.ctx else "raftq"
-        raise Fatal(Exit.USAGE, f"{one_line(error.format_message())}{_hint(error)} ({where} --help)") from error
+        command_path = error.ctx.command_path if error.ctx else "raftq"
+        raise Fatal(
+            Exit.USAGE, f"{one_line(error.format_message())}{_usage_hint(error)} ({command_path} --help)"
+        ) from error
     except click.ClickException as error:
         raise Fatal(Exit.UNEXPECTED, one_line(error.format_message())) from error
     except ModuleNotFoundError as error:
@@ -125,12 +127,12 @@ def run(arguments: list[str]) -> int:
         raise Fatal(Exit.FILE_REFUSED, line) from error
 
 
-def _hint(error: click.UsageError) -> str:
+def _usage_hint(error: click.UsageError) -> str:
     """Return advice about an option that does not exist, or an empty text."""
     option = getattr(error, "option_name", None)
     if option in _ALTERNATIVES:
         return f" {_ALTERNATIVES[option]}"
-    if error.ctx is None or all(each.name != "body" for each in error.ctx.command.params):
+    if error.ctx is None or all(parameter.name != "body" for parameter in error.ctx.command.params):
         return ""
     if getattr(getattr(error, "param", None), "name", None) == "body":
         return " To read it from standard input, write -"
@@ -141,6 +143,6 @@ def one_line(text: str) -> str:
     return " ".join(text.split())
 
 
-def end(code: Exit, line: str) -> NoReturn:
+def exit_with_error(code: Exit, line: str) -> NoReturn:
     sys.stderr.write(f"raftq: {line}\n")
     sys.exit(int(code))

@@ -8,8 +8,8 @@ from typing import Any
 import click
 import msgspec
 
-from raftq.cli.body_argument import as_typed, body_of, is_input
-from raftq.cli.option_types import Number, Until
+from raftq.cli.body_argument import decode_argument, is_stdin, parse_body
+from raftq.cli.option_types import DurationOrTime, Number
 from raftq.client.models import Attribute, NewMessage
 
 Command = Callable[..., Any]
@@ -29,7 +29,7 @@ _MESSAGE_OPTIONS = (
     click.option("--priority", type=Number(0, 9), default=0, help="9 is delivered first.  [0]"),
 )
 _REQUEST_OPTIONS = (
-    click.option("--delay", "delay_seconds", type=Until(0), help="Time until they are ready, or when (UTC)."),
+    click.option("--delay", "delay_seconds", type=DurationOrTime(0), help="Time until they are ready, or when (UTC)."),
     click.option(
         "--dedup-id", help="Enqueue once: within the queue's dedup window, the same id does not add another message."
     ),
@@ -42,16 +42,16 @@ _REQUEST_OPTIONS = (
     click.option(
         "--expires",
         "expires_seconds",
-        type=Until(0.001),
+        type=DurationOrTime(0.001),
         help="Time after which they are dead-lettered or discarded if they still wait, or when (UTC).",
     ),
     click.option("--request-id", help="Makes this command safe to repeat: the same id does not enqueue again."),
 )
 
 
-def messages_options(command: Command) -> Command:
+def enqueue_options(command: Command) -> Command:
     """Add BODY..., the options of `new_messages` and --request-id."""
-    return _with(
+    return _apply_options(
         command,
         click.argument("body", nargs=-1, required=True, type=click.UNPROCESSED),
         *_MESSAGE_OPTIONS,
@@ -59,12 +59,12 @@ def messages_options(command: Command) -> Command:
     )
 
 
-def message_options(command: Command) -> Command:
+def single_message_options(command: Command) -> Command:
     """Add BODY and the options of `new_message`."""
-    return _with(command, click.argument("body", type=click.UNPROCESSED), *_MESSAGE_OPTIONS)
+    return _apply_options(command, click.argument("body", type=click.UNPROCESSED), *_MESSAGE_OPTIONS)
 
 
-def _with(command: Command, *options: Callable[[Command], Command]) -> Command:
+def _apply_options(command: Command, *options: Callable[[Command], Command]) -> Command:
     for option in reversed(options):
         command = option(command)
     return command
@@ -73,15 +73,17 @@ def _with(command: Command, *options: Callable[[Command], Command]) -> Command:
 def filter_option(command: Command) -> Command:
     """Add --filter as the parameter `message_filter`."""
     text = """Only messages whose attributes match, such as '{"color": ["red", {"prefix": "dark-"}]}'.  [all]"""
-    return click.option("--filter", "message_filter", multiple=True, callback=_filter, metavar="JSON", help=text)(
+    return click.option("--filter", "message_filter", multiple=True, callback=_parse_filter, metavar="JSON", help=text)(
         command
     )
 
 
-def _filter(_context: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> dict[str, Any] | None:
-    if len(given) > 1:
+def _parse_filter(
+    _context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]
+) -> dict[str, Any] | None:
+    if len(values) > 1:
         raise click.BadParameter("""put all attributes into one filter: '{"color": ["red"], "size": ["big"]}'""")
-    text = given[0] if given else None
+    text = values[0] if values else None
     try:
         return None if text is None else msgspec.json.decode(text, type=dict[str, Any])
     except msgspec.DecodeError as error:
@@ -90,7 +92,7 @@ def _filter(_context: click.Context, _parameter: click.Parameter, given: tuple[s
 
 def new_messages(body: tuple[str, ...], **fields: Any) -> list[NewMessage]:
     """Return a message for each BODY. Raises UsageError."""
-    if sum(map(is_input, body)) > 1:
+    if sum(map(is_stdin, body)) > 1:
         raise click.UsageError("standard input is one message: write - once")
     if len(body) > 1 and (fields["dedup_id"] or fields["replace_key"]):
         raise click.UsageError("--dedup-id and --replace-key apply to one message: give one BODY")
@@ -101,50 +103,50 @@ def new_message(
     body: str, *, body_json: bool, attributes: tuple[str, ...], attribute_json: tuple[str, ...], **fields: Any
 ) -> NewMessage:
     """Raises UsageError."""
-    typed = _attributes([*map(_text_attribute, attributes), *map(_json_attribute, attribute_json)])
-    return NewMessage(body=body_of(body, is_json=body_json), attributes=typed, **fields)
+    parsed = _merge_attributes([*map(_text_attribute, attributes), *map(_json_attribute, attribute_json)])
+    return NewMessage(body=parse_body(body, is_json=body_json), attributes=parsed, **fields)
 
 
-def _attributes(pairs: list[tuple[str, Attribute]]) -> dict[str, Attribute]:
+def _merge_attributes(pairs: list[tuple[str, Attribute]]) -> dict[str, Attribute]:
     """Raises UsageError for a key with two values."""
-    found: dict[str, Attribute] = {}
+    merged: dict[str, Attribute] = {}
     for key, value in pairs:
-        if key in found and repr(found[key]) != repr(value):  # 1 == True
-            both = f"{key}={found[key]!r} and {key}={value!r}"
+        if key in merged and repr(merged[key]) != repr(value):  # 1 == True
+            both = f"{key}={merged[key]!r} and {key}={value!r}"
             raise click.UsageError(f"an attribute has one value, but there are {both}: leave one out")
-        found[key] = value
-    return found
+        merged[key] = value
+    return merged
 
 
-def request(request_id: str | None) -> dict[str, Any]:
+def request_id_kwargs(request_id: str | None) -> dict[str, Any]:
     """Return the arguments of the client's method. Without a request id, the client generates one."""
     return {} if request_id is None else {"request_id": request_id}
 
 
-def numbers_as_text(messages: Sequence[NewMessage]) -> str | None:
+def find_numeric_text_attribute(messages: Sequence[NewMessage]) -> str | None:
     """Return the first text attribute that looks like a number, as KEY=VALUE. A filter on numbers does not match it."""
     for key, value in messages[0].attributes.items():
-        if isinstance(value, str) and isinstance(_number(value), int | float):
+        if isinstance(value, str) and isinstance(_decode_scalar(value), int | float):
             return f"{key}={value}"
     return None
 
 
 def _text_attribute(text: str) -> tuple[str, Attribute]:
-    key, value = _pair("--attribute", text)
-    if isinstance(typed := as_typed(value), bytes):
+    key, value = _split_key_value("--attribute", text)
+    if isinstance(parsed := decode_argument(value), bytes):
         raise click.UsageError(f"the attribute {key} is not UTF-8")
-    return key, typed
+    return key, parsed
 
 
 def _json_attribute(text: str) -> tuple[str, Attribute]:
-    key, value = _pair("--attribute-json", text)
-    typed = _number(value)
-    if typed is None:
+    key, value = _split_key_value("--attribute-json", text)
+    parsed = _decode_scalar(value)
+    if parsed is None:
         raise click.UsageError(f"{value!r} is not a number, true or false: send text with --attribute {key}=...")
-    return key, typed
+    return key, parsed
 
 
-def _number(text: str) -> float | bool | None:
+def _decode_scalar(text: str) -> float | bool | None:
     """Decode a JSON number or truth value. Return None for anything else."""
     try:
         return msgspec.json.decode(text, type=int | float | bool)
@@ -152,7 +154,7 @@ def _number(text: str) -> float | bool | None:
         return None
 
 
-def _pair(option: str, text: str) -> tuple[str, str]:
+def _split_key_value(option: str, text: str) -> tuple[str, str]:
     key, equals, value = text.partition("=")
     if not equals:
         raise click.UsageError(f"{option} takes KEY=VALUE, not {text!r}")

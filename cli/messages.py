@@ -8,22 +8,22 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from raftq.cli import message_text, reasons
-from raftq.cli.body_argument import BodyCommand, is_input
+from raftq.cli import failure_reasons, message_output
+from raftq.cli.body_argument import BodyCommand, is_stdin
+from raftq.cli.chain_options import chain_options, next_messages
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import ask, print_json, print_result, printed_as_json, prints_json, queue_options
-from raftq.cli.found_messages import find
-from raftq.cli.groups import Group
-from raftq.cli.message_options import messages_options, new_messages, numbers_as_text, request
+from raftq.cli.connection import call_cluster, print_if_json, print_json, print_result, queue_options, wants_json
+from raftq.cli.message_options import enqueue_options, find_numeric_text_attribute, new_messages, request_id_kwargs
+from raftq.cli.message_search import find
 from raftq.cli.name_arguments import queue_argument, queue_option, topic_argument
-from raftq.cli.option_types import Duration, Number, Until
+from raftq.cli.option_types import Duration, DurationOrTime, Number
 from raftq.cli.paged_lists import Columns, print_pages
-from raftq.cli.tables import formatted, print_table, utc
-from raftq.cli.then_options import next_messages, then_options
+from raftq.cli.table_output import format_utc, format_value, print_table
 from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, MessageStory, Settled
-from raftq.client.worker.silence import hindrance, known_causes
-from raftq.node.exits import Exit, Fatal
+from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -33,7 +33,7 @@ _PAGE_MESSAGES = 500
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq messages enqueue jobs hello again --priority 5",
         "raftq messages lease jobs --max 10 --lease 60 --wait 10",
@@ -51,20 +51,20 @@ messages.add_command(find)
 
 @messages.command(cls=BodyCommand)
 @queue_argument()
-@messages_options
+@enqueue_options
 @click.option("--batch", help="The batch that they are parts of.")
-@then_options("each of them", "succeeded")
+@chain_options("each of them", "succeeded")
 @queue_options
-def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **given: Any) -> None:
+def enqueue(queue: str, request_id: str | None, then: Any, when: Any, **options: Any) -> None:
     """Enqueue messages.
 
     Either all of them are enqueued, in this order, or none. Prints their ids. The BODY `-` is standard input.
     """
-    if any(map(is_input, given["body"])) and any(is_input(body) for _, body in then):
+    if any(map(is_stdin, options["body"])) and any(is_stdin(body) for _, body in then):
         raise click.UsageError("standard input is one message: write - once")
-    made = new_messages(**given, then=next_messages(then, when, body_json=given["body_json"]))
-    enqueued = ask(lambda client: client.enqueue(queue, made, **request(request_id)))
-    if printed_as_json(enqueued):
+    outgoing = new_messages(**options, then=next_messages(then, when, body_json=options["body_json"]))
+    enqueued = call_cluster(lambda client: client.enqueue(queue, outgoing, **request_id_kwargs(request_id)))
+    if print_if_json(enqueued):
         return
     for message in enqueued.messages:
         click.echo(f"{message.id}  duplicate" if message.duplicate else message.id)
@@ -85,66 +85,66 @@ def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
     async def find(client: AsyncClient) -> tuple[list[LeasedMessage], Cause | None]:
         """Return the messages. Without any, return what keeps them from being leased."""
         leased = await client.lease(queue, max=most, lease_seconds=lease, wait_seconds=wait)
-        return leased, None if leased else hindrance(await known_causes(client, queue))
+        return leased, None if leased else blocking_cause(await known_causes(client, queue))
 
-    leased, cause = ask(find)
-    if not printed_as_json({"messages": [message_text.as_json(message) for message in leased]}):
+    leased, cause = call_cluster(find)
+    if not print_if_json({"messages": [message_output.as_json(message) for message in leased]}):
         for message in leased:
-            message_text.print_body(f"{message.receipt}  ", message.body)
+            message_output.print_body(f"{message.receipt}  ", message.body)
     if not leased:
-        why = (
+        explanation = (
             "is ready: to wait for one, add --wait 10" if cause is None else f"can be leased: {cause.text} {cause.help}"
         )
-        raise Fatal(Exit.NOT_ALL, f"no message of {queue} {why}")
+        raise Fatal(Exit.NOT_ALL, f"no message of {queue} {explanation}")
 
 
-def _receipts(command: Callable[..., Any]) -> Callable[..., Any]:
+def _receipt_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
     return queue_argument()(click.argument("receipt", nargs=-1, required=True)(command))
 
 
-def _value_option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def _json_value_option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Return an option that takes any JSON value."""
 
-    def value(_context: click.Context, _parameter: click.Parameter, given: str | None) -> Any:
+    def value(_context: click.Context, _parameter: click.Parameter, raw: str | None) -> Any:
         try:
-            return None if given is None else msgspec.json.decode(given)
+            return None if raw is None else msgspec.json.decode(raw)
         except msgspec.DecodeError as error:
-            raise click.BadParameter(f"""{given!r} is not JSON: write a text as '"{given}"'""") from error
+            raise click.BadParameter(f"""{raw!r} is not JSON: write a text as '"{raw}"'""") from error
 
     return click.option(name, metavar="JSON", callback=value, help=text)
 
 
 @messages.command()
-@_receipts
-@_value_option("--result", "What the work has returned. Queues with --result-seconds keep it.")
+@_receipt_arguments
+@_json_value_option("--result", "What the work has returned. Queues with --result-seconds keep it.")
 @queue_options
 def ack(queue: str, receipt: tuple[str, ...], result: Any) -> None:
     """Ack leased messages: their work is done."""
     results = None if result is None else [result] * len(receipt)
-    _print_results(ask(lambda client: client.ack(queue, receipt, results=results)))
+    _print_results(call_cluster(lambda client: client.ack(queue, receipt, results=results)))
 
 
 @messages.command()
-@_receipts
-@click.option("--delay", type=Until(0), help="Time until they are ready again, or when (UTC).")
+@_receipt_arguments
+@click.option("--delay", type=DurationOrTime(0), help="Time until they are ready again, or when (UTC).")
 @click.option("--reason", help="Why the work failed. The messages show it until they fail again.")
 @queue_options
 def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str | None) -> None:
     """Return leased messages to the queue and count a failure."""
-    _print_results(ask(lambda client: client.nack(queue, receipt, delay_seconds=delay, reason=reason)))
+    _print_results(call_cluster(lambda client: client.nack(queue, receipt, delay_seconds=delay, reason=reason)))
 
 
 @messages.command()
-@_receipts
-@click.option("--delay", type=Until(0), help="Time until they are ready again, or when (UTC).")
+@_receipt_arguments
+@click.option("--delay", type=DurationOrTime(0), help="Time until they are ready again, or when (UTC).")
 @queue_options
 def release(queue: str, receipt: tuple[str, ...], delay: float | None) -> None:
     """Return leased messages to the queue without counting a failure."""
-    _print_results(ask(lambda client: client.release(queue, receipt, delay_seconds=delay)))
+    _print_results(call_cluster(lambda client: client.release(queue, receipt, delay_seconds=delay)))
 
 
 @messages.command()
-@_receipts
+@_receipt_arguments
 @click.option("--reason", help="Text to keep with the dead letter.")
 @queue_options
 def reject(queue: str, receipt: tuple[str, ...], reason: str | None) -> None:
@@ -152,22 +152,22 @@ def reject(queue: str, receipt: tuple[str, ...], reason: str | None) -> None:
 
     Without a dead-letter queue they are discarded.
     """
-    _print_results(ask(lambda client: client.reject(queue, receipt, reason=reason)))
+    _print_results(call_cluster(lambda client: client.reject(queue, receipt, reason=reason)))
 
 
 @messages.command()
-@_receipts
+@_receipt_arguments
 @click.option("--lease", type=Duration(0.001), help="New length of the lease, from now.  [default: the queue's]")
-@_value_option("--progress", "How far the work is. The messages show it.")
+@_json_value_option("--progress", "How far the work is. The messages show it.")
 @queue_options
 def extend(queue: str, receipt: tuple[str, ...], lease: float | None, progress: Any) -> None:
     """Extend the leases of messages, and learn which were cancelled."""
     options = {"lease_seconds": lease, "progress": progress}
-    _print_results(ask(lambda client: client.extend(queue, receipt, **options)))
+    _print_results(call_cluster(lambda client: client.extend(queue, receipt, **options)))
 
 
 def _print_results(results: Sequence[Settled]) -> None:
-    if not printed_as_json({"results": results}):
+    if not print_if_json({"results": results}):
         for result in results:
             click.echo(f"{result.receipt}  {'cancelled: stop its work' if result.cancelled else result.status}")
     gone = sum(result.status != "done" for result in results)
@@ -178,20 +178,20 @@ def _print_results(results: Sequence[Settled]) -> None:
 
 @messages.command(cls=BodyCommand)
 @topic_argument()
-@messages_options
+@enqueue_options
 @queue_options
-def publish(topic: str, request_id: str | None, **given: Any) -> None:
+def publish(topic: str, request_id: str | None, **options: Any) -> None:
     """Enqueue messages into every queue that is subscribed to a topic.
 
     Each message goes to the queues whose filter matches it: to all of them or to none. Prints their number for each
     message. The BODY `-` is standard input.
     """
-    made = new_messages(**given)
-    published = ask(lambda client: client.publish(topic, made, **request(request_id)))
-    if (text := numbers_as_text(made)) and not any(message.queues for message in published.messages):
+    outgoing = new_messages(**options)
+    published = call_cluster(lambda client: client.publish(topic, outgoing, **request_id_kwargs(request_id)))
+    if (text := find_numeric_text_attribute(outgoing)) and not any(message.queues for message in published.messages):
         hint = f"{text} is text, which a filter on numbers does not match: send a number with --attribute-json {text}"
         click.echo(f"raftq: {hint}", err=True)
-    if printed_as_json(published):
+    if print_if_json(published):
         return
     for message in published.messages:
         duplicates = f", {message.duplicates} already had it" if message.duplicates else ""
@@ -209,15 +209,17 @@ def peek(queue: str, state: str, limit: int, text: str | None, reason: str | Non
     """Show the next messages of a queue without leasing them."""
 
     async def run(client: AsyncClient) -> None:
-        found = _peeked(client, queue, limit, {"state": state, "text": text, "reason": reason})
-        if not await print_pages(found, "messages", _columns, message_text.as_json):
-            wanted = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
-            click.echo(f"no message of {queue} {' and '.join(filter(None, wanted))}", err=True)
+        pages = _peek_pages(client, queue, limit, {"state": state, "text": text, "reason": reason})
+        if not await print_pages(pages, "messages", _columns, message_output.as_json):
+            criteria = [f"is {state}", text and f"has the text {text}", reason and f"failed with {reason}"]
+            click.echo(f"no message of {queue} {' and '.join(filter(None, criteria))}", err=True)
 
-    ask(run)
+    call_cluster(run)
 
 
-async def _peeked(client: AsyncClient, queue: str, limit: int, search: dict[str, Any]) -> AsyncIterator[list[Message]]:
+async def _peek_pages(
+    client: AsyncClient, queue: str, limit: int, search: dict[str, Any]
+) -> AsyncIterator[list[Message]]:
     cursor: str | None = None
     while limit:
         page = await client.peek(queue, limit=min(_PAGE_MESSAGES, limit), cursor=cursor, **search)
@@ -228,7 +230,7 @@ async def _peeked(client: AsyncClient, queue: str, limit: int, search: dict[str,
             return
 
 
-def _reason(message: Message) -> str | None:
+def _failure_reason(message: Message) -> str | None:
     """Return why a dead letter was rejected, or else why the message failed last."""
     dead = message.dead_letter
     if dead is not None and (message.nack_reason is None or dead.reason.startswith("rejected: ")):
@@ -242,9 +244,9 @@ def _columns(first: Sequence[Message]) -> Columns:
     head = "id", "enqueued", "failures", *(["reason"] if has_reasons else []), "body"
 
     def row(message: Message) -> tuple[str, ...]:
-        reason = message_text.printable(_reason(message) or "-")
-        first = message.id, utc(message.enqueued_at_ms), str(message.failures)
-        return *first, *([reason] if has_reasons else []), message_text.one_line(message.body)
+        reason = message_output.escape_unprintable(_failure_reason(message) or "-")
+        first = message.id, format_utc(message.enqueued_at_ms), str(message.failures)
+        return *first, *([reason] if has_reasons else []), message_output.one_line(message.body)
 
     return Columns(head, row)
 
@@ -259,66 +261,72 @@ def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
 
     For several messages, it shows a line for each. A queue keeps how its messages ended if it has --result-seconds."""
     if len(message_id) > 1:
-        _print_jobs(ask(lambda client: client.jobs(queue, message_id, wait_seconds=wait)))
+        _print_jobs(call_cluster(lambda client: client.jobs(queue, message_id, wait_seconds=wait)))
     else:
-        _show(queue, message_id[0], wait)
+        _show_message(queue, message_id[0], wait)
 
 
 def _print_jobs(jobs: Sequence[Job]) -> None:
-    as_json = [_ended_as_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
-    if printed_as_json({"jobs": as_json}):
+    as_json = [_outcome_json(job) if job.has_ended else {"id": job.id, "state": job.state} for job in jobs]
+    if print_if_json({"jobs": as_json}):
         return
     rows = [
-        (job.id, job.state, message_text.one_line(job.result) if job.state == "acked" else job.reason or "-")
+        (job.id, job.state, message_output.one_line(job.result) if job.state == "acked" else job.reason or "-")
         for job in jobs
     ]
     print_table([("id", "state", "result or reason"), *rows], head=True)
 
 
-def _show(queue: str, message_id: str, wait: float) -> None:
+def _show_message(queue: str, message_id: str, wait: float) -> None:
     async def find(client: AsyncClient) -> tuple[Job, Message | None, MessageStory | None]:
-        story: MessageStory | None
+        history: MessageStory | None
         try:
             job = await client.job(queue, message_id, wait_seconds=wait)
-            story = await _story(client, message_id)
+            history = await _fetch_history(client, message_id)
         except NotFound:  # it may be in another queue
-            story = await client.story(message_id)
-            job = await client.job(story.queue, story.now_id)
+            history = await client.story(message_id)
+            job = await client.job(history.queue, history.now_id)
         if job.has_ended:
-            return job, None, story
+            return job, None, history
         try:
-            return job, await client.message(queue, message_id), story
+            return job, await client.message(queue, message_id), history
         except NotFound:  # it was redriven, and has another id
-            return job, job, story
+            return job, job, history
 
-    job, found, story = ask(find)
-    if found is None:
-        _print_ended(job, story)
+    job, message, history = call_cluster(find)
+    if message is None:
+        _print_outcome(job, history)
         return
-    more = {"progress": job.progress, "cancelled": job.cancelled, "story": story}
-    if printed_as_json(message_text.as_json(found) | more):
+    extra = {"progress": job.progress, "cancelled": job.cancelled, "story": history}
+    if print_if_json(message_output.as_json(message) | extra):
         return
-    _print_headline(story)
+    _print_headline(history)
     fields = "id", "state", "group", "priority", "deliveries", "failures"
-    rows = [(name, formatted(getattr(found, name))) for name in fields]
-    rows += [("failed with", found.nack_reason or "-")]
-    rows += [("enqueued", utc(found.enqueued_at_ms)), ("due", utc(found.due_ms))]
-    rows += [("leased by", found.worker or "-"), ("leased", utc(found.leased_at_ms))]
-    rows += [("progress", "-" if job.progress is None else message_text.one_line(job.progress))]
+    rows = [(name, format_value(getattr(message, name))) for name in fields]
+    rows += [("failed with", message.nack_reason or "-")]
+    rows += [("enqueued", format_utc(message.enqueued_at_ms)), ("due", format_utc(message.due_ms))]
+    rows += [("leased by", message.worker or "-"), ("leased", format_utc(message.leased_at_ms))]
+    rows += [("progress", "-" if job.progress is None else message_output.one_line(job.progress))]
     rows += [("cancelled", "its worker will stop")] if job.cancelled else []
-    rows += [(f"attribute {name}", formatted(value)) for name, value in found.attributes.items()]
-    if (dead := found.dead_letter) is not None:
+    rows += [(f"attribute {name}", format_value(value)) for name, value in message.attributes.items()]
+    if (dead := message.dead_letter) is not None:
         rows += [
             ("dead letter of", f"{dead.queue} {dead.id}"),
             ("reason", dead.reason),
-            ("dead-lettered", utc(dead.dead_at_ms)),
+            ("dead-lettered", format_utc(dead.dead_at_ms)),
         ]
-    print_table([(message_text.printable(name), message_text.printable(value)) for name, value in rows if value != "-"])
-    _print_events(story)
-    message_text.print_body("\n", found.body)
+    print_table(
+        [
+            (message_output.escape_unprintable(name), message_output.escape_unprintable(value))
+            for name, value in rows
+            if value != "-"
+        ]
+    )
+    _print_events(history)
+    message_output.print_body("\n", message.body)
 
 
-async def _story(client: AsyncClient, message_id: str) -> MessageStory | None:
+async def _fetch_history(client: AsyncClient, message_id: str) -> MessageStory | None:
     """Return None if an older node leads, or the message has left meanwhile."""
     try:
         return await client.story(message_id)
@@ -326,40 +334,40 @@ async def _story(client: AsyncClient, message_id: str) -> MessageStory | None:
         return None
 
 
-def _print_headline(story: MessageStory | None) -> None:
-    if story is not None:
-        click.secho(f"{message_text.printable(story.text)}\n", bold=True)
+def _print_headline(history: MessageStory | None) -> None:
+    if history is not None:
+        click.secho(f"{message_output.escape_unprintable(history.text)}\n", bold=True)
 
 
-def _print_events(story: MessageStory | None) -> None:
+def _print_events(history: MessageStory | None) -> None:
     """Print whole lines, also on a narrow terminal: an error matters to its end."""
-    if story is None:
+    if history is None:
         return
     click.echo()
-    if story.earlier_attempts:
-        click.echo(f"({story.earlier_attempts:,} earlier attempts are not kept)")
-    width = max(len(event.queue) for event in story.events)
-    for event in story.events:
-        click.echo(f"{utc(event.at_ms)}  {event.queue:{width}}  {message_text.printable(event.text)}")
+    if history.earlier_attempts:
+        click.echo(f"({history.earlier_attempts:,} earlier attempts are not kept)")
+    width = max(len(event.queue) for event in history.events)
+    for event in history.events:
+        click.echo(f"{format_utc(event.at_ms)}  {event.queue:{width}}  {message_output.escape_unprintable(event.text)}")
 
 
-def _ended_as_json(job: Job) -> dict[str, Any]:
-    ended = {"id": job.id, "state": job.state, "ended_at_ms": job.ended_at_ms}
+def _outcome_json(job: Job) -> dict[str, Any]:
+    common = {"id": job.id, "state": job.state, "ended_at_ms": job.ended_at_ms}
     dead = {"reason": job.reason, "nack_reason": job.nack_reason}
-    return ended | ({"result": job.result} if job.state == "acked" else dead)
+    return common | ({"result": job.result} if job.state == "acked" else dead)
 
 
-def _print_ended(job: Job, story: MessageStory | None) -> None:
-    if prints_json():
-        print_json(_ended_as_json(job) | {"story": story})
+def _print_outcome(job: Job, history: MessageStory | None) -> None:
+    if wants_json():
+        print_json(_outcome_json(job) | {"story": history})
         return
-    _print_headline(story)
-    rows = [("id", job.id), ("state", job.state), ("ended", utc(job.ended_at_ms))]
+    _print_headline(history)
+    rows = [("id", job.id), ("state", job.state), ("ended", format_utc(job.ended_at_ms))]
     rows += [("reason", job.reason or "-"), ("failed with", job.nack_reason or "-")]
-    print_table([(name, message_text.printable(value)) for name, value in rows if value != "-"])
-    _print_events(story)
+    print_table([(name, message_output.escape_unprintable(value)) for name, value in rows if value != "-"])
+    _print_events(history)
     if job.result is not None:
-        message_text.print_body("\n", job.result)
+        message_output.print_body("\n", job.result)
 
 
 @messages.command()
@@ -370,8 +378,8 @@ def _print_ended(job: Job, story: MessageStory | None) -> None:
 def cancel(queue: str, message_id: str, yes: bool) -> None:
     """Remove a message that waits, or tell the worker of a leased one to stop."""
     confirm(f"Cancel the message {message_id} of {queue}?", yes)
-    is_removed = ask(lambda client: client.cancel_message(queue, message_id))
-    if not printed_as_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
+    is_removed = call_cluster(lambda client: client.cancel_message(queue, message_id))
+    if not print_if_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
         click.echo(
             f"removed {message_id}" if is_removed else f"{message_id} is leased: its worker will be told to stop"
         )
@@ -392,21 +400,25 @@ def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: boo
         return
     confirm(f"Delete the message {', '.join(message_id)} of {queue}?", yes)
     if len(message_id) > 1:
-        _print_managed(ask(lambda client: client.delete_messages(queue, message_id)))
+        _print_bulk_results(call_cluster(lambda client: client.delete_messages(queue, message_id)))
         return
-    ask(lambda client: client.delete_message(queue, message_id[0]))
+    call_cluster(lambda client: client.delete_message(queue, message_id[0]))
     print_result({"id": message_id[0]}, f"deleted {message_id[0]}")
 
 
 def _delete_failed(queue: str, reason: str, yes: bool) -> None:
     """Delete all messages that failed for this reason."""
-    found = ask(lambda client: reasons.find(client, queue, reason))
-    if count := sum(map(len, found)):
-        confirm(f"Delete {count:,} messages of {queue} that failed with {message_text.printable(reason)}?", yes)
-    changed = ask(lambda client: reasons.change(client, queue, found, "delete"))
-    print_result({"deleted": changed.done, "left": changed.stays}, f"deleted {changed.done:,}")
-    if changed.stays:
-        raise Fatal(Exit.NOT_ALL, f"{changed.stays:,} of {count:,} messages were not deleted: {changed.why}")
+    id_pages = call_cluster(lambda client: failure_reasons.find_by_reason(client, queue, reason))
+    if count := sum(map(len, id_pages)):
+        confirm(
+            f"Delete {count:,} messages of {queue} that failed with {message_output.escape_unprintable(reason)}?", yes
+        )
+    changed = call_cluster(lambda client: failure_reasons.delete_or_redrive(client, queue, id_pages, "delete"))
+    print_result({"deleted": changed.done, "left": changed.unchanged}, f"deleted {changed.done:,}")
+    if changed.unchanged:
+        raise Fatal(
+            Exit.NOT_ALL, f"{changed.unchanged:,} of {count:,} messages were not deleted: {changed.explanation}"
+        )
 
 
 @messages.command()
@@ -415,7 +427,7 @@ def _delete_failed(queue: str, reason: str, yes: bool) -> None:
 @queue_options
 def ready(queue: str, message_id: tuple[str, ...]) -> None:
     """Make delayed messages ready now."""
-    _print_managed(ask(lambda client: client.make_ready(queue, message_id)))
+    _print_bulk_results(call_cluster(lambda client: client.make_ready(queue, message_id)))
 
 
 @messages.command()
@@ -425,13 +437,13 @@ def ready(queue: str, message_id: tuple[str, ...]) -> None:
 @queue_options
 def redrive(queue: str, message_id: tuple[str, ...], to: str | None) -> None:
     """Move chosen dead letters back. For all of a queue, see raftq queues redrive."""
-    _print_managed(ask(lambda client: client.redrive_messages(queue, message_id, to=to)))
+    _print_bulk_results(call_cluster(lambda client: client.redrive_messages(queue, message_id, to=to)))
 
 
-def _print_managed(results: Sequence[Managed]) -> None:
-    if not printed_as_json({"results": results}):
+def _print_bulk_results(results: Sequence[Managed]) -> None:
+    if not print_if_json({"results": results}):
         for result in results:
             click.echo(f"{result.id}  {result.status}")
-    if left := sum(result.status != "done" for result in results):
-        why = reasons.why_unchanged(result.status for result in results)
-        raise Fatal(Exit.NOT_ALL, f"{left} of {len(results)} messages were not changed: {why}")
+    if unchanged := sum(result.status != "done" for result in results):
+        explanation = failure_reasons.describe_unchanged(result.status for result in results)
+        raise Fatal(Exit.NOT_ALL, f"{unchanged} of {len(results)} messages were not changed: {explanation}")

@@ -13,13 +13,13 @@ from urllib.parse import urlencode
 import click
 import msgspec
 
-from raftq.cli.connection import access, urls
-from raftq.node import probe
-from raftq.node.exits import Fatal
+from raftq.cli.connection import resolve_credentials, resolve_urls
+from raftq.node import http_probe
+from raftq.node.exit_codes import Fatal
 
 NAMES_MAX = 100
 #: How long to wait for one node, and the maximum number of nodes asked.
-_WAIT_SECONDS = 0.5
+_TIMEOUT_SECONDS = 0.5
 _NODES_MAX = 3
 
 Argument = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -50,26 +50,26 @@ def topic_option(*flags: str, **options: Any) -> Argument:
 
 
 def _completer(kind: str) -> Callable[[click.Context, click.Parameter, str], list[str]]:
-    def complete(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+    def complete(context: click.Context, _parameter: click.Parameter, prefix: str) -> list[str]:
         with context.scope(cleanup=False):
             try:
-                return _names(kind, begun, context.meta.get("raftq.namespace"))
+                return _fetch_names(kind, prefix, context.meta.get("raftq.namespace"))
             except (Fatal, ValueError):  # an invalid token or file: the command itself will report it
                 return []
 
     return complete
 
 
-def _names(kind: str, prefix: str, namespace: str | None) -> list[str]:
+def _fetch_names(kind: str, prefix: str, namespace: str | None) -> list[str]:
     query = urlencode({"prefix": prefix, "limit": NAMES_MAX, "consistency": "stale"})
     headers = {} if namespace is None else {"Raftq-Namespace": namespace}
-    credentials = access()
-    for node in urls(secure=any(credentials))[:_NODES_MAX]:
+    credentials = resolve_credentials()
+    for node in resolve_urls(secure=any(credentials))[:_NODES_MAX]:
         try:
-            answer = probe.ask(
-                "GET", f"{node}/v1/{kind}?{query}", seconds=_WAIT_SECONDS, access=credentials, headers=headers
+            response = http_probe.request(
+                "GET", f"{node}/v1/{kind}?{query}", seconds=_TIMEOUT_SECONDS, credentials=credentials, headers=headers
             )
-            return [found["name"] for found in answer.json()[kind]] if answer.status == 200 else []
+            return [item["name"] for item in response.json()[kind]] if response.status == 200 else []
         except (OSError, msgspec.DecodeError):
             continue
     return []

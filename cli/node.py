@@ -15,7 +15,7 @@ import click
 from raftq.cli.option_types import PATH
 from raftq.node import config_sources, config_table
 from raftq.node.config import Config
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 
 def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -27,10 +27,10 @@ def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
     )
 
 
-def config(config_file: Path | None, flags: dict[str, str | None]) -> Config:
+def load_config(config_file: Path | None, flags: dict[str, str | None]) -> Config:
     """Raises Fatal(CONFIG)."""
-    given = {name: value for name, value in flags.items() if value is not None}
-    return config_sources.load(given, os.environ, config_file)
+    overrides = {name: value for name, value in flags.items() if value is not None}
+    return config_sources.load(overrides, os.environ, config_file)
 
 
 def _option(row: config_table.Row) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -40,11 +40,11 @@ def _option(row: config_table.Row) -> Callable[[Callable[..., Any]], Callable[..
     default = "  [required]" if row.required else f"  [{row.default}]" if row.default else ""
     option = partial(click.option, flag, row.name, metavar=_metavar(row), help=f"{text}{default}")
     # Given once for each member, only the last one would count, and a node could start a cluster of its own.
-    return option(multiple=True, callback=_joined) if row.name == "members" else option()
+    return option(multiple=True, callback=_join_values) if row.name == "members" else option()
 
 
-def _joined(_context: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> str | None:
-    return ",".join(given) if given else None
+def _join_values(_context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]) -> str | None:
+    return ",".join(values) if values else None
 
 
 def _metavar(row: config_table.Row) -> str:
@@ -52,7 +52,7 @@ def _metavar(row: config_table.Row) -> str:
 
 
 @contextmanager
-def without(*packages: str) -> Iterator[None]:
+def hide_packages(*packages: str) -> Iterator[None]:
     """Let imports in the block fail for these packages.
 
     structlog and pysyncobj import them wherever they are installed, for parts that no node uses: 5 MiB of memory."""
@@ -73,11 +73,11 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
 
     A flag overrides an environment variable, such as RAFTQ_NODE_ID for --node-id. A variable overrides --config.
     """
-    read = config(config_file, flags)
-    with without("rich", "cryptography"):
+    node_config = load_config(config_file, flags)
+    with hide_packages("rich", "cryptography"):
         from raftq.node import main  # slow to import, so wrong settings are reported first
 
-    return main.run(read, until_stdin_closes=until_stdin_closes)
+    return main.run(node_config, until_stdin_closes=until_stdin_closes)
 
 
 @click.command()
@@ -88,13 +88,17 @@ def doctor(config_file: Path | None, **flags: str | None) -> None:
     Give it the flags of `raftq node`. It ends with exit code 10 if the node would refuse to start. It does not look at
     the data folder, so the node may run meanwhile.
     """
-    from raftq.node import doctor as checks
-    from raftq.node import exposure, security  # slow to import
+    from raftq.node import network_exposure, security  # slow to import
+    from raftq.node import startup_checks as checks
 
-    read = config(config_file, flags)
-    if (refusal := exposure.refusal(read)) is not None:
+    node_config = load_config(config_file, flags)
+    if (refusal := network_exposure.refusal_reason(node_config)) is not None:
         raise Fatal(Exit.CONFIG, refusal)
-    sides = security.load(read).sides
-    of_certificates = [warned.line for side in sides for warned in side.warnings()]
-    found = [*checks.unreachable(read), *exposure.warnings(read), *of_certificates]
-    click.echo("\n".join(found) or "nothing is wrong")
+    certificate_sets = security.load(node_config).certificate_sets
+    certificate_warnings = [warning.line for certificates in certificate_sets for warning in certificates.warnings()]
+    problems = [
+        *checks.reachability_warnings(node_config),
+        *network_exposure.warnings(node_config),
+        *certificate_warnings,
+    ]
+    click.echo("\n".join(problems) or "nothing is wrong")

@@ -10,12 +10,12 @@ from typing import Any
 
 import click
 
-from raftq import files, units
+from raftq import text_files, units
 
 #: Forms that `moment_of` reads, for errors.
 TIME_FORMS = "tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"
 
-_MOMENT = re.compile(
+_DATE_TIME = re.compile(
     r"(today|tomorrow|\d{4}-\d\d-\d\d)(?:(?: +|T)(\d?\d:\d\d(?::\d\d)?)(?: *(Z|UTC|[+-]\d\d:?\d\d))?)?",
     re.IGNORECASE | re.ASCII,
 )
@@ -26,14 +26,14 @@ class Number(click.IntRange):
     """A whole number."""
 
     #: Raises ValueError.
-    read: Callable[[Any], int] = staticmethod(units.whole)
+    parse: Callable[[Any], int] = staticmethod(units.integer)
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
         return "NUMBER"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
         try:
-            return int(super().convert(self.read(value), param, ctx))
+            return int(super().convert(self.parse(value), param, ctx))
         except ValueError as error:
             self.fail(str(error), param, ctx)
 
@@ -58,17 +58,17 @@ class Duration(click.FloatRange):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
-            found = units.seconds(value)
+            seconds = units.seconds(value)
         except ValueError as error:
             self.fail(str(error), param, ctx)
-        if self.min is not None and found < self.min:
+        if self.min is not None and seconds < self.min:
             self.fail(f"{value} is too short: give {self.min:g} seconds or more", param, ctx)
-        if self.max is not None and found > self.max:
+        if self.max is not None and seconds > self.max:
             self.fail(f"{value} is too long: give {self.max:g} seconds or less", param, ctx)
-        return float(super().convert(found, param, ctx))
+        return float(super().convert(seconds, param, ctx))
 
 
-class Until(Duration):
+class DurationOrTime(Duration):
     """A duration, or the time when it ends, such as tomorrow or 2026-12-24 18:00."""
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
@@ -77,16 +77,16 @@ class Until(Duration):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         now = datetime.now(UTC)
         try:
-            moment = moment_of(value, now) if isinstance(value, str) else None
-            found = units.seconds(value) if moment is None else (moment - now).total_seconds()
+            timestamp = parse_date_time(value, now) if isinstance(value, str) else None
+            seconds = units.seconds(value) if timestamp is None else (timestamp - now).total_seconds()
         except ValueError as error:
             self.fail(f"{error}; or a time, as {TIME_FORMS}", param, ctx)
-        if moment is not None and found <= 0:
+        if timestamp is not None and seconds <= 0:
             self.fail(f"{value!r} has passed: it is {now:%Y-%m-%d %H:%M} UTC", param, ctx)
-        return super().convert(found, param, ctx)
+        return super().convert(seconds, param, ctx)
 
 
-class Past(click.DateTime):
+class PastTime(click.DateTime):
     """A time that has passed: 14:00, today 14:00, 2026-12-24 18:00, or a duration before now."""
 
     name = "time"
@@ -100,22 +100,22 @@ class Past(click.DateTime):
         now = datetime.now(UTC)
         try:
             if _TIME_OF_DAY.fullmatch(value):
-                moment = moment_of(f"today {value}", now) or now
-                return moment if moment <= now else moment - timedelta(days=1)
-            return moment_of(value, now) or now - timedelta(seconds=units.seconds(value.removesuffix(" ago")))
+                timestamp = parse_date_time(f"today {value}", now) or now
+                return timestamp if timestamp <= now else timestamp - timedelta(days=1)
+            return parse_date_time(value, now) or now - timedelta(seconds=units.seconds(value.removesuffix(" ago")))
         except (ValueError, OverflowError) as error:
             self.fail(f"{error}; or a time, as 14:00, {TIME_FORMS}", param, ctx)
 
 
-class PeriodEnd(Past):
-    """The end of a period. A time of day is returned without a date, which `period_end` chooses."""
+class PeriodEnd(PastTime):
+    """The end of a period. A time of day is returned without a date, which `resolve_period_end` chooses."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        moment = super().convert(value, param, ctx)
-        return moment.timetz() if isinstance(value, str) and _TIME_OF_DAY.fullmatch(value) else moment
+        timestamp = super().convert(value, param, ctx)
+        return timestamp.timetz() if isinstance(value, str) and _TIME_OF_DAY.fullmatch(value) else timestamp
 
 
-def period_end(end: datetime | time, start: datetime | None, now: datetime) -> datetime:
+def resolve_period_end(end: datetime | time, start: datetime | None, now: datetime) -> datetime:
     """Return when a period ends. A time of day means today, unless the period started within the last 24 hours: then it
     means the first such time after the start, if that is today or at most 12 hours ahead."""
     if isinstance(end, datetime):
@@ -128,14 +128,14 @@ def period_end(end: datetime | time, start: datetime | None, now: datetime) -> d
     return today + day if today < start and today + day <= now + day / 2 else today
 
 
-def moment_of(text: str, now: datetime) -> datetime | None:
+def parse_date_time(text: str, now: datetime) -> datetime | None:
     """Return the time in `tomorrow`, `2026-12-24` or `2026-12-24 18:00+01:00`, or None for a text that names no day.
 
     A day without a time begins at 0:00. Raises ValueError for a day or a time that does not exist."""
-    found = _MOMENT.fullmatch(" ".join(text.split()))
-    if found is None:
+    matched = _DATE_TIME.fullmatch(" ".join(text.split()))
+    if matched is None:
         return None
-    day, clock, zone = found[1].lower(), found[2] or "0:00", (found[3] or "Z").upper()
+    day, clock, zone = matched[1].lower(), matched[2] or "0:00", (matched[3] or "Z").upper()
     if day in ("today", "tomorrow"):
         day = f"{now.astimezone(UTC) + timedelta(days=day == 'tomorrow'):%Y-%m-%d}"
     hours, _, rest = clock.partition(":")
@@ -149,7 +149,7 @@ class Size(Number):
     """Bytes, or text like 16MB or 16MiB."""
 
     name = "size"
-    read = staticmethod(units.size)
+    parse = staticmethod(units.size)
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
         return "SIZE"
@@ -161,7 +161,7 @@ class _Path(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "-" and not self.allow_dash:
             self.fail("- stands for standard input or output, which this command does not use: name a file", param, ctx)
-        return super().convert(files.path(value) if isinstance(value, str) else value, param, ctx)
+        return super().convert(text_files.expand_path(value) if isinstance(value, str) else value, param, ctx)
 
 
 PATH = _Path(path_type=Path)

@@ -7,19 +7,19 @@ import threading
 
 import click
 
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.connection import namespace_option
-from raftq.cli.groups import Group
-from raftq.cli.outbox_option import VARIABLE, outbox_option, usable
-from raftq.cli.worker import log, name_cluster
+from raftq.cli.outbox_option import OUTBOX_VARIABLE, outbox_option, url_errors_as_fatal
+from raftq.cli.worker import export_cluster_environment, setup_logging
 from raftq.client.sync import Client
-from raftq.node.exits import Exit, Fatal
-from raftq.outbox import databases
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.outbox import table_discovery
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 from raftq.outbox.schema import statements
-from raftq.outbox.sending import PATIENCE, Relay
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq outbox sql",
         "raftq outbox relay --outbox postgresql://shop@db/shop",
@@ -50,16 +50,16 @@ def relay(outbox: str | None) -> None:
     relay has no codec: to encrypt bodies, call raftq.outbox.relay with the worker of a program.
     """
     if not outbox:
-        raise Fatal(Exit.USAGE, f"name the database: add --outbox URL, or set {VARIABLE}")
-    with usable():
-        table = databases.table(outbox)
-    log("text")
-    name_cluster()
+        raise Fatal(Exit.USAGE, f"name the database: add --outbox URL, or set {OUTBOX_VARIABLE}")
+    with url_errors_as_fatal():
+        table = table_discovery.open_outbox(outbox)
+    setup_logging("text")
+    export_cluster_environment()
     stopped = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stopped.set())
-    with Client(patience=PATIENCE) as client:
-        sending = Relay(table, client)
-        sending.start()
+    with Client(patience=CLIENT_TIMEOUTS) as client:
+        outbox_relay = Relay(table, client)
+        outbox_relay.start()
         stopped.wait()
-        sending.stop()
+        outbox_relay.stop()

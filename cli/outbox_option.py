@@ -8,27 +8,27 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.worker.worker import Worker
 
 #: Every user of the machine can read a command line, and so a password in it.
-VARIABLE = "RAFTQ_OUTBOX"
+OUTBOX_VARIABLE = "RAFTQ_OUTBOX"
 
 
 def outbox_option(command: Callable[..., Any]) -> Callable[..., Any]:
     return click.option(
         "--outbox",
         metavar="URL",
-        envvar=VARIABLE,
+        envvar=OUTBOX_VARIABLE,
         show_envvar=True,
         help="Send the messages and Django tasks in the outbox of this database, such as postgresql://host/name.",
     )(command)
 
 
 @contextmanager
-def usable() -> Iterator[None]:
+def url_errors_as_fatal() -> Iterator[None]:
     """Raises Fatal for an invalid URL, and if its driver is missing."""
     try:
         yield
@@ -36,8 +36,8 @@ def usable() -> Iterator[None]:
         raise Fatal(Exit.USAGE, str(error)) from None  # its cause may show the password
 
 
-def relay_with(worker: Worker, url: str) -> None:
+def attach_relay(worker: Worker, url: str) -> None:
     from raftq import outbox
 
-    with usable():
+    with url_errors_as_fatal():
         outbox.relay(worker, url)

@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 
 import click
 
-from raftq.cli.connection import ask, prints_json
-from raftq.cli.tables import Table
-from raftq.client.bodies import json_encoded
+from raftq.cli.connection import call_cluster, wants_json
+from raftq.cli.table_output import Table
+from raftq.client.body_encoding import encode_json
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -23,7 +23,7 @@ _PAGE_ITEMS = 500
 class Columns(NamedTuple):
     """Columns of a printed list."""
 
-    head: tuple[str, ...]
+    header: tuple[str, ...]
     row: Callable[[Any], tuple[str, ...]]
 
 
@@ -34,18 +34,20 @@ def print_list(kind: str, prefix: str, columns: Columns, if_empty: str, **query:
     """
 
     async def run(client: AsyncClient) -> None:
-        if not await print_pages(pages(client, kind, prefix, **query), kind, lambda _: columns):
+        if not await print_pages(fetch_pages(client, kind, prefix, **query), kind, lambda _: columns):
             click.echo(if_empty, err=True)
 
-    ask(run)
+    call_cluster(run)
 
 
-async def pages(client: AsyncClient, kind: str, prefix: str = "", **query: str) -> AsyncIterator[list[dict[str, Any]]]:
+async def fetch_pages(
+    client: AsyncClient, kind: str, prefix: str = "", **query: str
+) -> AsyncIterator[list[dict[str, Any]]]:
     cursor: str | None = None
     while True:
         parameters = {"limit": _PAGE_ITEMS, "prefix": prefix, "cursor": cursor, **query}
-        given = {name: value for name, value in parameters.items() if value}
-        page = await client.read(f"/v1/{kind}?{urlencode(given)}", dict[str, Any])
+        present = {name: value for name, value in parameters.items() if value}
+        page = await client.read(f"/v1/{kind}?{urlencode(present)}", dict[str, Any])
         yield page[kind]
         cursor = page["cursor"]
         if cursor is None:
@@ -53,9 +55,9 @@ async def pages(client: AsyncClient, kind: str, prefix: str = "", **query: str) 
 
 
 async def print_pages(
-    found: AsyncIterator[Sequence[T]],
+    pages: AsyncIterator[Sequence[T]],
     name: str,
-    columns_of: Callable[[Sequence[T]], Columns],
+    make_columns: Callable[[Sequence[T]], Columns],
     to_json: Callable[[T], Any] = lambda item: item,
 ) -> bool:
     """Print the items as a table, or as one JSON document `{name: [...]}`. Return False if there is nothing to show.
@@ -64,19 +66,19 @@ async def print_pages(
     to_json: returns the value to encode for an item.
     """
     columns: Columns | None = None
-    if prints_json():
+    if wants_json():
         click.echo(f'{{"{name}":[', nl=False)
-    async for page in found:
+    async for page in pages:
         if not page:
             continue
         is_first = columns is None
         if columns is None:
-            columns = columns_of(page)
-            table = Table(columns.head)
-        if prints_json():
-            click.echo((b"" if is_first else b",") + b",".join(json_encoded(to_json(item)) for item in page), nl=False)
+            columns = make_columns(page)
+            table = Table(columns.header)
+        if wants_json():
+            click.echo((b"" if is_first else b",") + b",".join(encode_json(to_json(item)) for item in page), nl=False)
         else:
             table.add([columns.row(item) for item in page])
-    if prints_json():
+    if wants_json():
         click.echo("]}")
-    return prints_json() or columns is not None
+    return wants_json() or columns is not None

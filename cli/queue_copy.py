@@ -17,16 +17,16 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from raftq.api.http import names
-from raftq.api.routes.queues import described
+from raftq.api.http import identifiers
+from raftq.api.routes.queues import queue_response
 from raftq.client.errors import Forbidden, NotFound, Refused
 from raftq.client.models import NewMessage, NextMessage
-from raftq.queues import packing
-from raftq.queues.commands import InBatch, Later
+from raftq.queues import message_format
+from raftq.queues.commands import FollowUp, InBatch
 from raftq.queues.features import message_options
-from raftq.queues.features.batches.then import SentWhen
-from raftq.queues.features.copies import MessageCopy, QueueCopy, SubscriptionCopy
-from raftq.queues.features.expirations import Expires
+from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.queue_export import MessageCopy, QueueCopy, SubscriptionCopy
 from raftq.queues.reads import END
 from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 #: Messages in one request, including those of `then`, and their size.
-_PAGE: Final = 500
+_PAGE_MESSAGES: Final = 500
 _PAGE_BYTES: Final = 256 * 1024
 #: The cluster remembers a request for this time.
 _REQUEST_SECONDS: Final = 3_600.0
@@ -105,9 +105,9 @@ class QueueCopier:
         self._keeps_partitions = self._keeps_dedup_ids = self._keeps_replace_keys = True
         self._is_target_partitioned = source.info.partitions is not None
         #: Queue or partition -> its number.
-        self._numbers: dict[str, str] = {}
+        self._queue_numbers: dict[str, str] = {}
         #: Number of a queue or partition -> sequence number of its next message before this copy added any.
-        self._first_new: dict[int, int] = {}
+        self._first_new_sequence: dict[int, int] = {}
 
     async def create(self) -> None:
         """Copy into a queue that does not exist."""
@@ -115,29 +115,29 @@ class QueueCopier:
         # A queue can hold more than its limits allow: dead letters ignore them, and they may have been lowered.
         count = info.ready + info.delayed + info.leased
         needed = {"max_messages": count, "max_bytes": info.bytes + count * _SENDER_BYTES}
-        later = {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
-        await self._client.define_queue(self._target, settings | dict.fromkeys(later))
+        deferred_limits = {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
+        await self._client.define_queue(self._target, settings | dict.fromkeys(deferred_limits))
         if self._source.is_paused_by_operator:
             await self._client.pause(self._target)
-        await self._fill()
-        if later:
-            await self._client.change_queue(self._target, later)
+        await self._copy_content()
+        if deferred_limits:
+            await self._client.change_queue(self._target, deferred_limits)
 
     async def add(self) -> None:
         """Copy into a queue that exists. It keeps its settings and its messages."""
         settings, stats = self._settings(), await self._client.stats(self._target)
-        found = await self._client.read(f"/v1/queues/{self._target}", dict[str, Any])
+        existing = await self._client.read(f"/v1/queues/{self._target}", dict[str, Any])
         for name, value in settings.items():
-            if found.get(name) != value:
+            if existing.get(name) != value:
                 self.report.leave_out("setting", detail=f"{name} was {msgspec.json.encode(value).decode()}")
-        self._keeps_partitions = found.get("partitions") == settings["partitions"]
-        self._is_target_partitioned = found.get("partitions") is not None
+        self._keeps_partitions = existing.get("partitions") == settings["partitions"]
+        self._is_target_partitioned = existing.get("partitions") is not None
         self._keeps_dedup_ids = not stats["totals"]["enqueued"]  # a purge keeps the ids of the purged messages
         self._keeps_replace_keys = not stats["ready"] + stats["delayed"] + stats["leased"]
-        for partition in range(found.get("partitions") or 1):
-            await self._number_of(partition)  # sets `_first_new`
-        await self._fill()
-        if not self._first_new:  # the token may not read messages, so only the counter shows how many are new
+        for partition in range(existing.get("partitions") or 1):
+            await self._target_queue_number(partition)  # sets `_first_new`
+        await self._copy_content()
+        if not self._first_new_sequence:  # the token may not read messages, so only the counter shows how many are new
             added = (await self._client.stats(self._target))["totals"]["enqueued"] - stats["totals"]["enqueued"]
             repeated = max(self.report.messages - max(added, 0), 0)
             self.report.messages -= repeated
@@ -145,15 +145,15 @@ class QueueCopier:
 
     def _settings(self) -> dict[str, Any]:
         info = self._source.info
-        settings: dict[str, Any] = msgspec.to_builtins(described("", info.settings, info.options, info.partitions))
+        settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
         del settings["name"]
         return settings | {"lease_seconds": max(settings["lease_seconds"], 0.001)}  # only SQS can set 0
 
-    async def _fill(self) -> None:
+    async def _copy_content(self) -> None:
         source, report = self._source, self.report
-        await self._copy_notes()
+        await self._copy_metadata()
         position = 0
-        for page in _pages(source.messages):
+        for page in _paginate(source.messages):
             await self._send(page, f"restore-{self._source_id}-{source.info.number}-{position}")
             position += len(page)
         for subscription in source.subscriptions:  # last, so that new messages come after the copied ones
@@ -164,50 +164,50 @@ class QueueCopier:
         if source.info.enqueued:
             report.leave_out("counters", detail=f"enqueued was {source.info.enqueued:,}, acked {source.info.acked:,}")
 
-    async def _copy_notes(self) -> None:
-        notes = self._source.notes
-        if not notes:
+    async def _copy_metadata(self) -> None:
+        metadata = self._source.notes
+        if not metadata:
             return
         try:
-            found = await self._client.initialize_notes(self._target, notes)
+            stored = await self._client.initialize_notes(self._target, metadata)
         except NotFound:
-            self.report.leave_out("note", len(notes), detail="they need version 0.5.0 on the nodes")
+            self.report.leave_out("note", len(metadata), detail="they need version 0.5.0 on the nodes")
             return
-        for name, text in notes.items():
-            if found.get(name) != text:
+        for name, text in metadata.items():
+            if stored.get(name) != text:
                 self.report.leave_out("note", detail=f"{name} was {text}, the existing queue keeps its own")
 
     async def _subscribe(self, subscription: SubscriptionCopy) -> None:
-        topic, queue = names.queue_name(subscription.topic), names.queue_name(subscription.queue)
-        why = ""
+        topic, queue = identifiers.queue_name(subscription.topic), identifiers.queue_name(subscription.queue)
+        reason = ""
         try:
-            if self._target != names.queue_name(self._source.info.key):
-                why = f"a queue with another name is not subscribed. Its filter was {subscription.filter.decode()}"
-            elif any(one["queue"] == queue for one in await self._client.subscriptions(topic)):
+            if self._target != identifiers.queue_name(self._source.info.key):
+                reason = f"a queue with another name is not subscribed. Its filter was {subscription.filter.decode()}"
+            elif any(item["queue"] == queue for item in await self._client.subscriptions(topic)):
                 return
             elif subscription.notes:
-                why = "subscribe the queue again with an SNS client"
+                reason = "subscribe the queue again with an SNS client"
             else:
                 await self._client.subscribe(topic, queue, msgspec.json.decode(subscription.filter))
         except NotFound:
-            why = "the topic does not exist"
+            reason = "the topic does not exist"
         except Forbidden as error:
-            why = error.detail
-        if why:
-            self.report.leave_out("subscription", detail=f"{topic}: {why}")
+            reason = error.detail
+        if reason:
+            self.report.leave_out("subscription", detail=f"{topic}: {reason}")
         else:
             self.report.subscribed.append(topic)
 
     async def _send(self, page: Sequence[MessageCopy], request_id: str) -> None:
         """Enqueue the messages of one partition. One that the cluster refuses does not stop the others."""
-        for one in page:
-            if one.obsolete is not None:
-                self.report.leave_out(one.obsolete)
-        if await self._enqueue([one for one in page if one.obsolete is None], request_id) is None:
+        for item in page:
+            if item.obsolete is not None:
+                self.report.leave_out(item.obsolete)
+        if await self._enqueue([item for item in page if item.obsolete is None], request_id) is None:
             return
-        for at, one in enumerate(page):
-            if one.obsolete is None and (error := await self._enqueue([one], f"{request_id}-{at}")) is not None:
-                message_id = names.message_id(one.queue_number, one.message.priority, one.message.number)
+        for index, item in enumerate(page):
+            if item.obsolete is None and (error := await self._enqueue([item], f"{request_id}-{index}")) is not None:
+                message_id = identifiers.message_id(item.queue_number, item.message.priority, item.message.number)
                 self.report.leave_out("refused", detail=f"{message_id}: {error.detail}")
 
     async def _enqueue(self, copies: Sequence[MessageCopy], request_id: str) -> Refused | None:
@@ -216,16 +216,16 @@ class QueueCopier:
             return None
         partition = copies[0].partition if self._keeps_partitions else None
         queue = self._target if partition is None else f"{self._target}.{partition}"
-        request_id = f"{request_id}-{await self._number_of(partition)}"
-        messages = [self._message(one) for one in copies]
+        request_id = f"{request_id}-{await self._target_queue_number(partition)}"
+        messages = [self._new_message(item) for item in copies]
         try:
             sent = await self._client.enqueue(queue, messages, request_id=request_id, request_seconds=_REQUEST_SECONDS)
         except Refused as error:
             if error.status not in _BAD_CONTENT:
                 raise
             return error
-        duplicates = sum([one.duplicate for one in sent.messages])
-        repeated = sum([not one.duplicate and self._existed_before(one.id) for one in sent.messages])
+        duplicates = sum([item.duplicate for item in sent.messages])
+        repeated = sum([not item.duplicate and self._existed_before(item.id) for item in sent.messages])
         self.report.messages += len(sent.messages) - duplicates - repeated
         self.report.restored_before += repeated
         self.report.leave_out("duplicate", duplicates)
@@ -238,32 +238,32 @@ class QueueCopier:
 
     def _existed_before(self, message_id: str) -> bool:
         """The response to a repeated request has the ids from the first time."""
-        place = names.parse_message_id(message_id)
-        return place is not None and place[2] < self._first_new.get(place[0], 0)
+        parsed_id = identifiers.parse_message_id(message_id)
+        return parsed_id is not None and parsed_id[2] < self._first_new_sequence.get(parsed_id[0], 0)
 
-    async def _number_of(self, partition: int | None) -> str:
+    async def _target_queue_number(self, partition: int | None) -> str:
         """Return the number of the target or of its partition, which a purge changes. A purge keeps request ids, so
         the requests of an earlier copy would count as done. Empty if the token may not read messages."""
         queue = f"{self._target}.{partition or 0}" if self._is_target_partitioned else self._target
-        if queue not in self._numbers:
-            self._numbers[queue] = ""
+        if queue not in self._queue_numbers:
+            self._queue_numbers[queue] = ""
             with suppress(Forbidden):
                 page = await self._client.peek(queue, state="any", limit=1, cursor=END)
                 number, _, next_message = (page.cursor or "").partition("-")
-                self._numbers[queue] = number
+                self._queue_numbers[queue] = number
                 if next_message.isdecimal():
-                    self._first_new[int(number)] = int(next_message)
-        return self._numbers[queue]
+                    self._first_new_sequence[int(number)] = int(next_message)
+        return self._queue_numbers[queue]
 
-    def _message(self, copy: MessageCopy) -> NewMessage:
+    def _new_message(self, copy: MessageCopy) -> NewMessage:
         due_ms = None if copy.blocks_group else copy.message.due_ms
         # A held id cannot stem from a message that is gone. A longer id than clients can send was made by a node.
         keeps_id = self._keeps_dedup_ids or copy.dedup_until is not None
         keeps_id = keeps_id and len((copy.dedup_id or "").encode()) <= ID_BYTES_MAX
         # The copy is an ordinary message, so a handler of dead letters that acks it would continue its chain.
-        is_dead_letter = packing.extension_of(copy.message.data).dead is not None
+        is_dead_letter = message_format.extension_of(copy.message.data).dead is not None
         return NewMessage(
-            **_content(copy.message.data),
+            **_content_fields(copy.message.data),
             priority=copy.message.priority,
             delay_seconds=None if due_ms else 0.0,
             eta=datetime.fromtimestamp(due_ms / 1000, UTC) if due_ms else None,
@@ -271,14 +271,14 @@ class QueueCopier:
             dedup_until=copy.dedup_until,
             replace_key=copy.replace_key if self._keeps_replace_keys else None,
             expires_seconds=None if copy.expires_ms is None else max(copy.expires_ms / 1000 - time.time(), 0.001),
-            then=[_next_message(later) for later in ([] if is_dead_letter else copy.then)],
+            then=[_next_message(follow_up) for follow_up in ([] if is_dead_letter else copy.then)],
         )
 
 
-def _content(data: bytes) -> dict[str, Any]:
+def _content_fields(data: bytes) -> dict[str, Any]:
     """Return the fields of a new message that has the content of a packed one."""
-    content = packing.unpack_message(data)
-    is_text = content.kind != packing.BINARY
+    content = message_format.unpack_message(data)
+    is_text = content.kind != message_format.BINARY
     return {
         "body": content.body.decode() if is_text else content.body,
         "encoding": "json" if is_text else None,
@@ -287,30 +287,30 @@ def _content(data: bytes) -> dict[str, Any]:
     }
 
 
-def _next_message(later: Later) -> NextMessage:
-    part = later.part
-    fields = _content(packing.unpack(part.blob)[0])
-    if later.takes_result:
+def _next_message(follow_up: FollowUp) -> NextMessage:
+    part = follow_up.part
+    fields = _content_fields(message_format.unpack(part.blob)[0])
+    if follow_up.takes_result:
         del fields["body"], fields["encoding"]
-    for option in map(message_options.decode, later.options):
+    for option in map(message_options.decode, follow_up.options):
         if isinstance(option, InBatch):
-            fields["then"] = [_next_message(one) for one in option.then]
+            fields["then"] = [_next_message(item) for item in option.then]
         elif isinstance(option, Expires):
             fields["expires_seconds"] = option.after_ms / 1000
-        elif isinstance(option, SentWhen):
+        elif isinstance(option, SendCondition):
             fields["when"] = option.when
     return NextMessage(
         **fields,
-        queue=names.queue_name(later.queue),
+        queue=identifiers.queue_name(follow_up.queue),
         priority=part.priority,
         delay_seconds=None if part.delay_ms is None else part.delay_ms / 1000,
-        takes_result=later.takes_result,
+        takes_result=follow_up.takes_result,
     )
 
 
-def _chain_options(then: Sequence[Later]) -> Iterator[InBatch]:
+def _chain_options(then: Sequence[FollowUp]) -> Iterator[InBatch]:
     """Yield the option of each following message, at any depth, that has a batch or a `then` of its own."""
-    for option in [message_options.decode(raw) for later in then for raw in later.options]:
+    for option in [message_options.decode(raw) for follow_up in then for raw in follow_up.options]:
         if isinstance(option, InBatch):
             yield option
             yield from _chain_options(option.then)
@@ -318,7 +318,7 @@ def _chain_options(then: Sequence[Later]) -> Iterator[InBatch]:
 
 def _losses(copy: MessageCopy, sent: NewMessage) -> dict[str, int]:
     """Return how often each kind of `LEFT_OUT` applies to a message that was copied."""
-    message, extension = copy.message, packing.extension_of(copy.message.data)
+    message, extension = copy.message, message_format.extension_of(copy.message.data)
     return {
         "lease": message.state == "leased",
         "attempts": bool(message.deliveries or message.nack_reason or extension.redriven or message.state == "leased"),
@@ -333,17 +333,17 @@ def _losses(copy: MessageCopy, sent: NewMessage) -> dict[str, int]:
     }
 
 
-def _pages(messages: Iterable[MessageCopy]) -> Iterator[list[MessageCopy]]:
+def _paginate(messages: Iterable[MessageCopy]) -> Iterator[list[MessageCopy]]:
     """Divide the messages into requests, each for one partition. The pages do not depend on the time or the target."""
     page: list[MessageCopy] = []
     count = size = 0
-    for one in messages:
-        more = 1 + len(one.then) + sum([len(option.then) for option in _chain_options(one.then)])
-        if page and (count + more > _PAGE or size >= _PAGE_BYTES or one.partition != page[0].partition):
+    for item in messages:
+        added = 1 + len(item.then) + sum([len(option.then) for option in _chain_options(item.then)])
+        if page and (count + added > _PAGE_MESSAGES or size >= _PAGE_BYTES or item.partition != page[0].partition):
             yield page
             page, count, size = [], 0, 0
-        page.append(one)
-        count += more
-        size += len(one.message.data) + (len(msgspec.msgpack.encode(one.then)) if one.then else 0)
+        page.append(item)
+        count += added
+        size += len(item.message.data) + (len(msgspec.msgpack.encode(item.then)) if item.then else 0)
     if page:
         yield page

@@ -7,29 +7,37 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import Hints, ask, print_json, print_result, printed_as_json, prints_json, queue_options
-from raftq.cli.groups import Group
-from raftq.cli.message_text import printable
+from raftq.cli.connection import (
+    ErrorHints,
+    call_cluster,
+    print_if_json,
+    print_json,
+    print_result,
+    queue_options,
+    wants_json,
+)
+from raftq.cli.message_output import escape_unprintable
 from raftq.cli.name_arguments import queue_argument
 from raftq.cli.option_types import Number
 from raftq.cli.paged_lists import Columns, print_list
+from raftq.cli.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.redrive import redrive
-from raftq.cli.settings_options import given, settings_options
 from raftq.cli.stats import QUEUE_COLUMNS, queue_counts
-from raftq.cli.tables import formatted, print_table, utc
-from raftq.client.checks import queue_name
+from raftq.cli.table_output import format_utc, format_value, print_table
 from raftq.client.errors import NotFound
-from raftq.node.exits import Exit, Fatal
+from raftq.client.validation import queue_name
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-_HINTS = Hints(unknown="check with raftq queues show")
+_HINTS = ErrorHints(unknown="check with raftq queues show")
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq queues list",
         "raftq queues create jobs --dead-letter-queue dead --max-failures 5 --backoff 1:2:60",
@@ -60,7 +68,7 @@ def list_all(prefix: str) -> None:
 @queue_options
 def show(queue: str) -> None:
     """Show the settings of a queue. For its counts, see raftq stats."""
-    _say(ask(lambda client: client.read(_path(queue), dict[str, Any])))
+    _print_settings(call_cluster(lambda client: client.read(_queue_path(queue), dict[str, Any])))
 
 
 @queues.command()
@@ -68,19 +76,19 @@ def show(queue: str) -> None:
 @queue_options
 def consumers(queue: str) -> None:
     """Show which workers lease messages of a queue."""
-    found = ask(lambda client: client.consumers(queue))
-    if printed_as_json({"consumers": found}):
+    workers = call_cluster(lambda client: client.consumers(queue))
+    if print_if_json({"consumers": workers}):
         return
     rows = [
         (
-            one.worker,
-            f"{one.leased:,}",
-            "yes" if one.waiting else "no",
-            utc(one.asked_at_ms),
-            f"{one.holds:,}",
-            "" if one.holds_since_ms is None else utc(one.holds_since_ms),
+            item.worker,
+            f"{item.leased:,}",
+            "yes" if item.waiting else "no",
+            format_utc(item.asked_at_ms),
+            f"{item.holds:,}",
+            "" if item.holds_since_ms is None else format_utc(item.holds_since_ms),
         )
-        for one in found
+        for item in workers
     ]
     print_table([("worker", "leased", "waits now", "last request", "holds now", "since"), *rows])
 
@@ -90,13 +98,16 @@ def consumers(queue: str) -> None:
 @queue_options
 def producers(queue: str | None) -> None:
     """Show which programs enqueued messages in the last hour, the most busy one first."""
-    found = ask(lambda client: client.producers(queue))
-    if printed_as_json(found):
+    response = call_cluster(lambda client: client.producers(queue))
+    if print_if_json(response):
         return
-    rows = [(f"{one.messages:,}", one.queue, printable(one.worker), one.token or "-") for one in found.producers]
+    rows = [
+        (f"{item.messages:,}", item.queue, escape_unprintable(item.worker), item.token or "-")
+        for item in response.producers
+    ]
     print_table([("messages", "queue", "program", "token"), *rows])
-    if found.silent_nodes:
-        click.echo(f"messages through {', '.join(found.silent_nodes)} are missing: no answer", err=True)
+    if response.silent_nodes:
+        click.echo(f"messages through {', '.join(response.silent_nodes)} are missing: no answer", err=True)
 
 
 @queues.command()
@@ -107,20 +118,20 @@ def groups(queue: str) -> None:
 
     For each group key: its messages, since when the next one waits, and which worker holds the first one.
     """
-    found = ask(lambda client: client.groups(queue))
-    if prints_json():
-        print_json({"groups": found})
-    elif found:
+    queue_groups = call_cluster(lambda client: client.groups(queue))
+    if wants_json():
+        print_json({"groups": queue_groups})
+    elif queue_groups:
         rows = [
             (
-                printable(one.group),
-                *(f"{count:,}" for count in (one.ready, one.blocked, one.leased, one.delayed)),
-                "" if one.oldest_ready_ms is None else utc(one.oldest_ready_ms),
-                one.message or "",
-                printable(one.worker or ""),
-                "" if one.leased_at_ms is None else utc(one.leased_at_ms),
+                escape_unprintable(item.group),
+                *(f"{count:,}" for count in (item.ready, item.blocked, item.leased, item.delayed)),
+                "" if item.oldest_ready_ms is None else format_utc(item.oldest_ready_ms),
+                item.message or "",
+                escape_unprintable(item.worker or ""),
+                "" if item.leased_at_ms is None else format_utc(item.leased_at_ms),
             )
-            for one in found
+            for item in queue_groups
         ]
         counts = ("ready", "blocked", "leased", "delayed")
         print_table([("group", *counts, "waits since", "first", "worker", "since"), *rows], head=True)
@@ -136,19 +147,19 @@ def groups(queue: str) -> None:
 @queue_options
 def create(queue: str, partitions: int | None, if_missing: bool, **settings: Any) -> None:
     """Create a queue with these settings."""
-    path = _path(queue)
-    wanted = given(settings | {"partitions": partitions})
+    path = _queue_path(queue)
+    requested = to_api_settings(settings | {"partitions": partitions})
 
     async def make(client: AsyncClient) -> Mapping[str, Any]:
         try:
-            found = await client.read(path, dict[str, Any])
+            existing = await client.read(path, dict[str, Any])
         except NotFound:
-            return await client.define_queue(queue, wanted, if_missing=True)
+            return await client.define_queue(queue, requested, if_missing=True)
         if not if_missing:
             raise Fatal(Exit.REFUSED, f"{queue} already exists: change it with raftq queues set")
-        return found
+        return existing
 
-    _say(ask(make, hints=_HINTS))
+    _print_settings(call_cluster(make, hints=_HINTS))
 
 
 @queues.command("set")
@@ -160,10 +171,10 @@ def change(queue: str, **settings: Any) -> None:
 
     Other settings keep their values. The value `default` restores the default of a setting.
     """
-    changes = given(settings)
+    changes = to_api_settings(settings)
     if not changes:
         raise click.UsageError("add a setting to change, such as --lease-seconds 60")
-    _say(ask(lambda client: client.change_queue(queue, changes), hints=_HINTS))
+    _print_settings(call_cluster(lambda client: client.change_queue(queue, changes), hints=_HINTS))
 
 
 @queues.command()
@@ -171,7 +182,7 @@ def change(queue: str, **settings: Any) -> None:
 @queue_options
 def pause(queue: str) -> None:
     """Pause a queue: it accepts messages, but none can be leased."""
-    print_result(ask(lambda client: client.pause(queue), hints=_HINTS), f"{queue} is paused")
+    print_result(call_cluster(lambda client: client.pause(queue), hints=_HINTS), f"{queue} is paused")
 
 
 @queues.command()
@@ -179,7 +190,7 @@ def pause(queue: str) -> None:
 @queue_options
 def resume(queue: str) -> None:
     """Resume a paused queue."""
-    print_result(ask(lambda client: client.resume(queue), hints=_HINTS), f"{queue} is not paused")
+    print_result(call_cluster(lambda client: client.resume(queue), hints=_HINTS), f"{queue} is not paused")
 
 
 queues.add_command(redrive)
@@ -192,7 +203,7 @@ queues.add_command(redrive)
 def purge(queue: str, yes: bool) -> None:
     """Delete all messages of a queue, including leased and delayed ones."""
     confirm(f"Permanently delete all messages of {queue}?", yes)
-    count = ask(lambda client: client.purge_queue(queue), hints=Hints(unknown="check with raftq stats"))
+    count = call_cluster(lambda client: client.purge_queue(queue), hints=ErrorHints(unknown="check with raftq stats"))
     print_result({"messages": count}, f"deleted {count:,} messages of {queue}")
 
 
@@ -203,17 +214,17 @@ def purge(queue: str, yes: bool) -> None:
 def delete(queue: str, yes: bool) -> None:
     """Delete a queue with its messages."""
     confirm(f"Permanently delete {queue} and all of its messages?", yes)
-    ask(lambda client: client.delete_queue(queue), hints=Hints(unknown="check with raftq queues list"))
+    call_cluster(lambda client: client.delete_queue(queue), hints=ErrorHints(unknown="check with raftq queues list"))
     print_result({"name": queue}, f"deleted {queue}")
 
 
-def _path(queue: str) -> str:
+def _queue_path(queue: str) -> str:
     try:
         return f"/v1/queues/{queue_name(queue)}"
     except ValueError as error:
         raise Fatal(Exit.USAGE, str(error)) from error
 
 
-def _say(settings: Mapping[str, Any]) -> None:
-    if not printed_as_json(settings):
-        print_table([(name, formatted(value)) for name, value in settings.items()])
+def _print_settings(settings: Mapping[str, Any]) -> None:
+    if not print_if_json(settings):
+        print_table([(name, format_value(value)) for name, value in settings.items()])

@@ -10,16 +10,16 @@ from pathlib import Path
 
 import click
 
-from raftq.cli.backup_age import data_warning
+from raftq.cli.backup_age import data_age_warning
 from raftq.cli.option_types import FOLDER
-from raftq.cli.tables import print_table
+from raftq.cli.table_output import print_table
 from raftq.node import config_sources, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
-from raftq.node.recovery import Found
+from raftq.node.recovery import FolderSummary
 
-_DANGER = """
+_DATA_LOSS_WARNING = """
 This turns {node} into a new cluster of one node. It cannot be undone. Do it only if a majority of the nodes is
 permanently lost: their disks are gone, not only their processes or the network.
   - Acknowledged changes that are only in the logs of the lost nodes are lost.
@@ -56,85 +56,87 @@ def recover(
     if look:
         if data is not None or not folders:
             raise click.UsageError("--look takes the data folders to compare, without --data")
-        _compare(folders)
+        _compare_folders(folders)
         return
     if data is None or folders:
         raise click.UsageError("add --data FOLDER, the data folder of the node to recover, or --look FOLDER ...")
     if peer_address is not None:
-        config_sources.checked("peer_address", peer_address, "--peer-address")
-    new_id = config_sources.checked("cluster_id", cluster_id or f"recovered-{uuid.uuid4().hex[:8]}", "--cluster-id")
+        config_sources.parse_setting("peer_address", peer_address, "--peer-address")
+    new_id = config_sources.parse_setting(
+        "cluster_id", cluster_id or f"recovered-{uuid.uuid4().hex[:8]}", "--cluster-id"
+    )
     local = _LocalCluster(data)
     try:
         _recover(data, new_id, peer_address or local.peer_address, yes)
-        local.keep_alone(new_id)
+        local.make_single_node(new_id)
     finally:
         local.unlock()
     click.echo(local.next_steps(new_id))
 
 
 def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -> None:
-    found = recovery.look(data)
-    node = found.identity.node_id
-    _show([found])
-    if found.damage:
-        raise Fatal(Exit.DAMAGED, found.damage)
-    click.echo(data_warning("folder", found.changed_ms))
+    summary = recovery.inspect_folder(data)
+    node = summary.identity.node_id
+    _print_folders([summary])
+    if summary.damage:
+        raise Fatal(Exit.DAMAGED, summary.damage)
+    click.echo(data_age_warning("folder", summary.changed_ms))
     if not yes:
-        click.echo(_DANGER.format(node=node, applied=found.committed_index))
+        click.echo(_DATA_LOSS_WARNING.format(node=node, applied=summary.committed_index))
         try:
-            answer = click.prompt(f"Type {node} to continue", default="", show_default=False)
+            typed_name = click.prompt(f"Type {node} to continue", default="", show_default=False)
         except click.Abort as error:
             if sys.stdin.isatty():  # Ctrl-C
                 raise
             click.echo()
             raise Fatal(Exit.USAGE, "cannot ask for confirmation without a terminal: add --yes") from error
-        if answer != node:
+        if typed_name != node:
             raise Fatal(Exit.USAGE, "nothing was changed")
     recovery.recover(data, cluster_id, peer_address, time.time_ns() // 1_000_000)
     click.echo(f"{node} is now the only node of the new cluster {cluster_id}")
 
 
-def _compare(folders: tuple[Path, ...]) -> None:
+def _compare_folders(folders: tuple[Path, ...]) -> None:
     """Show all folders that can be read. Then raise Fatal if another is not the folder of a stopped node."""
-    found, lines, refusals = list[Found](), list[str](), list[Fatal]()
+    summaries, lines, refusals = list[FolderSummary](), list[str](), list[Fatal]()
     for folder in folders:
         try:
-            found.append(recovery.look(folder))
+            summaries.append(recovery.inspect_folder(folder))
         except Fatal as refusal:
             if refusal.code is Exit.DAMAGED:
                 lines.append(str(refusal))
             else:
                 refusals.append(refusal)
-    if found:
-        _show(found)
+    if summaries:
+        _print_folders(summaries)
     for line in lines:
         click.echo(line)
     if refusals:
         raise refusals[0]
-    if len({each.identity.cluster_id for each in found}) > 1:
+    if len({summary.identity.cluster_id for summary in summaries}) > 1:
         raise Fatal(Exit.USAGE, "these folders belong to different clusters: name only those of one cluster")
-    usable = [each for each in found if not each.objection]
+    usable = [summary for summary in summaries if not summary.unusable_reason]
     if usable and len(folders) > 1:
-        best = max(usable, key=lambda each: each.place)
+        best = max(usable, key=lambda summary: summary.last_log_position)
         click.echo(f"{best.identity.node_id} has the longest log: raftq recover --data {shlex.quote(str(best.folder))}")
 
 
-def _show(found: list[Found]) -> None:
+def _print_folders(summaries: list[FolderSummary]) -> None:
     rows: list[tuple[str, ...]] = [
         ("folder", "node", "cluster", "starts", "term", "last entry", "its term", "committed", "usable")
     ]
-    for each in found:
-        owner = each.identity
-        numbers = (owner.boot, each.term, each.last_index, each.last_term, each.committed_index)
+    for summary in summaries:
+        owner = summary.identity
+        numbers = (owner.boot, summary.term, summary.last_index, summary.last_term, summary.committed_index)
         text = [f"{number:,}" for number in numbers]
-        usable = f"no: {each.objection}" if each.objection else "yes"
-        rows.append((str(each.folder), owner.node_id, owner.cluster_id, *text, usable))
+        usable = f"no: {summary.unusable_reason}" if summary.unusable_reason else "yes"
+        rows.append((str(summary.folder), owner.node_id, owner.cluster_id, *text, usable))
     print_table(rows)
-    for each in found:
-        if each.damage:
-            click.echo(each.damage)
-        if each.torn is not None:
-            path, offset = each.torn
+    for summary in summaries:
+        if summary.damage:
+            click.echo(summary.damage)
+        if summary.torn is not None:
+            path, offset = summary.torn
             click.echo(f"{path} ends with an incomplete record at byte {offset}, which does not count")
 
 
@@ -157,7 +159,7 @@ class _LocalCluster:
     def peer_address(self) -> str | None:
         return self._node.peer_address if self._node else None
 
-    def keep_alone(self, cluster_id: str) -> None:
+    def make_single_node(self, cluster_id: str) -> None:
         if self._node is not None:
             self._file.create(LocalClusterState(cluster_id, [self._node], self._secure))
 

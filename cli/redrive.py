@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli import reasons, skipped_messages
-from raftq.cli.connection import Hints, after_a_change, ask, printed_as_json, queue_options
+from raftq.cli import failure_reasons, redrive_skip_reasons
+from raftq.cli.connection import ErrorHints, after_partial_change, call_cluster, print_if_json, queue_options
 from raftq.cli.message_options import filter_option
 from raftq.cli.name_arguments import queue_argument, queue_option
 from raftq.cli.option_types import Number
-from raftq.cli.progress import bar
+from raftq.cli.progress import progress_bar
 from raftq.client.models import Redrive
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -58,51 +58,51 @@ def redrive(
     if reason is not None and (rate or max_redrives or status or cancel or not wait):
         raise click.UsageError("--reason can be combined only with --to, --filter and --limit")
 
-    why_skipped: list[str] = []
+    skip_reasons: list[str] = []
     not_ready = 0
     is_reason_unmatched = False
 
     async def run(client: AsyncClient) -> Redrive:
         nonlocal not_ready, is_reason_unmatched
         if reason is not None:
-            found = await reasons.find(client, queue, reason, limit, message_filter)
-            is_reason_unmatched = not found
-            moved, skipped, why = await reasons.change(client, queue, found, "redrive", to)
-            why_skipped.extend([why] if skipped else [])
+            result = await failure_reasons.find_by_reason(client, queue, reason, limit, message_filter)
+            is_reason_unmatched = not result
+            moved, skipped, explanation = await failure_reasons.delete_or_redrive(client, queue, result, "redrive", to)
+            skip_reasons.extend([explanation] if skipped else [])
             return Redrive(state="done", to=to, limit=limit, moved=moved, skipped=skipped)
         if cancel:
             return await client.cancel_redrive(queue)
         if status:
             return await client.redrive_state(queue)
-        begun = await client.redrive(
+        started = await client.redrive(
             queue, to=to, filter=message_filter, messages_per_second=rate, max_redrives=max_redrives, limit=limit
         )
-        with after_a_change():
-            state = await _followed(client, queue, begun) if wait else begun
+        with after_partial_change():
+            state = await _wait_with_progress(client, queue, started) if wait else started
         if state.skipped:
-            why_skipped.extend(await skipped_messages.explain(client, queue, state))
+            skip_reasons.extend(await redrive_skip_reasons.explain(client, queue, state))
         if state.state == "done" and state.moved != limit:
-            not_ready = await skipped_messages.not_ready(client, queue)
+            not_ready = await redrive_skip_reasons.count_not_ready(client, queue)
         return state
 
-    found = ask(run, hints=Hints(unknown=f"check with raftq queues redrive {queue} --status"))
-    if not printed_as_json(found):
-        rest = f", about {found.left:,} left" if found.state == "running" else ""
-        click.echo(f"{found.state}: {found.moved:,} moved, {found.skipped:,} skipped{rest}")
+    result = call_cluster(run, hints=ErrorHints(unknown=f"check with raftq queues redrive {queue} --status"))
+    if not print_if_json(result):
+        rest = f", about {result.left:,} left" if result.state == "running" else ""
+        click.echo(f"{result.state}: {result.moved:,} moved, {result.skipped:,} skipped{rest}")
     if is_reason_unmatched:
         options = "--reason and --filter" if message_filter else "--reason"
         click.echo(f"no message of {queue} matches {options}. To list the reasons: raftq reasons {queue}", err=True)
-    if found.skipped:
-        for line in why_skipped or [skipped_messages.possible_reasons(found, found.skipped)]:
+    if result.skipped:
+        for line in skip_reasons or [redrive_skip_reasons.possible_reasons(result, result.skipped)]:
             click.echo(f"skipped: {line}", err=True)
     if not_ready:
         click.echo(f"{not_ready:,} leased or delayed messages stay in {queue}: a redrive moves ready ones", err=True)
-    if found.state == "failed" and not status and not cancel:
-        raise Fatal(Exit.REFUSED, f"the queue {found.to} was deleted: create it, and start the redrive again")
+    if result.state == "failed" and not status and not cancel:
+        raise Fatal(Exit.REFUSED, f"the queue {result.to} was deleted: create it, and start the redrive again")
 
 
-async def _followed(client: AsyncClient, queue: str, state: Redrive) -> Redrive:
-    with bar(f"redriving {queue}", state.left) as show:
+async def _wait_with_progress(client: AsyncClient, queue: str, state: Redrive) -> Redrive:
+    with progress_bar(f"redriving {queue}", state.left) as show:
         while state.state == "running":
             await asyncio.sleep(_POLL_SECONDS)
             state = await client.redrive_state(queue)

@@ -16,38 +16,38 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli.backup_age import backup_ms, backup_warning
-from raftq.cli.connection import ask, print_result
+from raftq.cli.backup_age import backup_time_ms, backup_warning
+from raftq.cli.connection import call_cluster, print_result
 from raftq.cli.queue_copy import CopyReport, QueueCopier
 from raftq.client.errors import NotFound
-from raftq.node import folders, restoring
-from raftq.node.exits import Exit, Fatal
+from raftq.node import data_folders, restore
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues.machine import Machine
-from raftq.queues.views import View
+from raftq.queues.views.view import View
 from raftq.storage import snapshot
 from raftq.storage.database import Database
-from raftq.storage.overlay import Overlay
+from raftq.storage.write_overlay import Overlay
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 #: Details that are printed for each kind of thing that was left out. --json has all.
-_DETAILS_SHOWN = 20
+_DETAILS_MAX = 20
 
 
 def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
     """target: the name in the running cluster. adds: it may exist. Raises Fatal."""
     with _reporting_interruption(target):
-        head = restoring.checked(file)
-        with _opened(file) as view:
-            report = ask(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
+        head = restore.verify_backup(file)
+        with _open_backup(file) as view:
+            report = call_cluster(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
     left_out, warning = report.left_out(), backup_warning(head)
     lines = [f"restored {target} with {report.messages:,} messages, from entry {head.index:,} of {head.cluster_id}"]
     if report.restored_before:
         lines.append(f"{report.restored_before:,} messages were restored by an earlier run, and were not added again")
     lines += [f"subscribed {target} to the topic {topic}" for topic in report.subscribed]
     lines += [warning, *_left_out_lines(left_out)]
-    result = {"queue": target, "messages": report.messages, "index": head.index, "backup_ms": backup_ms(head)}
+    result = {"queue": target, "messages": report.messages, "index": head.index, "backup_ms": backup_time_ms(head)}
     result["restored_before"] = report.restored_before
     print_result(result | {"warning": warning, "subscribed": report.subscribed, "left_out": left_out}, "\n".join(lines))
     if "refused" in left_out:
@@ -58,11 +58,11 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 @contextmanager
 def _reporting_interruption(target: str) -> Iterator[None]:
     """On Ctrl-C or SIGTERM, say how to continue, and exit with the usual code of the signal."""
-    ended_by = signal.SIGINT
+    received_signal = signal.SIGINT
 
     def terminate(_number: int, _frame: object) -> None:
-        nonlocal ended_by
-        ended_by = signal.SIGTERM
+        nonlocal received_signal
+        received_signal = signal.SIGTERM
         signal.raise_signal(signal.SIGINT)  # asyncio cancels the requests, and the temporary folder is removed
 
     is_main_thread = threading.current_thread() is threading.main_thread()
@@ -72,7 +72,7 @@ def _reporting_interruption(target: str) -> Iterator[None]:
     except KeyboardInterrupt:
         advice = "To continue it, run the same command with --add within an hour: later, messages are added twice"
         click.echo(f"raftq: interrupted: the restore of {target} is incomplete. {advice}", err=True)
-        raise SystemExit(128 + ended_by) from None
+        raise SystemExit(128 + received_signal) from None
     finally:
         if previous is not None:
             signal.signal(signal.SIGTERM, previous)
@@ -81,18 +81,18 @@ def _reporting_interruption(target: str) -> Iterator[None]:
 def _left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
     if left_out:
         yield "Left out:"
-    for one in left_out.values():
-        details = one["details"]
-        yield f"  {one['text']}:" + ("" if details else f" {one['count']:,}")
-        yield from (f"    {detail}" for detail in details[:_DETAILS_SHOWN])
-        if len(details) > _DETAILS_SHOWN:
-            yield f"    and {len(details) - _DETAILS_SHOWN:,} more"
+    for entry in left_out.values():
+        details = entry["details"]
+        yield f"  {entry['text']}:" + ("" if details else f" {entry['count']:,}")
+        yield from (f"    {detail}" for detail in details[:_DETAILS_MAX])
+        if len(details) > _DETAILS_MAX:
+            yield f"    and {len(details) - _DETAILS_MAX:,} more"
 
 
 @contextmanager
-def _opened(file: Path) -> Iterator[View]:
+def _open_backup(file: Path) -> Iterator[View]:
     """Yield the tables of a backup, which are loaded into a temporary folder."""
-    with tempfile.TemporaryDirectory(prefix="raftq-restore-") as folder, folders.fatal(Path(folder)):
+    with tempfile.TemporaryDirectory(prefix="raftq-restore-") as folder, data_folders.errors_as_fatal(Path(folder)):
         snapshot.load(file, Path(folder) / "tables")
         database = Database(Path(folder) / "tables")
         overlay = Overlay(database)
@@ -105,16 +105,16 @@ def _opened(file: Path) -> Iterator[View]:
 
 async def _restore(client: AsyncClient, view: View, digest: str, queue: str, target: str, *, adds: bool) -> CopyReport:
     token = (await client.read("/v1/token", dict[str, Any]))["token"]
-    key = f"{_namespace(client.namespace, token)}/{queue}"
+    key = f"{_effective_namespace(client.namespace, token)}/{queue}"
     source = view.copy(key, time.time_ns() // 1_000_000)
     if source is None:
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
     copier = QueueCopier(client, source, target, digest)
     if not await _exists(client, target):
         if target == queue and _is_partition(view, key):  # a plain queue of that name would block the whole queue
-            whole = queue.rpartition(".")[0]
-            advice = f"To restore all partitions: --queue {whole}. To restore this one as a plain queue: --as NAME"
-            raise Fatal(Exit.REFUSED, f"{queue} is a partition of {whole}, and the cluster does not have it. {advice}")
+            parent = queue.rpartition(".")[0]
+            advice = f"To restore all partitions: --queue {parent}. To restore this one as a plain queue: --as NAME"
+            raise Fatal(Exit.REFUSED, f"{queue} is a partition of {parent}, and the cluster does not have it. {advice}")
         await copier.create()
     elif adds:
         await copier.add()
@@ -125,8 +125,8 @@ async def _restore(client: AsyncClient, view: View, digest: str, queue: str, tar
 
 
 def _is_partition(view: View, key: str) -> bool:
-    whole, _, number = key.rpartition(".")
-    return number in map(str, range(view.partitions(whole) or 0))
+    parent, _, number = key.rpartition(".")
+    return number in map(str, range(view.partitions(parent) or 0))
 
 
 async def _exists(client: AsyncClient, queue: str) -> bool:
@@ -137,7 +137,9 @@ async def _exists(client: AsyncClient, queue: str) -> bool:
     return True
 
 
-def _namespace(given: str | None, token: dict[str, Any] | None) -> str:
+def _effective_namespace(requested: str | None, token: dict[str, Any] | None) -> str:
     """Return the namespace that the requests of a client are in. token: None if the cluster needs none."""
-    own = "default" if token is None else token["namespace"]
-    return given or ("default" if own == "*" else own)  # a cluster token is for all namespaces
+    namespace_of_credentials = "default" if token is None else token["namespace"]
+    return requested or (
+        "default" if namespace_of_credentials == "*" else namespace_of_credentials
+    )  # a cluster token is for all namespaces

@@ -7,25 +7,25 @@ from typing import Any, TypeVar
 
 import click
 
-from raftq.cli import message_text
+from raftq.cli import message_output
 from raftq.cli.body_argument import BodyCommand
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import Hints, ask, print_result, printed_as_json, queue_options
-from raftq.cli.groups import Group
-from raftq.cli.message_options import message_options, new_message
+from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
+from raftq.cli.message_options import new_message, single_message_options
 from raftq.cli.name_arguments import queue_option, schedule_argument, topic_option
 from raftq.cli.option_types import Duration, Number
 from raftq.cli.paged_lists import Columns, print_list
-from raftq.cli.tables import formatted, print_table, utc
+from raftq.cli.table_output import format_utc, format_value, print_table
 from raftq.client.errors import NotFound
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 _T = TypeVar("_T")
-_HINTS = Hints(unknown="check with raftq schedules show")
+_HINTS = ErrorHints(unknown="check with raftq schedules show")
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq schedules set nightly --cron '30 2 * * *' --time-zone Europe/Berlin --queue reports daily",
         "raftq schedules set pulse --every 5 --topic heartbeats ping",
@@ -53,12 +53,12 @@ def list_all(prefix: str) -> None:
 @queue_options
 def show(schedule: str) -> None:
     """Show a schedule and its last ticks."""
-    _say(ask(lambda client: client.schedule(schedule)))
+    _print_schedule(call_cluster(lambda client: client.schedule(schedule)))
 
 
 @schedules.command("set", cls=BodyCommand)
 @schedule_argument()
-@message_options
+@single_message_options
 @click.option("--cron", metavar="FIELDS", help="Minute, hour, day, month and day of week, as in cron.")
 @click.option("--time-zone", metavar="NAME", help="Time zone of --cron, such as Europe/Berlin.  [UTC]")
 @click.option("--every", type=Duration(0.1), help="Interval, instead of --cron.")
@@ -96,11 +96,11 @@ def define(
     """
     if (cron is None) == (every is None) or (queue is None) == (topic is None):
         raise click.UsageError("add either --cron or --every, and either --queue or --topic")
-    wanted = {"cron": cron, "time_zone": time_zone, "interval_seconds": every, "queue": queue, "topic": topic}
-    wanted |= {"repeat": repeat, "paused": paused or None}
-    given: dict[str, Any] = {name: value for name, value in wanted.items() if value is not None}
-    given |= {"missed": missed, "message": new_message(**message)}
-    _say(ask(lambda client: client.define_schedule(schedule, given), hints=_HINTS))
+    options = {"cron": cron, "time_zone": time_zone, "interval_seconds": every, "queue": queue, "topic": topic}
+    options |= {"repeat": repeat, "paused": paused or None}
+    definition: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    definition |= {"missed": missed, "message": new_message(**message)}
+    _print_schedule(call_cluster(lambda client: client.define_schedule(schedule, definition), hints=_HINTS))
 
 
 @schedules.command()
@@ -111,8 +111,10 @@ def run(schedule: str) -> None:
 
     The next ticks stay as they are. A paused schedule can be run, too.
     """
-    ran = ask(lambda client: client.run_schedule(schedule), hints=Hints(unknown="check with raftq messages peek"))
-    print_result(dict(ran), ran.id or f"queues: {ran.queues}")
+    result = call_cluster(
+        lambda client: client.run_schedule(schedule), hints=ErrorHints(unknown="check with raftq messages peek")
+    )
+    print_result(dict(result), result.id or f"queues: {result.queues}")
 
 
 @schedules.command()
@@ -121,7 +123,7 @@ def run(schedule: str) -> None:
 def pause(schedule: str) -> None:
     """Pause a schedule until it is resumed, even if a program defines it again."""
     advice = "Until then, pause it with raftq schedules set --paused"
-    paused = ask(lambda client: _on_new_nodes(client.pause_schedule(schedule), advice), hints=_HINTS)
+    paused = call_cluster(lambda client: _require_0_5(client.pause_schedule(schedule), advice), hints=_HINTS)
     print_result(paused, f"{schedule} is paused")
 
 
@@ -131,11 +133,11 @@ def pause(schedule: str) -> None:
 def resume(schedule: str) -> None:
     """Resume a paused schedule. Ticks during the pause are not made up for."""
     advice = "Until then, resume it with raftq schedules set"
-    resumed = ask(lambda client: _on_new_nodes(client.resume_schedule(schedule), advice), hints=_HINTS)
-    print_result(resumed, f"{schedule} is not paused; next tick: {_next(resumed)}")
+    resumed = call_cluster(lambda client: _require_0_5(client.resume_schedule(schedule), advice), hints=_HINTS)
+    print_result(resumed, f"{schedule} is not paused; next tick: {_format_next_tick(resumed)}")
 
 
-async def _on_new_nodes(request: Awaitable[_T], advice: str) -> _T:
+async def _require_0_5(request: Awaitable[_T], advice: str) -> _T:
     """Await a request whose route nodes before 0.5.0 do not have. Raises Fatal if such a node answers."""
     try:
         return await request
@@ -152,38 +154,45 @@ async def _on_new_nodes(request: Awaitable[_T], advice: str) -> _T:
 def delete(schedule: str, yes: bool) -> None:
     """Delete a schedule. Messages that it has enqueued stay."""
     confirm(f"Delete the schedule {schedule}?", yes)
-    ask(lambda client: client.delete_schedule(schedule), hints=Hints(unknown="check with raftq schedules list"))
+    call_cluster(
+        lambda client: client.delete_schedule(schedule), hints=ErrorHints(unknown="check with raftq schedules list")
+    )
     print_result({"name": schedule}, f"deleted {schedule}")
 
 
-def _row(one: dict[str, Any]) -> tuple[str, ...]:
-    counts = [formatted(one[name]) for name in ("ticks", "skipped", "failed")]
-    return one["name"], _when(one), _target(one), _next(one), *counts
+def _row(schedule: dict[str, Any]) -> tuple[str, ...]:
+    counts = [format_value(schedule[name]) for name in ("ticks", "skipped", "failed")]
+    return schedule["name"], _format_timing(schedule), _format_target(schedule), _format_next_tick(schedule), *counts
 
 
-def _next(one: Mapping[str, Any]) -> str:
+def _format_next_tick(schedule: Mapping[str, Any]) -> str:
     """Return when the next tick is due. A node that is older than `repeat` does not send `left`."""
-    left = one.get("left")
+    left = schedule.get("left")
     if left == 0:
         return "ended"
-    due = "paused" if one["paused"] else utc(one["next_at_ms"])
+    due = "paused" if schedule["paused"] else format_utc(schedule["next_at_ms"])
     return due if left is None else f"{due}, {left:,} left"
 
 
-def _when(one: Mapping[str, Any]) -> str:
-    if one.get("cron") is None:
-        return f"every {one['interval_seconds']:g} s"
-    return f"{one['cron']} {one.get('time_zone') or 'UTC'}"
+def _format_timing(schedule: Mapping[str, Any]) -> str:
+    if schedule.get("cron") is None:
+        return f"every {schedule['interval_seconds']:g} s"
+    return f"{schedule['cron']} {schedule.get('time_zone') or 'UTC'}"
 
 
-def _target(one: Mapping[str, Any]) -> str:
-    return str(one.get("queue") or f"topic {one['topic']}")
+def _format_target(schedule: Mapping[str, Any]) -> str:
+    return str(schedule.get("queue") or f"topic {schedule['topic']}")
 
 
-def _say(one: Mapping[str, Any]) -> None:
-    if printed_as_json(one):
+def _print_schedule(schedule: Mapping[str, Any]) -> None:
+    if print_if_json(schedule):
         return
-    rows = [("schedule", one["name"]), ("when", _when(one)), ("to", _target(one)), ("missed", one["missed"])]
-    rows += [("next", _next(one)), ("last", utc(one["last_at_ms"]))]
-    rows += [(name, formatted(one[name])) for name in ("ticks", "skipped", "failed", "failure")]
-    print_table([*rows, ("message", message_text.one_line(one["message"]["body"]))])
+    rows = [
+        ("schedule", schedule["name"]),
+        ("when", _format_timing(schedule)),
+        ("to", _format_target(schedule)),
+        ("missed", schedule["missed"]),
+    ]
+    rows += [("next", _format_next_tick(schedule)), ("last", format_utc(schedule["last_at_ms"]))]
+    rows += [(name, format_value(schedule[name])) for name in ("ticks", "skipped", "failed", "failure")]
+    print_table([*rows, ("message", message_output.one_line(schedule["message"]["body"]))])

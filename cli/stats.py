@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from raftq.cli.connection import ask, printed_as_json, prints_json, queue_options
+from raftq.cli.connection import call_cluster, print_if_json, queue_options, wants_json
 from raftq.cli.name_arguments import queue_argument
-from raftq.cli.tables import age, formatted, print_table
-from raftq.client.worker.silence import known_causes
+from raftq.cli.table_output import format_duration, format_value, print_table
+from raftq.client.worker.idle_diagnostics import known_causes
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -28,19 +28,19 @@ def stats(queue: str | None) -> None:
     """Show the counts of one queue, or of all queues together."""
 
     async def find(client: AsyncClient) -> tuple[dict[str, Any], list[Cause] | None]:
-        return dict(await client.stats(queue)), None if prints_json() else await known_causes(client, queue)
+        return dict(await client.stats(queue)), None if wants_json() else await known_causes(client, queue)
 
-    counts, causes = ask(find)
-    if printed_as_json(counts):
+    counts, causes = call_cluster(find)
+    if print_if_json(counts):
         return
     totals, rates = counts.pop("totals", {}), counts.pop("rates", {})
-    lines = [(name, formatted(value)) for name, value in counts.items()]
-    if queue is not None and (when := when_empty(counts, rates.get("last_60_seconds", {}))):
+    lines = [(name, format_value(value)) for name, value in counts.items()]
+    if queue is not None and (when := estimate_drain_time(counts, rates.get("last_60_seconds", {}))):
         lines.append(("empty", when))
     print_table(lines)
     click.echo("since the queue was created" if queue else "since the cluster was created")
     short, long = rates.get("last_10_seconds", {}), rates.get("last_60_seconds", {})
-    rows = [(f"  {name}", *map(formatted, (n, short.get(name), long.get(name)))) for name, n in totals.items()]
+    rows = [(f"  {name}", *map(format_value, (n, short.get(name), long.get(name)))) for name, n in totals.items()]
     print_table([("", "total", "per second, last 10 s", "last 60 s"), *rows])
     for cause in (causes or ())[:_CAUSES_MAX]:
         click.echo(f"{cause.level}: {cause.text}")
@@ -48,12 +48,22 @@ def stats(queue: str | None) -> None:
         click.echo(f"To see what helps: raftq why {queue or ''}".rstrip())
 
 
-def when_empty(counts: Mapping[str, Any], rates: Mapping[str, float]) -> str | None:
+def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -> str | None:
     """Return when the queue has no ready or leased message at these rates. None: it has none, or none is acked."""
-    left, come, done = counts["ready"] + counts["leased"], rates.get("enqueued", 0.0), rates.get("acked", 0.0)
-    if not left or not done:
+    backlog, enqueue_rate, ack_rate = (
+        counts["ready"] + counts["leased"],
+        rates.get("enqueued", 0.0),
+        rates.get("acked", 0.0),
+    )
+    if not backlog or not ack_rate:
         return None
-    return f"in about {age(left / (done - come))}" if done > come else "never: it grows" if come > done else "never"
+    return (
+        f"in about {format_duration(backlog / (ack_rate - enqueue_rate))}"
+        if ack_rate > enqueue_rate
+        else "never: it grows"
+        if enqueue_rate > ack_rate
+        else "never"
+    )
 
 
 class QueueCounts(NamedTuple):
@@ -73,16 +83,22 @@ class QueueCounts(NamedTuple):
     def cells(self) -> tuple[str, ...]:
         name = f"{self.name} (paused)" if self.paused else self.name
         counts = (f"{count:,}" for count in (self.ready, self.leased, self.delayed))
-        return name, *counts, rate(self.in_rate), rate(self.out_rate), age(self.oldest_seconds)
+        return (
+            name,
+            *counts,
+            format_rate(self.in_rate),
+            format_rate(self.out_rate),
+            format_duration(self.oldest_seconds),
+        )
 
 
 def queue_counts(queue: dict[str, Any]) -> QueueCounts:
     """Convert a queue as the API lists it with `stats=true`."""
-    found = queue["stats"]
-    rates = found["rates"]["last_10_seconds"]
-    counts = (found["ready"], found["leased"], found["delayed"], rates["enqueued"], rates["acked"])
-    return QueueCounts(queue["name"], *counts, found["oldest_ready_seconds"], queue["paused"])
+    counters = queue["stats"]
+    rates = counters["rates"]["last_10_seconds"]
+    counts = (counters["ready"], counters["leased"], counters["delayed"], rates["enqueued"], rates["acked"])
+    return QueueCounts(queue["name"], *counts, counters["oldest_ready_seconds"], queue["paused"])
 
 
-def rate(per_second: float) -> str:
+def format_rate(per_second: float) -> str:
     return f"{per_second:,.0f}" if per_second >= 10 or not per_second else f"{per_second:.1f}"

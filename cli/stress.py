@@ -17,26 +17,26 @@ from typing import Any, NamedTuple, TypeVar
 
 import click
 
-from raftq.bench.measure import percentile
+from raftq.bench.system_stats import percentile
 from raftq.cli import progress
-from raftq.cli.connection import ask, printed_as_json, queue_options
+from raftq.cli.connection import call_cluster, print_if_json, queue_options
 from raftq.cli.option_types import Duration, Number, Rate, Size
-from raftq.cli.tables import print_table
+from raftq.cli.table_output import print_table
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 T = TypeVar("T")
 
 #: A message is delivered again after this time if its consumer lost the answer.
 _LEASE_SECONDS = 5
 #: How long to wait for another delivery: more than two leases.
-_SILENT_SECONDS = 15.0
-_WAIT_SECONDS, _PAUSE_SECONDS = 1.0, 0.1
-TIMES = ("enqueue", "ack", "through the queue")
-_STEPS_MS = [step * 10.0**power for power in range(-1, 6) for step in (1, 2, 5)]
-_SHARES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
+_DRAIN_TIMEOUT_SECONDS = 15.0
+_WAIT_SECONDS, _ERROR_PAUSE_SECONDS = 1.0, 0.1
+LATENCY_NAMES = ("enqueue", "ack", "through the queue")
+_BUCKET_BOUNDS_MS = [step * 10.0**power for power in range(-1, 6) for step in (1, 2, 5)]
+_PERCENTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
 _BAR_WIDTH = 40
 #: Room for the producer, the number and the due time of a message.
 _BODY_BYTES_MIN = 40
@@ -67,11 +67,11 @@ def stress(**load: Any) -> None:
 
     This process needs CPU time, too, and may be slower than the cluster.
     """
-    found = ask(lambda client: Stress(client, Load(**load)).run())
-    if not printed_as_json(found):
-        _print(found)
-    if found["missing"]:
-        raise Fatal(Exit.NOT_ALL, f"{found['missing']:,} messages were acknowledged but not delivered")
+    results = call_cluster(lambda client: Stress(client, Load(**load)).run())
+    if not print_if_json(results):
+        _print_results(results)
+    if results["missing"]:
+        raise Fatal(Exit.NOT_ALL, f"{results['missing']:,} messages were acknowledged but not delivered")
 
 
 class Ledger:
@@ -86,7 +86,7 @@ class Ledger:
         #: Number of errors of each kind.
         self.errors: Counter[str] = Counter()
 
-    def number(self, producer: int, count: int) -> int:
+    def reserve_numbers(self, producer: int, count: int) -> int:
         """Reserve numbers for `count` new messages, and return the first one."""
         first = len(self._acknowledged[producer])
         self._acknowledged[producer].extend(bytes(count))
@@ -121,53 +121,53 @@ class Stress:
         self._client, self._load = client, load
         self._queue = f"stress-{secrets.token_hex(4)}"
         self._ledger = Ledger(load.producers)
-        self._took = {name: array("d") for name in TIMES}
-        self._begun = self._last_delivery = self._last_ack = 0.0
+        self._latencies = {name: array("d") for name in LATENCY_NAMES}
+        self._started_at = self._last_delivery = self._last_ack = 0.0
         self._drained = asyncio.Event()
 
     async def run(self) -> dict[str, Any]:
         """Return the results, as --json prints them."""
         await self._client.define_queue(self._queue, {"lease_seconds": _LEASE_SECONDS})
-        showing = asyncio.ensure_future(self._show_rates())
+        display_task = asyncio.ensure_future(self._show_rates())
         try:
             return await self._measure()
         finally:
-            showing.cancel()
+            display_task.cancel()
             task = asyncio.current_task()
             if task is None or task.cancelling() < 2:  # a second Ctrl-C ends the command at once
                 await self._client.delete_queue(self._queue)
 
     async def _measure(self) -> dict[str, Any]:
-        self._begun = _now()
+        self._started_at = _now()
         async with asyncio.TaskGroup() as consuming:  # no request may come later and create the queue again
             for _ in range(self._load.consumers):
                 consuming.create_task(self._consume())
             async with asyncio.TaskGroup() as producing:  # waits for all, even after Ctrl-C
                 for producer in range(self._load.producers):
                     producing.create_task(self._produce(producer))
-            produced = _now() - self._begun
+            produced = _now() - self._started_at
             if self._load.consumers:
                 await self._drain()
             self._drained.set()
-        return self._results(produced, self._last_ack - self._begun)
+        return self._results(produced, self._last_ack - self._started_at)
 
     async def _produce(self, producer: int) -> None:
         count, ledger = self._load.batch, self._ledger
-        async for due in self._due(producer):
-            first = ledger.number(producer, count)
-            bodies = [f"{producer} {first + at} {due} ".ljust(self._load.size, "x") for at in range(count)]
+        async for due in self._due_times(producer):
+            first = ledger.reserve_numbers(producer, count)
+            bodies = [f"{producer} {first + index} {due} ".ljust(self._load.size, "x") for index in range(count)]
             enqueue = self._client.enqueue(self._queue, [NewMessage(body=body) for body in bodies])
-            if await self._timed("enqueue", due, _to_its_end(enqueue)):
+            if await self._timed("enqueue", due, _finish_despite_cancel(enqueue)):
                 ledger.acknowledge(producer, first, count)
 
-    async def _due(self, producer: int) -> AsyncIterator[float]:
+    async def _due_times(self, producer: int) -> AsyncIterator[float]:
         """Yield the due time of each request of the producer, when it has come."""
         load = self._load
         step = 0.0 if load.rate is None else load.producers * load.batch / load.rate
-        due = self._begun + step * producer / load.producers
+        due = self._started_at + step * producer / load.producers
         while True:
             await asyncio.sleep(max(0.0, due - _now()))
-            if _now() - self._begun >= load.seconds:
+            if _now() - self._started_at >= load.seconds:
                 return
             yield due if step else _now()
             due += step
@@ -182,28 +182,28 @@ class Stress:
             for message in leased:
                 producer, number, due, _ = message.body.split(" ", 3)
                 self._ledger.deliver(int(producer), int(number))
-                self._took["through the queue"].append(self._last_delivery - float(due))
+                self._latencies["through the queue"].append(self._last_delivery - float(due))
             ack = self._client.ack(self._queue, [message.receipt for message in leased])
             for settled in await self._timed("ack", _now(), ack) or ():
                 self._ledger.settle(settled.status)
                 self._last_ack = _now()
 
-    async def _timed(self, name: str | None, begun: float, request: Awaitable[T]) -> T | None:
+    async def _timed(self, name: str | None, started_at: float, request: Awaitable[T]) -> T | None:
         """Return the answer, or None after an error, which is counted."""
         try:
-            answer = await request
+            response = await request
         except RaftqError as error:
             self._ledger.errors[type(error).__name__] += 1
-            await asyncio.sleep(_PAUSE_SECONDS)
+            await asyncio.sleep(_ERROR_PAUSE_SECONDS)
             return None
         if name is not None:
-            self._took[name].append(_now() - begun)
-        return answer
+            self._latencies[name].append(_now() - started_at)
+        return response
 
     async def _drain(self) -> None:
         """Wait until all messages are delivered, or until none was delivered for _SILENT_SECONDS."""
         self._last_delivery = _now()
-        while self._ledger.missing and _now() - self._last_delivery < _SILENT_SECONDS:
+        while self._ledger.missing and _now() - self._last_delivery < _DRAIN_TIMEOUT_SECONDS:
             await asyncio.sleep(0.05)
 
     async def _show_rates(self) -> None:
@@ -214,12 +214,12 @@ class Stress:
             ledger = self._ledger
             rates = f"{ledger.acknowledged - enqueued:,} enqueued, {ledger.acked - acked:,} acked in the last second"
             errors = f", {ledger.errors.total():,} errors" if ledger.errors else ""
-            progress.line(f"{_now() - self._begun:.0f} s: {rates}{errors}")
+            progress.show_status(f"{_now() - self._started_at:.0f} s: {rates}{errors}")
             enqueued, acked = ledger.acknowledged, ledger.acked
 
     def _results(self, produced_seconds: float, seconds: float) -> dict[str, Any]:
         ledger, load = self._ledger, self._load
-        ordered = {name: sorted(took) for name, took in self._took.items() if took}
+        ordered = {name: sorted(latencies) for name, latencies in self._latencies.items() if latencies}
         return {
             "load": load._asdict(),
             "acknowledged": ledger.acknowledged,
@@ -230,14 +230,14 @@ class Stress:
             "missing": ledger.missing if load.consumers else None,
             "errors": dict(ledger.errors),
             "milliseconds": {
-                name: {label: 1000 * percentile(took, share) for label, share in _SHARES.items()}
-                for name, took in ordered.items()
+                name: {label: 1000 * percentile(latencies, quantile) for label, quantile in _PERCENTILES.items()}
+                for name, latencies in ordered.items()
             },
-            "histogram": histogram(self._took["enqueue"]),
+            "histogram": histogram(self._latencies["enqueue"]),
         }
 
 
-async def _to_its_end(enqueue: Awaitable[T]) -> T:
+async def _finish_despite_cancel(enqueue: Awaitable[T]) -> T:
     """Wait for the answer even if Ctrl-C cancels the task: a later enqueue would create the deleted queue again."""
     sent = asyncio.ensure_future(enqueue)
     try:
@@ -251,29 +251,31 @@ def _now() -> float:
     return time.perf_counter()
 
 
-def histogram(took: Iterable[float]) -> list[tuple[float, int]]:
+def histogram(latencies: Iterable[float]) -> list[tuple[float, int]]:
     """Return pairs: a limit in milliseconds, and the number of requests between the previous limit and this one.
 
     The limits are 1, 2, 5, 10 and so on, without gaps between the first and the last."""
-    counts = Counter(bisect_left(_STEPS_MS, 1000 * seconds) for seconds in took)
-    return [(_STEPS_MS[at], counts[at]) for at in range(min(counts), max(counts) + 1)] if counts else []
+    counts = Counter(bisect_left(_BUCKET_BOUNDS_MS, 1000 * seconds) for seconds in latencies)
+    return (
+        [(_BUCKET_BOUNDS_MS[index], counts[index]) for index in range(min(counts), max(counts) + 1)] if counts else []
+    )
 
 
-def _print(found: dict[str, Any]) -> None:
-    progress.line("")
+def _print_results(results: dict[str, Any]) -> None:
+    progress.show_status("")
     rates = (("enqueued", "acknowledged"), ("acked", "acked"))
-    sums = [(name, f"{found[key]:,}", f"{found[f'{key}_a_second']:,.0f}") for name, key in rates]
+    sums = [(name, f"{results[key]:,}", f"{results[f'{key}_a_second']:,.0f}") for name, key in rates]
     print_table([("", "messages", "per second"), *sums], head=True)
-    rows = [(name, *(f"{ms:,.1f}" for ms in took.values())) for name, took in found["milliseconds"].items()]
+    rows = [(name, *(f"{ms:,.1f}" for ms in latencies.values())) for name, latencies in results["milliseconds"].items()]
     click.echo()
-    print_table([("milliseconds", *_SHARES), *rows], head=True)
+    print_table([("milliseconds", *_PERCENTILES), *rows], head=True)
     click.echo("\nenqueue requests by latency, up to")
-    most = max((count for _, count in found["histogram"]), default=1)
-    for ms, count in found["histogram"]:
-        click.echo(f"{ms:>8,g} ms {'█' * round(_BAR_WIDTH * count / most):<{_BAR_WIDTH}} {count:,}")
+    count_max = max((count for _, count in results["histogram"]), default=1)
+    for ms, count in results["histogram"]:
+        click.echo(f"{ms:>8,g} ms {'█' * round(_BAR_WIDTH * count / count_max):<{_BAR_WIDTH}} {count:,}")
     click.echo()
-    for name, count in found["errors"].items():
+    for name, count in results["errors"].items():
         click.echo(f"{name}: {count:,} errors")
-    if found["missing"] == 0:
-        again = found["delivered_again"]
+    if results["missing"] == 0:
+        again = results["delivered_again"]
         click.echo(f"every acknowledged message was delivered, {again:,} of them more than once")

@@ -13,18 +13,18 @@ from pathlib import Path
 
 import click
 
-from raftq.node import probe
-from raftq.node.exits import Exit, meaning, needs_a_person
-from raftq.node.local_cluster import Ended, LocalCluster
+from raftq.node import http_probe
+from raftq.node.exit_codes import Exit, meaning, needs_operator
+from raftq.node.local_cluster import LocalCluster, NodeExit
 
 STEP_SECONDS = 0.1
 #: Delay before a restart. It doubles with every death of the node, until the node has lived for LIVED_SECONDS.
 RESTART_SECONDS_MIN = 0.5
 RESTART_SECONDS_MAX = 30.0
-LIVED_SECONDS = 60.0
+STABLE_SECONDS = 60.0
 
 
-def say(line: str) -> None:
+def print_event(line: str) -> None:
     click.echo(f"{time.strftime('%H:%M:%S')}  {line}")
 
 
@@ -34,11 +34,11 @@ class Supervisor:
         self._restart = restart
         is_default = cluster.folder == Path("data").absolute()
         #: Ends the commands that are printed.
-        self._data = "" if is_default else f" --data {shlex.quote(str(cluster.folder))}"
+        self._data_flag = "" if is_default else f" --data {shlex.quote(str(cluster.folder))}"
         self._watch = LeaderWatch(cluster, leader)
-        self._born = dict.fromkeys(cluster.running, time.monotonic())
-        self._due: dict[str, float] = {}
-        self._delay: dict[str, float] = {}
+        self._started_at = dict.fromkeys(cluster.running, time.monotonic())
+        self._restart_at: dict[str, float] = {}
+        self._restart_delay: dict[str, float] = {}
 
     def run(self) -> None:
         """Run until a signal handler raises."""
@@ -47,52 +47,58 @@ class Supervisor:
             time.sleep(STEP_SECONDS)
 
     def step(self) -> None:
-        for ended in self._cluster.ended():
-            self._on_end(ended)
-        for stray in self._cluster.strays():
-            self._cluster.stop_one(stray)
-            self._born.pop(stray, None)
-            say(f"stopped {stray}")
-        for node in self._cluster.drop_those_that_left():
-            self._born.pop(node.id, None)
-            say(f"{node.id} has left the cluster; its data is still in {node.data}")
+        for exited in self._cluster.reap_exited():
+            self._on_exit(exited)
+        for stray in self._cluster.unlisted_nodes():
+            self._cluster.stop_node(stray)
+            self._started_at.pop(stray, None)
+            print_event(f"stopped {stray}")
+        for node in self._cluster.drop_removed_nodes():
+            self._started_at.pop(node.id, None)
+            print_event(f"{node.id} has left the cluster; its data is still in {node.data}")
         for node in self._cluster.nodes:
-            down = node.id not in self._born
-            if down and not node.kept_down and time.monotonic() >= self._due.get(node.id, 0.0):
+            down = node.id not in self._started_at
+            if down and not node.kept_down and time.monotonic() >= self._restart_at.get(node.id, 0.0):
                 self._start(node.id)
-        self._watch.look()
+        self._watch.poll()
 
-    def _on_end(self, ended: Ended) -> None:
-        lived = time.monotonic() - self._born.pop(ended.node)
-        node = next((node for node in self._cluster.nodes if node.id == ended.node), None)
-        if node is None or (node.leaves and ended.code == Exit.FENCED):
-            self._cluster.keep_down(ended.node)
-            say(f"{ended.node} {_how(ended)}")
+    def _on_exit(self, exited: NodeExit) -> None:
+        uptime_seconds = time.monotonic() - self._started_at.pop(exited.node)
+        node = next((node for node in self._cluster.nodes if node.id == exited.node), None)
+        if node is None or (node.leaves and exited.code == Exit.FENCED):
+            self._cluster.keep_down(exited.node)
+            print_event(f"{exited.node} {_describe_exit(exited)}")
         elif node.kept_down:
-            say(f"{ended.node} was killed; to start it again: raftq start {ended.node}{self._data}")
-        elif not self._restart or needs_a_person(ended.code):
-            self._cluster.keep_down(ended.node)
-            say(f"{ended.node} {_how(ended)}; to start it again: raftq start {ended.node}{self._data}")
+            print_event(f"{exited.node} was killed; to start it again: raftq start {exited.node}{self._data_flag}")
+        elif not self._restart or needs_operator(exited.code):
+            self._cluster.keep_down(exited.node)
+            print_event(
+                f"{exited.node} {_describe_exit(exited)}; to start it again: raftq start {exited.node}{self._data_flag}"
+            )
         else:
-            delay = RESTART_SECONDS_MIN if lived > LIVED_SECONDS else self._delay.get(ended.node, RESTART_SECONDS_MIN)
-            self._delay[ended.node] = min(2 * delay, RESTART_SECONDS_MAX)
-            self._due[ended.node] = time.monotonic() + delay
-            say(f"{ended.node} {_how(ended)}; restarting it in {delay:g} s")
+            delay = (
+                RESTART_SECONDS_MIN
+                if uptime_seconds > STABLE_SECONDS
+                else self._restart_delay.get(exited.node, RESTART_SECONDS_MIN)
+            )
+            self._restart_delay[exited.node] = min(2 * delay, RESTART_SECONDS_MAX)
+            self._restart_at[exited.node] = time.monotonic() + delay
+            print_event(f"{exited.node} {_describe_exit(exited)}; restarting it in {delay:g} s")
 
     def _start(self, node_id: str) -> None:
-        self._due.pop(node_id, None)
+        self._restart_at.pop(node_id, None)
         self._cluster.start(node_id)
         if node_id in self._cluster.running:
-            self._born[node_id] = time.monotonic()
-            say(f"started {node_id} (process {self._cluster.pid(node_id)})")
+            self._started_at[node_id] = time.monotonic()
+            print_event(f"started {node_id} (process {self._cluster.pid(node_id)})")
 
 
-def _how(ended: Ended) -> str:
-    if ended.code < 0:
+def _describe_exit(exited: NodeExit) -> str:
+    if exited.code < 0:
         # Some libraries crash when the system gives them no memory.
-        why = ", perhaps because memory ran out" if -ended.code == signal.SIGSEGV else ""
-        return f"was killed by {signal.Signals(-ended.code).name}{why}"
-    return f"ended with exit code {ended.code}, {meaning(ended.code)}: {ended.last_line}"
+        hint = ", perhaps because memory ran out" if -exited.code == signal.SIGSEGV else ""
+        return f"was killed by {signal.Signals(-exited.code).name}{hint}"
+    return f"ended with exit code {exited.code}, {meaning(exited.code)}: {exited.last_line}"
 
 
 class LeaderWatch:
@@ -100,39 +106,41 @@ class LeaderWatch:
 
     NO_LEADER_SECONDS = 2.0
     #: Pause before a leader that has answered is asked again: each question costs the cluster a request.
-    PAUSE_SECONDS = 0.5
+    POLL_SECONDS = 0.5
 
     def __init__(self, cluster: LocalCluster, leader: str | None) -> None:
         self._cluster = cluster
         self._leader = leader
         self._term = 0
-        self._seen = time.monotonic()
+        self._leader_seen_at = time.monotonic()
         #: The last line about a missing leader, until there is one.
-        self._missed = ""
+        self._last_warning = ""
 
-    def look(self) -> None:
-        is_led = self._leader in self._cluster.running and not self._missed
-        if is_led and time.monotonic() - self._seen < self.PAUSE_SECONDS:
+    def poll(self) -> None:
+        has_leader = self._leader in self._cluster.running and not self._last_warning
+        if has_leader and time.monotonic() - self._leader_seen_at < self.POLL_SECONDS:
             return
-        found = self._find()
+        found = self._find_leader()
         if found is not None:
             leader, term = found
-            if leader != self._leader or self._missed:
-                say(f"{leader} leads (term {term})")
-            self._leader, self._term, self._missed, self._seen = leader, term, "", time.monotonic()
-        elif time.monotonic() - self._seen > self.NO_LEADER_SECONDS:
-            before, self._missed = self._missed, self._no_leader_line()
-            if self._missed != before:
-                say(self._missed)
+            if leader != self._leader or self._last_warning:
+                print_event(f"{leader} leads (term {term})")
+            self._leader, self._term, self._last_warning, self._leader_seen_at = leader, term, "", time.monotonic()
+        elif time.monotonic() - self._leader_seen_at > self.NO_LEADER_SECONDS:
+            before, self._last_warning = self._last_warning, self._no_leader_line()
+            if self._last_warning != before:
+                print_event(self._last_warning)
 
-    def _find(self) -> tuple[str, int] | None:
+    def _find_leader(self) -> tuple[str, int] | None:
         """Return leader and term from the first node that knows a leader of this term or a newer one.
 
         The last leader is asked first."""
         for node_id in sorted(self._cluster.running, key=lambda node: node != self._leader):
-            answer = probe.cluster(self._cluster.url(node_id), seconds=0.5, access=self._cluster.access)
-            if answer and answer["leader"] in self._cluster.running and answer["term"] >= self._term:
-                return answer["leader"], answer["term"]
+            response = http_probe.cluster_status(
+                self._cluster.url(node_id), seconds=0.5, credentials=self._cluster.credentials
+            )
+            if response and response["leader"] in self._cluster.running and response["term"] >= self._term:
+                return response["leader"], response["term"]
         return None
 
     def _no_leader_line(self) -> str:

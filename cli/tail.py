@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 
 import click
 
-from raftq.cli import message_text
-from raftq.cli.connection import ask, print_json, printed_as_json, prints_json, queue_options
+from raftq.cli import message_output
+from raftq.cli.connection import call_cluster, print_if_json, print_json, queue_options, wants_json
 from raftq.cli.name_arguments import queue_argument
 from raftq.cli.option_types import Duration
-from raftq.cli.tables import utc
+from raftq.cli.table_output import format_utc
 from raftq.client.models import Message
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
 #: After a full page, the next one is read without a pause.
-_PAGE = 100
+_PAGE_MESSAGES = 100
 
 
 @click.command()
@@ -38,31 +38,31 @@ def tail(queue: str, from_first: bool, every: float) -> None:
     async def follow(client: AsyncClient) -> None:
         cursor = None if from_first else (await client.peek(queue, state="any", cursor="end")).cursor
         while True:
-            page = await client.peek(queue, state="any", limit=_PAGE, cursor=cursor)
+            page = await client.peek(queue, state="any", limit=_PAGE_MESSAGES, cursor=cursor)
             missed = 0 if cursor is None else _enqueued_between(cursor, page.cursor) - len(page.messages)
-            _say(page.messages, missed)
+            _print_messages(page.messages, missed)
             cursor = page.cursor
-            if len(page.messages) < _PAGE:
+            if len(page.messages) < _PAGE_MESSAGES:
                 await asyncio.sleep(every)
 
-    ask(follow)
+    call_cluster(follow)
 
 
-def _enqueued_between(before: str, now: str | None) -> int:
+def _enqueued_between(before: str, after: str | None) -> int:
     """Return how many messages were enqueued between two cursors.
 
     A cursor is QUEUE-NUMBER. After a purge the queue has another number, and its messages are counted from 1 again."""
-    queue, number = str(now).split("-")
+    queue, number = str(after).split("-")
     queue_before, number_before = before.split("-")
     return int(number) - (int(number_before) if queue == queue_before else 1)
 
 
-def _say(messages: list[Message], missed: int) -> None:
+def _print_messages(messages: list[Message], missed: int) -> None:
     for message in messages:
-        if not printed_as_json(message_text.as_json(message)):
-            when = click.style(f"{utc(message.enqueued_at_ms)}  {message.id}", dim=True)
-            click.echo(f"{when}  {message_text.one_line(message.body)}")
-    if missed and prints_json():
+        if not print_if_json(message_output.as_json(message)):
+            when = click.style(f"{format_utc(message.enqueued_at_ms)}  {message.id}", dim=True)
+            click.echo(f"{when}  {message_output.one_line(message.body)}")
+    if missed and wants_json():
         print_json({"missed": missed})
     elif missed:
         click.secho(f"missed {missed:,} messages: they were settled before they could be read", dim=True, err=True)

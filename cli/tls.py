@@ -8,15 +8,15 @@ from pathlib import Path
 
 import click
 
-from raftq.cli.groups import Group
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.option_types import FOLDER
 from raftq.node import config_sources
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}")
 
 
-@click.group(cls=Group, examples=("raftq tls dev tls --node n1=10.0.0.1,n1.example --node n2=10.0.0.2",))
+@click.group(cls=CommandGroup, examples=("raftq tls dev tls --node n1=10.0.0.1,n1.example --node n2=10.0.0.2",))
 def tls() -> None:
     """Create certificates for tests."""
 
@@ -38,33 +38,33 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
 
     The private key of the CA stays in FOLDER unencrypted, and with it anyone can create a node.
     """
-    wanted = [_node(text) for text in nodes]
-    from raftq.node.authority import NODE_DAYS, Authority  # takes a tenth of a second
+    node_hosts = [_parse_node(text) for text in nodes]
+    from raftq.node.certificate_authority import NODE_DAYS, CertificateAuthority  # takes a tenth of a second
 
     try:
-        authority = Authority(folder)
-        for node, hosts in wanted:
+        authority = CertificateAuthority(folder)
+        for node, hosts in node_hosts:
             authority.issue(node, hosts)
     except (OSError, ValueError) as error:
         raise Fatal(Exit.FILE_REFUSED, f"cannot make certificates in {folder}: {error}") from error
     click.echo(f"{authority.certificate}: certificate of the CA, for all nodes and clients")
     click.echo(f"{folder / 'ca.key'}: private key of the CA. Do not copy it")
-    for node, hosts in wanted:
+    for node, hosts in node_hosts:
         names = ", ".join([*hosts, "localhost"])
-        click.echo(f"{authority.certificate_of(node)}, {authority.key_of(node)}: for {node} at {names}")
+        click.echo(f"{authority.certificate_path(node)}, {authority.key_path(node)}: for {node} at {names}")
     click.echo(f"The keys are not encrypted. Certificates of nodes expire in {NODE_DAYS} days: run this again before.")
 
 
-def _node(text: str) -> tuple[str, list[str]]:
+def _parse_node(text: str) -> tuple[str, list[str]]:
     name, equals, hosts = text.partition("=")
-    found = [host.strip("[]") for host in hosts.split(",") if host]
-    if not equals or not found:
+    host_list = [host.strip("[]") for host in hosts.split(",") if host]
+    if not equals or not host_list:
         raise click.UsageError(f"--node takes NODE=HOST, such as n1=10.0.0.1, not {text!r}")
-    if not all(_HOST.fullmatch(host) or _is_ip(host) for host in found):
+    if not all(_HOST.fullmatch(host) or _is_ip(host) for host in host_list):
         raise click.UsageError(f"--node takes host names and IP addresses without a port, not {hosts!r}")
     if name.lower() == "ca":
         raise click.UsageError(f"{name}.crt and {name}.key are the files of the CA: give the node another name")
-    return config_sources.checked("node_id", name, "--node"), found
+    return config_sources.parse_setting("node_id", name, "--node"), host_list
 
 
 def _is_ip(host: str) -> bool:

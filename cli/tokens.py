@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 import msgspec
 
-from raftq.cli import secret
-from raftq.cli.connection import Hints, ask, connection_options, json_option, print_result, printed_as_json
-from raftq.cli.groups import Group
-from raftq.cli.option_types import FILE, Until
-from raftq.cli.tables import print_table, utc
+from raftq.cli import cluster_secret
+from raftq.cli.command_group import CommandGroup
+from raftq.cli.connection import ErrorHints, call_cluster, connection_options, json_option, print_if_json, print_result
+from raftq.cli.option_types import FILE, DurationOrTime
+from raftq.cli.table_output import format_utc, print_table
 from raftq.client.models import Grant, Token
 
 
@@ -22,14 +22,14 @@ class AwsKeys(msgspec.Struct):
 
 
 _SCOPES = ("produce", "consume", "read", "admin")
-_HINTS = Hints(unknown="if raftq tokens list shows the token, revoke it and create another one")
+_HINTS = ErrorHints(unknown="if raftq tokens list shows the token, revoke it and create another one")
 
 
-def _grants(_context: click.Context, _parameter: click.Parameter, given: tuple[str, ...]) -> list[Grant]:
-    return [_grant(text) for text in given]
+def _parse_grants(_context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]) -> list[Grant]:
+    return [_parse_grant(text) for text in values]
 
 
-def _grant(text: str) -> Grant:
+def _parse_grant(text: str) -> Grant:
     scope, _, names = text.partition(":")
     if scope not in _SCOPES or not names:
         raise click.BadParameter(
@@ -39,7 +39,7 @@ def _grant(text: str) -> Grant:
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq tokens create shop --grant 'produce:orders.*' --expires 90d",
         "raftq tokens create worker --grant consume:orders.new --grant produce:invoices",
@@ -53,10 +53,12 @@ def tokens() -> None:
 
 @tokens.command()
 @click.argument("name")
-@click.option("--grant", "grants", callback=_grants, multiple=True, required=True, metavar="SCOPE:NAMES")
+@click.option("--grant", "grants", callback=_parse_grants, multiple=True, required=True, metavar="SCOPE:NAMES")
 @click.option("--namespace", default="default", help="Namespace of the grants, or * for all.  [default]")
 @click.option(
-    "--expires", type=Until(0, min_open=True), help="Lifetime, such as 30d, or its end (UTC).  [until it is revoked]"
+    "--expires",
+    type=DurationOrTime(0, min_open=True),
+    help="Lifetime, such as 30d, or its end (UTC).  [until it is revoked]",
 )
 @connection_options
 def create(name: str, grants: list[Grant], namespace: str, expires: float | None) -> None:
@@ -67,20 +69,20 @@ def create(name: str, grants: list[Grant], namespace: str, expires: float | None
     without leasing them) and admin. To manage the cluster and its tokens, a token needs --grant 'admin:*' and
     --namespace '*'. NAME is only a label.
     """
-    made = ask(
+    created = call_cluster(
         lambda client: client.create_token(name, grants, namespace=namespace, expires_seconds=expires),
         hints=_HINTS,
     )
-    print_result(made, made.token)
+    print_result(created, created.token)
 
 
 @tokens.command("list")
 @connection_options
 def list_all() -> None:
     """List all tokens with their grants."""
-    found = ask(lambda client: client.tokens())
-    if not printed_as_json({"tokens": found}):
-        print_table([("id", "name", "namespace", "expires", "grants"), *map(_row, found)], head=True)
+    all_tokens = call_cluster(lambda client: client.tokens())
+    if not print_if_json({"tokens": all_tokens}):
+        print_table([("id", "name", "namespace", "expires", "grants"), *map(_row, all_tokens)], head=True)
 
 
 @tokens.command()
@@ -88,10 +90,10 @@ def list_all() -> None:
 @connection_options
 def show(token_id: str) -> None:
     """Show the name, grants and expiry of a token."""
-    found = ask(lambda client: client.token(_checked(token_id)))
-    if not printed_as_json(found):
+    token = call_cluster(lambda client: client.token(_validate_token_id(token_id)))
+    if not print_if_json(token):
         labels = ("id", "name", "namespace", "expires", "grants")
-        print_table([*zip(labels, _row(found), strict=True), ("created", utc(found.created_at_ms))])
+        print_table([*zip(labels, _row(token), strict=True), ("created", format_utc(token.created_at_ms))])
 
 
 @tokens.command()
@@ -99,8 +101,8 @@ def show(token_id: str) -> None:
 @connection_options
 def revoke(token_id: str) -> None:
     """Revoke a token. The cluster refuses it from then on."""
-    hints = Hints(unknown="check with raftq tokens list")
-    ask(lambda client: client.revoke_token(_checked(token_id)), hints=hints)
+    hints = ErrorHints(unknown="check with raftq tokens list")
+    call_cluster(lambda client: client.revoke_token(_validate_token_id(token_id)), hints=hints)
     print_result({"id": token_id}, f"revoked {token_id}")
 
 
@@ -112,8 +114,8 @@ def aws() -> None:
     The token is that of RAFTQ_TOKEN. Set the printed variables where the client runs, and AWS_ENDPOINT_URL_SQS to the
     URL of a node. aws-cli 1 ignores that one: add --endpoint-url to each call.
     """
-    found = ask(lambda client: client.read("/v1/token/aws", AwsKeys))
-    print_result(found, f"AWS_ACCESS_KEY_ID={found.access_key_id}\nAWS_SECRET_ACCESS_KEY={found.secret_access_key}")
+    keys = call_cluster(lambda client: client.read("/v1/token/aws", AwsKeys))
+    print_result(keys, f"AWS_ACCESS_KEY_ID={keys.access_key_id}\nAWS_SECRET_ACCESS_KEY={keys.secret_access_key}")
 
 
 @tokens.command()
@@ -127,12 +129,12 @@ def first(file: Path) -> None:
     """
     from raftq.node import first_token  # slow to import
 
-    text, kept = first_token.make()
-    secret.write(file, kept)
+    text, file_content = first_token.generate()
+    cluster_secret.write_secret_file(file, file_content)
     print_result({"token": text, "file": str(file)}, text)
 
 
-def _checked(token_id: str) -> str:
+def _validate_token_id(token_id: str) -> str:
     """Raises UsageError for anything but an id. The error does not show the value, since it may be a token."""
     if not re.fullmatch(r"[0-9a-f]{12}", token_id):
         raise click.UsageError("ID is the id of a token, 12 hex digits, not the token itself: see raftq tokens list")
@@ -141,5 +143,5 @@ def _checked(token_id: str) -> str:
 
 def _row(token: Token) -> tuple[str, ...]:
     grants = " ".join(f"{grant.scope}:{grant.names}" for grant in token.grants)
-    expires = "never" if token.expires_at_ms is None else utc(token.expires_at_ms)
+    expires = "never" if token.expires_at_ms is None else format_utc(token.expires_at_ms)
     return token.id, token.name, token.namespace, expires, grants

@@ -10,12 +10,12 @@ from typing import NamedTuple
 import click
 
 from raftq import terminals
-from raftq.cli import tables
-from raftq.cli.connection import ask, print_json, prints_json, queue_options
+from raftq.cli import table_output
+from raftq.cli.connection import call_cluster, print_json, queue_options, wants_json
 from raftq.cli.option_types import Duration
-from raftq.cli.paged_lists import pages
-from raftq.cli.screen import BOLD, INVERSE, WARNING, Line, Screen
-from raftq.cli.stats import QUEUE_COLUMNS, QueueCounts, queue_counts, rate
+from raftq.cli.paged_lists import fetch_pages
+from raftq.cli.stats import QUEUE_COLUMNS, QueueCounts, format_rate, queue_counts
+from raftq.cli.terminal_screen import BOLD, INVERSE, WARNING, Line, Screen
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.client.models import Cluster, ClusterNode
@@ -23,13 +23,13 @@ from raftq.client.models import Cluster, ClusterNode
 #: Maximum number of queues shown. Reading more takes so long that the counts are out of date.
 QUEUES_MAX = 5_000
 #: Time without an answer after which an error is shown.
-_PATIENCE_SECONDS = 2.0
-_NODES_HEAD = ("node", "role", "lag", "url")
+_TIMEOUT_SECONDS = 2.0
+_NODE_COLUMNS = ("node", "role", "lag", "url")
 _NUMBER_WIDTH, _NAME_WIDTH_MIN = 9, 12
-_KEYS = "q quit  s sort  r reverse  / filter  up, down"
+_KEY_HELP = "q quit  s sort  r reverse  / filter  up, down"
 
 
-class Snapshot(NamedTuple):
+class Sample(NamedTuple):
     """Nodes and queues at one moment."""
 
     cluster: Cluster
@@ -55,32 +55,32 @@ def top(prefix: str, every: float, once: bool) -> None:
     """
 
     async def run(client: AsyncClient) -> None:
-        seen = await _look(client, prefix)
-        if prints_json():
-            print_json({"cluster": seen.cluster, "queues": [queue._asdict() for queue in seen.queues]})
+        sample = await _fetch_sample(client, prefix)
+        if wants_json():
+            print_json({"cluster": sample.cluster, "queues": [queue._asdict() for queue in sample.queues]})
         elif once or not (terminals.can_redraw(sys.stdout) and sys.stdin.isatty()):
-            _print(seen)
+            _print_sample(sample)
         else:
-            await _watch(client, prefix, every, Top(seen))
+            await _watch(client, prefix, every, Top(sample))
 
-    ask(run, timeout_seconds=_PATIENCE_SECONDS)
+    call_cluster(run, timeout_seconds=_TIMEOUT_SECONDS)
 
 
-async def _look(client: AsyncClient, prefix: str) -> Snapshot:
+async def _fetch_sample(client: AsyncClient, prefix: str) -> Sample:
     cluster = await client.cluster(of_leader=True)
     queues: list[QueueCounts] = []
-    async for page in pages(client, "queues", prefix, stats="true", consistency="stale"):
+    async for page in fetch_pages(client, "queues", prefix, stats="true", consistency="stale"):
         queues += map(queue_counts, page)
         if len(queues) >= QUEUES_MAX:
             break
-    return Snapshot(cluster, queues[:QUEUES_MAX])
+    return Sample(cluster, queues[:QUEUES_MAX])
 
 
-def _print(seen: Snapshot) -> None:
-    click.echo(tables.headline(seen.cluster))
-    tables.print_table([_NODES_HEAD, *_nodes(seen.cluster)], head=True)
+def _print_sample(sample: Sample) -> None:
+    click.echo(table_output.cluster_headline(sample.cluster))
+    table_output.print_table([_NODE_COLUMNS, *_node_rows(sample.cluster)], head=True)
     click.echo()
-    tables.print_table([QUEUE_COLUMNS, *(queue.cells() for queue in seen.queues)], head=True)
+    table_output.print_table([QUEUE_COLUMNS, *(queue.cells() for queue in sample.queues)], head=True)
 
 
 async def _watch(client: AsyncClient, prefix: str, every: float, top: Top) -> None:
@@ -98,35 +98,35 @@ async def _watch(client: AsyncClient, prefix: str, every: float, top: Top) -> No
             paint()
             await asyncio.sleep(every)
             try:
-                top.seen, top.trouble = await _look(client, prefix), None
+                top.sample, top.error = await _fetch_sample(client, prefix), None
             except Unavailable as error:
-                top.trouble = str(error)
+                top.error = str(error)
 
     with Screen(press, paint) as screen:
-        looking, quitting = asyncio.ensure_future(look()), asyncio.ensure_future(top.quit.wait())
+        refresh_task, quit_task = asyncio.ensure_future(look()), asyncio.ensure_future(top.quit.wait())
         try:
-            await asyncio.wait({looking, quitting}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({refresh_task, quit_task}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            quitting.cancel()
-            looking.cancel()
+            quit_task.cancel()
+            refresh_task.cancel()
             with suppress(asyncio.CancelledError):
-                await looking  # raises its error, if it failed
+                await refresh_task  # raises its error, if it failed
 
 
 class Top:
     """Latest snapshot, with the sorting, filter and position that the user has chosen."""
 
-    def __init__(self, seen: Snapshot) -> None:
-        self.seen = seen
+    def __init__(self, sample: Sample) -> None:
+        self.sample = sample
         #: Error of the last update.
-        self.trouble: str | None = None
+        self.error: str | None = None
         self.quit = asyncio.Event()
-        self._column, self._reverse, self._first = QUEUE_COLUMNS.index("ready"), True, 0
+        self._column, self._reverse, self._scroll_offset = QUEUE_COLUMNS.index("ready"), True, 0
         self._filter, self._typing = "", False
 
     def press(self, key: str) -> None:
         if self._typing:
-            self._type(key)
+            self._edit_filter(key)
             return
         match key:
             case "q":
@@ -142,9 +142,9 @@ class Top:
                 self._filter = ""
             case "up" | "down" | "page up" | "page down":
                 step = 10 if key.startswith("page") else 1
-                self._first = max(0, self._first + (step if key.endswith("down") else -step))
+                self._scroll_offset = max(0, self._scroll_offset + (step if key.endswith("down") else -step))
 
-    def _type(self, key: str) -> None:
+    def _edit_filter(self, key: str) -> None:
         if key in ("enter", "escape"):
             self._typing = False
             self._filter = "" if key == "escape" else self._filter
@@ -155,62 +155,67 @@ class Top:
 
     def lines(self, width: int, height: int) -> list[Line]:
         """Return `height` lines, none longer than `width`: the nodes, and the queues for which there is room."""
-        chosen = self._chosen()
+        matching = self._matching_queues()
         above = [
-            Line(tables.headline(self.seen.cluster), BOLD),
+            Line(table_output.cluster_headline(self.sample.cluster), BOLD),
             *self._node_lines(width)[: max(2, height // 2)],
             Line(""),
         ]
-        above += [Line(_sums(chosen)), Line(_row(self._head(), width), INVERSE)]
-        room = max(0, height - len(above) - 1)
-        self._first = min(self._first, max(0, len(chosen) - room))
-        rows = [Line(_row(queue.cells(), width)) for queue in chosen[self._first : self._first + room]]
-        page = [*above, *rows, *[Line("")] * (room - len(rows))][: height - 1]
-        return [Line(line.text[:width], line.style) for line in (*page, self._foot())]
+        above += [Line(_totals_line(matching)), Line(_row(self._header(), width), INVERSE)]
+        available = max(0, height - len(above) - 1)
+        self._scroll_offset = min(self._scroll_offset, max(0, len(matching) - available))
+        rows = [
+            Line(_row(queue.cells(), width))
+            for queue in matching[self._scroll_offset : self._scroll_offset + available]
+        ]
+        page = [*above, *rows, *[Line("")] * (available - len(rows))][: height - 1]
+        return [Line(line.text[:width], line.style) for line in (*page, self._footer())]
 
     def _node_lines(self, width: int) -> list[Line]:
-        cluster = self.seen.cluster
+        cluster = self.sample.cluster
         styles = ["", *("" if node.reachable else WARNING for node in cluster.nodes)]
-        return list(map(Line, tables.lines([_NODES_HEAD, *_nodes(cluster)], head=True, width=width), styles))
+        return list(
+            map(Line, table_output.format_rows([_NODE_COLUMNS, *_node_rows(cluster)], head=True, width=width), styles)
+        )
 
-    def _chosen(self) -> list[QueueCounts]:
-        found = [queue for queue in self.seen.queues if self._filter in queue.name]
+    def _matching_queues(self) -> list[QueueCounts]:
+        matching = [queue for queue in self.sample.queues if self._filter in queue.name]
         # The sort is stable: queues with equal values stay sorted by name.
-        return sorted(found, key=lambda queue: queue[self._column] or 0, reverse=self._reverse)
+        return sorted(matching, key=lambda queue: queue[self._column] or 0, reverse=self._reverse)
 
-    def _head(self) -> tuple[str, ...]:
+    def _header(self) -> tuple[str, ...]:
         mark = "▼" if self._reverse else "▲"
-        return tuple(f"{name}{mark}" if at == self._column else name for at, name in enumerate(QUEUE_COLUMNS))
+        return tuple(f"{name}{mark}" if index == self._column else name for index, name in enumerate(QUEUE_COLUMNS))
 
-    def _foot(self) -> Line:
+    def _footer(self) -> Line:
         if self._typing:
             return Line(f"/{self._filter}_   Enter: keep the filter. Escape: remove it")
-        if self.trouble is not None:
-            return Line(self.trouble, WARNING)
-        return Line(f"filter: {self._filter}  (Escape)  {_KEYS}" if self._filter else _KEYS)
+        if self.error is not None:
+            return Line(self.error, WARNING)
+        return Line(f"filter: {self._filter}  (Escape)  {_KEY_HELP}" if self._filter else _KEY_HELP)
 
 
-def _nodes(cluster: Cluster) -> list[tuple[str, ...]]:
+def _node_rows(cluster: Cluster) -> list[tuple[str, ...]]:
     newest = max((node.match_index or 0 for node in cluster.nodes), default=0)
-    return [_node(node, newest) for node in cluster.nodes]
+    return [_node_row(node, newest) for node in cluster.nodes]
 
 
-def _node(node: ClusterNode, newest: int) -> tuple[str, ...]:
+def _node_row(node: ClusterNode, newest: int) -> tuple[str, ...]:
     if not node.reachable:  # the leader does not know its log
-        return node.id, tables.role(node), "-", node.api_url
+        return node.id, table_output.format_role(node), "-", node.api_url
     return node.id, node.role, "-" if node.match_index is None else f"{newest - node.match_index:,}", node.api_url
 
 
-def _sums(queues: list[QueueCounts]) -> str:
+def _totals_line(queues: list[QueueCounts]) -> str:
     ready, leased = sum(queue.ready for queue in queues), sum(queue.leased for queue in queues)
     in_rate, out_rate = sum(queue.in_rate for queue in queues), sum(queue.out_rate for queue in queues)
     counts = f"{len(queues):,} queues: {ready:,} ready, {leased:,} leased"
-    return f"{counts}; {rate(in_rate)} in/s, {rate(out_rate)} out/s"
+    return f"{counts}; {format_rate(in_rate)} in/s, {format_rate(out_rate)} out/s"
 
 
 def _row(cells: tuple[str, ...], width: int) -> str:
     """Return a line with columns of fixed width, so that they do not move with each update."""
     name, *numbers = cells
-    room = max(_NAME_WIDTH_MIN, min(width, 100) - _NUMBER_WIDTH * len(numbers))
-    cut = name if len(name) < room else f"{name[: room - 2]}…"
-    return cut.ljust(room) + "".join(number.rjust(_NUMBER_WIDTH) for number in numbers)
+    available = max(_NAME_WIDTH_MIN, min(width, 100) - _NUMBER_WIDTH * len(numbers))
+    cut = name if len(name) < available else f"{name[: available - 2]}…"
+    return cut.ljust(available) + "".join(number.rjust(_NUMBER_WIDTH) for number in numbers)

@@ -7,25 +7,25 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from raftq.cli.command_group import CommandGroup
 from raftq.cli.confirmation import confirm, yes_option
-from raftq.cli.connection import Hints, ask, print_result, printed_as_json, queue_options
-from raftq.cli.groups import Group
+from raftq.cli.connection import ErrorHints, call_cluster, print_if_json, print_result, queue_options
 from raftq.cli.message_options import filter_option
 from raftq.cli.messages import publish
 from raftq.cli.name_arguments import queue_argument, topic_argument
 from raftq.cli.paged_lists import Columns, print_list
-from raftq.cli.tables import formatted, print_table
-from raftq.client.checks import queue_name
+from raftq.cli.table_output import format_value, print_table
+from raftq.client.validation import queue_name
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.settings import Filter
 
-_HINTS = Hints(unknown="check with raftq topics show")
+_HINTS = ErrorHints(unknown="check with raftq topics show")
 
 
 @click.group(
-    cls=Group,
+    cls=CommandGroup,
     examples=(
         "raftq topics create orders",
         "raftq topics subscribe orders invoices",
@@ -43,7 +43,7 @@ def topics() -> None:
 @queue_options
 def list_all(prefix: str) -> None:
     """List the topics."""
-    columns = Columns(("topic", "published"), lambda one: (one["name"], formatted(one["published"])))
+    columns = Columns(("topic", "published"), lambda item: (item["name"], format_value(item["published"])))
     print_list("topics", prefix, columns, "there are no topics: to create one, raftq topics create")
 
 
@@ -57,13 +57,13 @@ def show(topic: str) -> None:
         path = f"/v1/topics/{queue_name(topic)}"
         return await client.read(path, dict[str, Any]) | await client.read(f"{path}/subscriptions", dict[str, Any])
 
-    found = ask(look)
-    if printed_as_json(found):
+    details = call_cluster(look)
+    if print_if_json(details):
         return
-    click.echo(f"{topic}: {found['published']:,} messages published")
+    click.echo(f"{topic}: {details['published']:,} messages published")
     rows = [
-        (one["queue"], msgspec.json.encode(one["filter"]).decode() if one["filter"] else "none")
-        for one in found["subscriptions"]
+        (item["queue"], msgspec.json.encode(item["filter"]).decode() if item["filter"] else "none")
+        for item in details["subscriptions"]
     ]
     print_table([("queue", "filter"), *rows], head=True)
 
@@ -73,7 +73,7 @@ def show(topic: str) -> None:
 @queue_options
 def create(topic: str) -> None:
     """Create a topic, unless it exists."""
-    ask(lambda client: client.define_topic(topic), hints=_HINTS)
+    call_cluster(lambda client: client.define_topic(topic), hints=_HINTS)
     print_result({"name": topic}, f"the topic {topic} can be used")
 
 
@@ -91,14 +91,14 @@ def subscribe(topic: str, queue: str, message_filter: dict[str, Any] | None) -> 
 
     async def change(client: AsyncClient) -> Filter:
         if message_filter is None:
-            for one in await client.subscriptions(topic):
-                if one["queue"] == queue:
-                    return one["filter"]
+            for item in await client.subscriptions(topic):
+                if item["queue"] == queue:
+                    return item["filter"]
         await client.subscribe(topic, queue, message_filter)
         return message_filter or {}
 
-    found = ask(change, hints=_HINTS)
-    print_result({"topic": topic, "queue": queue, "filter": found}, f"{queue} is subscribed to {topic}")
+    active_filter = call_cluster(change, hints=_HINTS)
+    print_result({"topic": topic, "queue": queue, "filter": active_filter}, f"{queue} is subscribed to {topic}")
 
 
 @topics.command()
@@ -107,7 +107,7 @@ def subscribe(topic: str, queue: str, message_filter: dict[str, Any] | None) -> 
 @queue_options
 def unsubscribe(topic: str, queue: str) -> None:
     """End a subscription. The queue keeps its messages."""
-    ask(lambda client: client.unsubscribe(topic, queue), hints=_HINTS)
+    call_cluster(lambda client: client.unsubscribe(topic, queue), hints=_HINTS)
     print_result({"topic": topic, "queue": queue}, f"{queue} is no longer subscribed to {topic}")
 
 
@@ -121,5 +121,5 @@ topics.add_command(publish)
 def delete(topic: str, yes: bool) -> None:
     """Delete a topic with its subscriptions. The queues stay."""
     confirm(f"Delete the topic {topic} and its subscriptions?", yes)
-    ask(lambda client: client.delete_topic(topic), hints=Hints(unknown="check with raftq topics list"))
+    call_cluster(lambda client: client.delete_topic(topic), hints=ErrorHints(unknown="check with raftq topics list"))
     print_result({"name": topic}, f"deleted {topic}")

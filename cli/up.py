@@ -11,18 +11,18 @@ from pathlib import Path
 
 import click
 
+from raftq.cli.failover_tour import Tour, curl_flags
 from raftq.cli.local_nodes import data_option
 from raftq.cli.main import interrupt_on_signals
 from raftq.cli.option_types import Number
-from raftq.cli.supervisor import Supervisor, say
-from raftq.cli.tour import Tour, curl_flags
-from raftq.client.checks import checked_token
-from raftq.node import probe, secure_folder
+from raftq.cli.supervisor import Supervisor, print_event
+from raftq.client.validation import checked_token
+from raftq.node import http_probe, local_credentials
 from raftq.node.cluster_file import ClusterFile
-from raftq.node.exits import Exit, Fatal
-from raftq.node.local_cluster import FIRST_PORT, PEER_PORTS, LocalCluster
-from raftq.node.probe import Access
-from raftq.node.secure_folder import SecureFolder
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.http_probe import Credentials
+from raftq.node.local_cluster import FIRST_PORT, PEER_PORT_OFFSET, LocalCluster
+from raftq.node.local_credentials import LocalCredentials
 from raftq.node_process import last_line
 
 STOP_SECONDS = 10.0
@@ -35,7 +35,7 @@ STOP_SECONDS = 10.0
 @click.option(
     "--peer-port",
     type=Number(1, 65_000),
-    help=f"Peer port of the first node of a new cluster.  [--port + {PEER_PORTS}]",
+    help=f"Peer port of the first node of a new cluster.  [--port + {PEER_PORT_OFFSET}]",
 )
 @click.option("--tour", is_flag=True, help="First show what happens when the leader is killed.")
 @click.option("--no-restart", is_flag=True, help="Do not restart nodes that die. `raftq start` starts them.")
@@ -73,24 +73,24 @@ def up(
 
 
 def _run(cluster: LocalCluster, data: Path, *, tour: bool, restart: bool) -> None:
-    begun = time.monotonic()
+    started_at = time.monotonic()
     cluster.start_all()
-    click.echo(f"starting {_nodes(len(cluster.nodes))} ...")
+    click.echo(f"starting {_format_node_count(len(cluster.nodes))} ...")
     leader = cluster.wait_ready()
-    click.echo(f"ready after {time.monotonic() - begun:.1f} s, with the data in {data}:")
+    click.echo(f"ready after {time.monotonic() - started_at:.1f} s, with the data in {data}:")
     for node in cluster.nodes:
-        how = f"process {node.pid}" if node.pid else f"is down: {last_line(Path(node.log))}"
-        click.echo(f"  {node.id}  {node.api_url}  {how}{'  leader' if node.id == leader else ''}")
-    shown = probe.NO_ACCESS if cluster.secure is None else _access(cluster.secure, data, tour)
+        status = f"process {node.pid}" if node.pid else f"is down: {last_line(Path(node.log))}"
+        click.echo(f"  {node.id}  {node.api_url}  {status}{'  leader' if node.id == leader else ''}")
+    credentials = http_probe.NO_CREDENTIALS if cluster.secure is None else _tour_credentials(cluster.secure, data, tour)
     if cluster.secure is not None and cluster.secure.first_token is not None:
         _print_token(cluster.secure, cluster.url(leader))
     if tour:
-        Tour(cluster, shown).run()
+        Tour(cluster, credentials).run()
     _show_first_steps(cluster, data)
     Supervisor(cluster, restart=restart, leader=cluster.leader()).run()
 
 
-def _access(secure: SecureFolder, data: Path, tour: bool) -> Access:
+def _tour_credentials(secure: LocalCredentials, data: Path, tour: bool) -> Credentials:
     """Return the token and the CA for the tour. The supervisor's own token may not enqueue."""
     token = secure.first_token
     try:
@@ -98,26 +98,28 @@ def _access(secure: SecureFolder, data: Path, tour: bool) -> Access:
     except ValueError as error:
         line = f"the tour needs a token with all rights: set RAFTQ_TOKEN ({error})"
         raise Fatal(Exit.USAGE, line) from error
-    return Access(token, secure_folder.authority(data))
+    return Credentials(token, local_credentials.ca_file_path(data))
 
 
-def _print_token(secure: SecureFolder, leader: str) -> None:
+def _print_token(secure: LocalCredentials, leader: str) -> None:
     """If the start is interrupted before the token was printed, the next start creates another one."""
     click.echo(f"""
 The first token of this cluster, with all rights. Shown only once. Save it now.
   export RAFTQ_TOKEN={secure.first_token}
 """)
     try:
-        secure.told(leader)
+        secure.on_first_token_shown(leader)
     except OSError as error:
         raise Fatal(Exit.NOT_READY, f"run raftq up again, to get another first token: {error}") from error
 
 
 def _show_first_steps(cluster: LocalCluster, data: Path) -> None:
-    curl = "curl" if cluster.secure is None else f"curl{curl_flags(Access('', secure_folder.authority(data)))}"
+    curl = (
+        "curl" if cluster.secure is None else f"curl{curl_flags(Credentials('', local_credentials.ca_file_path(data)))}"
+    )
     first, last = cluster.nodes[0].api_url, cluster.nodes[-1].api_url
     raftq = "raftq" if shutil.which("raftq") else os.path.relpath(sys.argv[0])
-    authority = shlex.quote(str(secure_folder.authority(data).resolve()))
+    authority = shlex.quote(str(local_credentials.ca_file_path(data).resolve()))
     ca = "" if cluster.secure is None else f" RAFTQ_CA={authority}"
     urls = ",".join(node.api_url for node in cluster.nodes)
     folder = shlex.quote(str(data))
@@ -145,12 +147,14 @@ Ctrl-C stops the cluster. Its data stays in {data}.
 def _stop(cluster: LocalCluster) -> None:
     running = len(cluster.running)
     try:
-        late, when = cluster.close(STOP_SECONDS), f"after {STOP_SECONDS:g} s"
+        killed, when = cluster.close(STOP_SECONDS), f"after {STOP_SECONDS:g} s"
     except KeyboardInterrupt:
-        late, when = cluster.close(0), "at the second signal"
+        killed, when = cluster.close(0), "at the second signal"
     if running:
-        say(f"stopped {_nodes(running)}" + (f"; killed {when}: {', '.join(late)}" if late else ""))
+        print_event(
+            f"stopped {_format_node_count(running)}" + (f"; killed {when}: {', '.join(killed)}" if killed else "")
+        )
 
 
-def _nodes(number: int) -> str:
+def _format_node_count(number: int) -> str:
     return "1 node" if number == 1 else f"{number} nodes"

@@ -19,25 +19,25 @@ from typing import Any, NoReturn
 import click
 from click.core import ParameterSource
 
-from raftq.cli.connection import access, namespace_option, urls
+from raftq.cli.connection import namespace_option, resolve_credentials, resolve_urls
 from raftq.cli.name_arguments import queue_option
 from raftq.cli.option_types import Duration, Number
-from raftq.cli.outbox_option import outbox_option, relay_with
+from raftq.cli.outbox_option import attach_relay, outbox_option
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Refused
 from raftq.client.log import Log
 from raftq.client.worker.log_fields import NAMES as FIELD_NAMES
 from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.processes.messages import NotStarted
-from raftq.client.worker.processes.program import Place
-from raftq.client.worker.signals import leave
-from raftq.client.worker.threads import NAME as THREADS
-from raftq.client.worker.threads import end_others
+from raftq.client.worker.processes.worker_import import WorkerLocation
+from raftq.client.worker.signals import exit_cleanly
+from raftq.client.worker.thread_pool import NAME as THREADS
+from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 #: How long to wait for handlers in threads after the worker has ended.
-THREADS_SECONDS = 0.5
+THREAD_JOIN_SECONDS = 0.5
 
 
 @click.command()
@@ -97,33 +97,33 @@ def worker(
       def work(name: str) -> None:
           print("working on", name)
     """
-    log(log_format)
+    setup_logging(log_format)
     # Process 1 of a container ignores SIGTERM without a handler, and importing the program may take long.
-    signal.signal(signal.SIGTERM, leave)
-    name_cluster()
-    found = load(worker)
-    signal.signal(signal.SIGTERM, leave)  # the program may have set its own handlers
+    signal.signal(signal.SIGTERM, exit_cleanly)
+    export_cluster_environment()
+    loaded = load_worker(worker)
+    signal.signal(signal.SIGTERM, exit_cleanly)  # the program may have set its own handlers
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    check_namespace(found)
-    found.concurrency = concurrency or found.concurrency
-    found.total_concurrency = total_concurrency or found.total_concurrency
-    found.processes = processes or found.processes
-    found.grace_seconds = found.grace_seconds if grace is None else grace
-    found.health_port = found.health_port if health_port is None else health_port
-    found.health_host = health_host or found.health_host
+    check_namespace(loaded)
+    loaded.concurrency = concurrency or loaded.concurrency
+    loaded.total_concurrency = total_concurrency or loaded.total_concurrency
+    loaded.processes = processes or loaded.processes
+    loaded.grace_seconds = loaded.grace_seconds if grace is None else grace
+    loaded.health_port = loaded.health_port if health_port is None else health_port
+    loaded.health_host = health_host or loaded.health_host
     if outbox:
-        relay_with(found, outbox)
+        attach_relay(loaded, outbox)
     try:
         runner = asyncio.Runner()
-        runner.run(found.run(until_empty=until_empty, queues=queues))
-        runner.run(end_others())
+        runner.run(loaded.run(until_empty=until_empty, queues=queues))
+        runner.run(cancel_other_tasks())
         runner.close()
     except Refused as error:
         raise Fatal(Exit.REFUSED, str(error)) from error
     except OSError as error:
-        if found.health_port is None or isinstance(error, ConnectionError):  # an error of the program
+        if loaded.health_port is None or isinstance(error, ConnectionError):  # an error of the program
             raise
-        line = f"cannot serve /healthz on port {found.health_port}: {error.strerror}"
+        line = f"cannot serve /healthz on port {loaded.health_port}: {error.strerror}"
         raise Fatal(Exit.PORT_TAKEN, line) from error
     except ValueError as error:
         raise Fatal(Exit.USAGE, str(error)) from error
@@ -134,84 +134,90 @@ def worker(
             "a task of the program called sys.exit(%r): its messages count as failed when their leases expire",
             error.code,
         )
-        end(error.code if isinstance(error.code, int) and error.code else Exit.UNEXPECTED)
-    leave_threads()
+        exit_now(error.code if isinstance(error.code, int) and error.code else Exit.UNEXPECTED)
+    exit_if_threads_hang()
 
 
-def name_cluster() -> None:
+def export_cluster_environment() -> None:
     """Tell the program the cluster and the namespace through environment variables."""
     if (namespace := click.get_current_context().meta.get("raftq.namespace")) is not None:
         os.environ["RAFTQ_NAMESPACE"] = namespace
     if os.environ.get("RAFTQ_URL"):
         return
-    os.environ["RAFTQ_URL"] = ",".join(urls())
-    if (ca_file := access().ca_file) is not None and not os.environ.get("RAFTQ_CA"):
+    os.environ["RAFTQ_URL"] = ",".join(resolve_urls())
+    if (ca_file := resolve_credentials().ca_file) is not None and not os.environ.get("RAFTQ_CA"):
         os.environ["RAFTQ_CA"] = str(ca_file)
 
 
 def check_namespace(worker: Worker) -> None:
     """Raises Fatal if --namespace has no effect because the program has created the client itself."""
     context = click.get_current_context()
-    is_given = context.get_parameter_source("namespace") is ParameterSource.COMMANDLINE
-    if is_given and isinstance(worker.urls, AsyncClient) and worker.urls.namespace != context.meta["raftq.namespace"]:
+    is_explicit = context.get_parameter_source("namespace") is ParameterSource.COMMANDLINE
+    if (
+        is_explicit
+        and isinstance(worker.urls, AsyncClient)
+        and worker.urls.namespace != context.meta["raftq.namespace"]
+    ):
         line = "--namespace has no effect, since the program gives its worker an AsyncClient: set the namespace there"
         raise Fatal(Exit.USAGE, line)
 
 
-def load(name: str) -> Worker:
+def load_worker(name: str) -> Worker:
     """Raises Fatal."""
     module, _, attribute = name.partition(":")
     if not module or not attribute:
         raise Fatal(Exit.USAGE, f"{name!r} is not MODULE:NAME, such as tasks:worker")
     if module.endswith(".py") or "/" in module:
-        meant = f"{module.removeprefix('./').removesuffix('.py').replace('/', '.')}:{attribute}"
-        raise Fatal(Exit.USAGE, f"{module} is a file, not a module: write {meant}")
+        suggestion = f"{module.removeprefix('./').removesuffix('.py').replace('/', '.')}:{attribute}"
+        raise Fatal(Exit.USAGE, f"{module} is a file, not a module: write {suggestion}")
     sys.path.insert(0, str(Path.cwd()))
     try:
-        found = getattr(importlib.import_module(module), attribute, None)
+        loaded = getattr(importlib.import_module(module), attribute, None)
     except Exception as error:
-        frames = [each for each in traceback.extract_tb(error.__traceback__)[1:] if not _is_foreign(each.filename)]
+        frames = [
+            frame for frame in traceback.extract_tb(error.__traceback__)[1:] if not _is_framework_file(frame.filename)
+        ]
         where = f" ({frames[-1].filename}:{frames[-1].lineno})" if frames else ""
         raise Fatal(Exit.USAGE, f"cannot import {module}: {type(error).__name__}: {error}{where}") from error
-    if not isinstance(found, Worker):
-        found_text = f"{module} has no {attribute}" if found is None else f"it is {found!r}"
+    if not isinstance(loaded, Worker):
+        found_text = f"{module} has no {attribute}" if loaded is None else f"it is {loaded!r}"
         raise Fatal(Exit.USAGE, f"{name} is not a raftq.Worker: {found_text}")
-    found.place = Place(module, attribute)
-    return found
+    loaded.place = WorkerLocation(module, attribute)
+    return loaded
 
 
-def _is_foreign(file: str) -> bool:
+def _is_framework_file(file: str) -> bool:
     """Return whether the file belongs to Python's import system or to raftq, and not to the program."""
     client = Path(inspect.getfile(AsyncClient)).resolve().parent
     return "importlib" in file or client in Path(file).resolve().parents
 
 
-def leave_threads() -> None:
+def exit_if_threads_hang() -> None:
     """End the process even if handlers are still running in threads. Python's own shutdown can fail then."""
-    deadline = time.monotonic() + THREADS_SECONDS
-    left = [thread for thread in threading.enumerate() if thread.name == THREADS]
-    for thread in left:
+    deadline = time.monotonic() + THREAD_JOIN_SECONDS
+    threads = [thread for thread in threading.enumerate() if thread.name == THREADS]
+    for thread in threads:
         thread.join(max(deadline - time.monotonic(), 0))
-    if any(thread.is_alive() for thread in left):
-        end(Exit.STOPPED)
+    if any(thread.is_alive() for thread in threads):
+        exit_now(Exit.STOPPED)
 
 
-def end(code: int) -> NoReturn:
+def exit_now(code: int) -> NoReturn:
     """End the process at once."""
     logging.shutdown()
     sys.stdout.flush()
     os._exit(code)
 
 
-def log(form: str) -> None:
+def setup_logging(log_format: str) -> None:
     """Log to stderr, from level info on."""
     handler = logging.StreamHandler()
     handler.addFilter(LogFields())
-    handler.setFormatter(_Json() if form == "json" else _Text())
+    handler.setFormatter(_JsonFormatter() if log_format == "json" else _TextFormatter())
     logging.basicConfig(level=logging.INFO, handlers=[handler])
 
 
-class _Text(logging.Formatter):
+class _TextFormatter(logging.Formatter):
     """Formats each record as text, with the time in UTC."""
 
     default_msec_format = "%s.%03d UTC"
@@ -221,23 +227,23 @@ class _Text(logging.Formatter):
         self.converter = time.gmtime
 
 
-class _Json(logging.Formatter):
+class _JsonFormatter(logging.Formatter):
     """Formats each record as one line of JSON, including its traceback and the fields that the program gives as
     `extra`."""
 
     def format(self, record: logging.LogRecord) -> str:
-        moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
+        timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
         level, event = record.levelname.lower(), record.getMessage()
-        line: dict[str, Any] = {"time": moment, "level": level, "logger": record.name, "event": event}
+        line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
         elif record.exc_text:  # from a process of handlers
             line["exception"] = record.exc_text
         for name, value in vars(record).items():
-            if name not in _STANDARD and not (value is None and name in FIELD_NAMES):
+            if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
                 line[f"extra_{name}" if name in line else name] = value
         return json.dumps(line, default=str, skipkeys=True)
 
 
 #: Attributes of each record of `logging`.
-_STANDARD = {*vars(logging.makeLogRecord({})), "asctime", "message", "taskName"}
+_STANDARD_RECORD_FIELDS = {*vars(logging.makeLogRecord({})), "asctime", "message", "taskName"}

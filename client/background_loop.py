@@ -18,12 +18,12 @@ from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, Generic, Protocol, TypeVar
 
-from raftq.client.client_loop import CLOSED, FORKED
 from raftq.client.errors import OutcomeUnknown
-from raftq.client.log import OwnLog
+from raftq.client.event_loop_binding import CLOSED, FORKED
+from raftq.client.log import LogForwarder
 
 T = TypeVar("T")
-Ending = Callable[[], Coroutine[Any, Any, None]]
+Shutdown = Callable[[], Coroutine[Any, Any, None]]
 
 #: A waiting thread wakes up this often, to notice that the loop is blocked, or a Ctrl-C that came just before it began
 #: to wait or that another thread received.
@@ -41,22 +41,22 @@ class BackgroundLoop:
     at_exit: the last coroutine in the loop when the program ends.
     """
 
-    def __init__(self, silent_seconds: float, at_exit: Ending) -> None:
-        self._silent_seconds, self._at_exit = silent_seconds, at_exit
-        self._log = OwnLog()
+    def __init__(self, blocked_timeout_seconds: float, at_exit: Shutdown) -> None:
+        self._blocked_timeout_seconds, self._at_exit = blocked_timeout_seconds, at_exit
+        self._log = LogForwarder()
         #: Calls that the loop has not begun.
         self._calls: deque[_Call[Any]] = deque()
         self._threads: list[RealThread] = []
         #: Held by the one thread that runs the loop.
-        self._claim = threading.Lock()
+        self._runner_lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ended: asyncio.Event
-        self._ending: asyncio.Task[None] | None = None
+        self._stopped: asyncio.Event
+        self._shutdown_task: asyncio.Task[None] | None = None
         #: Id of the process in which the thread was started.
-        self._process: int | None = None
+        self._pid: int | None = None
         #: The program ends: calls run in the threads of their callers, one at a time.
-        self._is_over = False
-        self._here = threading.RLock()
+        self._is_exiting = False
+        self._inline_lock = threading.RLock()
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run the coroutine and return its result. Ctrl-C cancels it."""
@@ -65,44 +65,44 @@ class BackgroundLoop:
         except BaseException:
             coroutine.close()
             raise
-        if self._is_over:
-            with self._here:
+        if self._is_exiting:
+            with self._inline_lock:
                 return _run_loop(coroutine)
         call = _Call(coroutine)
         try:
             self._add(call)
             while not call.is_done(WAKE_SECONDS):
-                self._check(call)
+                self._check_responsive(call)
             return call.result()
         finally:
-            if not call.has_ended:
+            if not call.is_finished:
                 self._cancel(call)
 
-    def end_soon(self, ending: Ending) -> None:
+    def stop_soon(self, shutdown: Shutdown) -> None:
         """End the loop after this coroutine. This does not wait, since the garbage collector may call it anywhere."""
         if self._is_running:
-            self._add(_Call(self._end(ending)))
+            self._add(_Call(self._shut_down(shutdown)))
 
-    def end(self, ending: Ending) -> None:
+    def stop(self, shutdown: Shutdown) -> None:
         """End the loop after this coroutine, and wait for the end of the thread."""
         if self._is_running:
             self._refuse_own_thread()
             with suppress(RuntimeError):  # another thread has just ended it
-                self.call(self._end(ending))
+                self.call(self._shut_down(shutdown))
             for thread in self._threads:
-                thread.join(self._silent_seconds)
+                thread.join(self._blocked_timeout_seconds)
 
-    def end_at_exit(self) -> None:
+    def stop_at_exit(self) -> None:
         try:
-            self.end(self._at_exit)
+            self.stop(self._at_exit)
         finally:
-            self._is_over = True
+            self._is_exiting = True
 
     @property
     def _is_running(self) -> bool:
         """The thread was started in this process, and has not ended."""
         has_ended = self._loop is not None and self._loop.is_closed()
-        return self._process == os.getpid() and self._claim.locked() and not has_ended
+        return self._pid == os.getpid() and self._runner_lock.locked() and not has_ended
 
     def _refuse_own_thread(self) -> None:
         if threading.get_native_id() in self._log.threads:
@@ -111,36 +111,36 @@ class BackgroundLoop:
             )
 
     def _start_if_needed(self) -> None:
-        if self._process not in (None, os.getpid()):
+        if self._pid not in (None, os.getpid()):
             raise RuntimeError(FORKED)
         self._refuse_own_thread()
-        if self._loop is not None or self._is_over or self._claim.locked():
+        if self._loop is not None or self._is_exiting or self._runner_lock.locked():
             return
-        self._process = os.getpid()
+        self._pid = os.getpid()
         try:
             self._threads.append(start_real_thread(self._run, "raftq"))
         except RuntimeError:
             if threading.main_thread().is_alive():
                 raise
-            self._is_over = True  # Python 3.12 and later start no thread then
+            self._is_exiting = True  # Python 3.12 and later start no thread then
 
     def _add(self, call: _Call[Any]) -> None:
         self._calls.append(call)
         if self._loop is not None:  # else it begins all calls when it starts
-            self._soon(self._begin_calls)
+            self._call_soon(self._begin_calls)
 
-    def _check(self, call: _Call[Any]) -> None:
+    def _check_responsive(self, call: _Call[Any]) -> None:
         """Raises OutcomeUnknown if the loop is blocked."""
-        call.silent_wakes += 1
-        if call.silent_wakes * WAKE_SECONDS >= self._silent_seconds:
+        call.missed_heartbeats += 1
+        if call.missed_heartbeats * WAKE_SECONDS >= self._blocked_timeout_seconds:
             raise OutcomeUnknown(
-                f"it may have happened or not: the client's thread has been blocked for {self._silent_seconds:g} s"
+                f"it may have happened or not: the client's thread has been blocked for {self._blocked_timeout_seconds:g} s"
             )
         self._start_if_needed()
         if self._loop is not None:
-            self._soon(call.heard)
+            self._call_soon(call.on_heartbeat)
 
-    def _soon(self, work: Callable[[], object]) -> None:
+    def _call_soon(self, work: Callable[[], object]) -> None:
         assert self._loop is not None
         try:
             self._loop.call_soon_threadsafe(work)
@@ -154,42 +154,42 @@ class BackgroundLoop:
             call.coroutine.close()
         else:  # it may have begun it
             with suppress(RuntimeError):
-                self._soon(call.cancel)
+                self._call_soon(call.cancel)
 
     def _run(self) -> None:
         """Run the loop, unless another thread does."""
-        if not self._claim.acquire(blocking=False):
+        if not self._runner_lock.acquire(blocking=False):
             return
         _running.add(self)
         error: Exception = RuntimeError(CLOSED)
         try:
             with self._log:
-                _run_loop(self._until_ended())
+                _run_loop(self._run_until_stopped())
         except Exception as failure:  # for example, no file descriptor is left
             error = failure
         _running.discard(self)
         while self._calls:
             self._calls.popleft().fail(error)
         if self._loop is None:
-            self._claim.release()
+            self._runner_lock.release()
 
-    async def _until_ended(self) -> None:
-        self._ended = asyncio.Event()
+    async def _run_until_stopped(self) -> None:
+        self._stopped = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._begin_calls()
-        await self._ended.wait()
+        await self._stopped.wait()
 
     def _begin_calls(self) -> None:
         while self._calls:
             self._calls.popleft().begin()
 
-    async def _end(self, ending: Ending) -> None:
+    async def _shut_down(self, shutdown: Shutdown) -> None:
         """Several threads may do this at once."""
-        self._ending = self._ending or asyncio.create_task(ending())
+        self._shutdown_task = self._shutdown_task or asyncio.create_task(shutdown())
         try:
-            await asyncio.shield(self._ending)
+            await asyncio.shield(self._shutdown_task)
         finally:
-            self._ended.set()
+            self._stopped.set()
 
 
 class _Call(Generic[T]):
@@ -202,7 +202,7 @@ class _Call(Generic[T]):
         self._waiting = threading.Lock()
         self._waiting.acquire()
         #: How often in a row the caller woke up without a sign of the loop.
-        self.silent_wakes = 0
+        self.missed_heartbeats = 0
 
     def begin(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self.coroutine, context=self._context)
@@ -220,15 +220,15 @@ class _Call(Generic[T]):
         self._error = error
         self._waiting.release()
 
-    def heard(self) -> None:
-        self.silent_wakes = 0
+    def on_heartbeat(self) -> None:
+        self.missed_heartbeats = 0
 
     def is_done(self, seconds: float) -> bool:
         """Wait this time at most."""
         return self._waiting.acquire(timeout=seconds)
 
     @property
-    def has_ended(self) -> bool:
+    def is_finished(self) -> bool:
         return self._error is not None or (self._task is not None and self._task.done())
 
     def result(self) -> T:
@@ -244,13 +244,13 @@ class _Call(Generic[T]):
 class _Executor(ThreadPoolExecutor):
     """Looks up host names. When the program ends and no thread can start, it does so in the thread of the loop."""
 
-    def submit(self, function: Callable[..., T], /, *given: Any, **options: Any) -> Future[T]:
+    def submit(self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         try:
-            return super().submit(function, *given, **options)
+            return super().submit(function, *args, **options)
         except RuntimeError:
             done: Future[T] = Future()
             try:
-                done.set_result(function(*given, **options))
+                done.set_result(function(*args, **options))
             except Exception as error:
                 done.set_exception(error)
             return done
@@ -284,13 +284,13 @@ def start_real_thread(work: Callable[[], None], name: str) -> RealThread:
         raise RuntimeError("raftq.Client does not work with eventlet: use gevent or threads")
     monkey: Any = sys.modules.get("gevent.monkey")
     if monkey is not None and monkey.is_module_patched("threading"):
-        return _ThreadBesideGreenlets(work, monkey.get_original("_thread", "start_new_thread"))
+        return _NativeThread(work, monkey.get_original("_thread", "start_new_thread"))
     thread = threading.Thread(target=work, name=name, daemon=True)
     thread.start()
     return thread
 
 
-class _ThreadBesideGreenlets:
+class _NativeThread:
     def __init__(self, work: Callable[[], None], start_new_thread: Callable[..., object]) -> None:
         self._work, self._hub = work, sys.modules["gevent"].get_hub
         self._hub()  # gevent can wait forever for an import if two threads create their first hubs at once
@@ -311,6 +311,6 @@ class _ThreadBesideGreenlets:
 
 
 @atexit.register
-def _end_all() -> None:
+def _stop_all() -> None:
     for loop in list(_running):
-        loop.end_at_exit()
+        loop.stop_at_exit()

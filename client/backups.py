@@ -23,11 +23,11 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
     """Write a backup durably to a path, or to a file object. A path stays unchanged after an error."""
     if not isinstance(target, Path):
         return await _save(target, download)
-    replaced = _replaceable(target)
+    replaced = _resolve_target(target)
     part = replaced.with_name(replaced.name + ".part")
     try:
         with part.open("wb") as file:
-            keep_mode(replaced, part)
+            copy_mode(replaced, part)
             saved = await _save(file, download)
             await asyncio.to_thread(_sync, file)
         part.replace(replaced)
@@ -40,7 +40,7 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
     return saved
 
 
-def keep_mode(replaced: Path, new: Path) -> None:
+def copy_mode(replaced: Path, new: Path) -> None:
     """Give a new file the mode of the file that it will replace, if there is one and the file system has modes."""
     with suppress(FileNotFoundError, PermissionError):
         shutil.copymode(replaced, new)
@@ -56,7 +56,7 @@ def sync_folder(folder: Path) -> None:
             os.close(descriptor)
 
 
-def _replaceable(target: Path) -> Path:
+def _resolve_target(target: Path) -> Path:
     """Return the file that a backup replaces: behind a symbolic link, the file that it leads to."""
     if target.exists() and not (target.is_file() or target.is_dir()):
         line = "a device or a pipe, which a backup would replace: pass it as an open file"
@@ -67,19 +67,19 @@ def _replaceable(target: Path) -> Path:
 async def _save(file: BinaryIO, download: Download) -> BackedUp:
     size = 0
 
-    async def write(piece: bytes) -> None:
+    async def write(chunk: bytes) -> None:
         nonlocal size
         try:
-            await asyncio.to_thread(file.write, piece)
+            await asyncio.to_thread(file.write, chunk)
         except OSError as error:
             raise _WriteFailed(error) from error
-        size += len(piece)
+        size += len(chunk)
 
     try:
-        url, answer = await download(write)
+        url, response = await download(write)
     except _WriteFailed as error:
         raise error.error from None
-    headers = answer.headers
+    headers = response.headers
     if "Raftq-Index" not in headers or headers.get("Content-Length") != str(size):
         expected = headers.get("Content-Length", "an unknown number")
         raise Unavailable(f"{url} sent an incomplete backup: {size} of {expected} bytes")

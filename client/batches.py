@@ -12,12 +12,12 @@ from urllib.parse import quote
 
 from msgspec import structs
 
-from raftq.client.calls import ApiRequest
-from raftq.client.checks import check_seconds, queue_name
-from raftq.client.codec import Coding, readable
+from raftq.client.codec import PayloadCodec, require_decoded
 from raftq.client.errors import Refused
 from raftq.client.models import BatchResults, BatchState, Job, Jobs, NextMessage, PendingParts, following
-from raftq.client.tracing import outgoing
+from raftq.client.request_retries import ApiRequest
+from raftq.client.tracing import outgoing_attributes
+from raftq.client.validation import check_seconds, queue_name
 
 T = TypeVar("T")
 E = TypeVar("E", Job, BatchState)
@@ -27,12 +27,12 @@ _MARK_PREFIX = "raftq_"
 #: Maximum time that one request waits for the end of a message or a batch.
 WAIT_SECONDS = 20.0
 #: Number of results that one request reads.
-PAGE = 500
+PAGE_SIZE = 500
 #: Number of messages that one request names: longer URLs are refused.
 IDS_MAX = 150
 
 
-class Exchange(Protocol):
+class SendRequest(Protocol):
     """Sends a request, with the value as its body, and decodes the answer."""
 
     def __call__(self, call: ApiRequest, kind: type[T], value: Any = None, /) -> Awaitable[T]: ...
@@ -47,9 +47,9 @@ class Batch:
 
     name: str
 
-    def __init__(self, exchange: Exchange, name: str, given: Mapping[str, Any], coding: Coding) -> None:
+    def __init__(self, exchange: SendRequest, name: str, given: Mapping[str, Any], coding: PayloadCodec) -> None:
         self.name = queue_name(name)
-        self._exchange, self._given, self._coding = exchange, given, coding
+        self._exchange, self._definition, self._coding = exchange, given, coding
         self._path = f"/v1/batches/{self.name}"
 
     def __repr__(self) -> str:
@@ -59,12 +59,12 @@ class Batch:
         """Create the batch, or continue the one that was created with the same arguments. Raises Refused if the name is
         taken."""
         try:
-            return await self._create(self._given)
+            return await self._create(self._definition)
         except Refused as error:
-            if error.fields.get("reason") != "batch_exists" or not _has_marks(self._given["then"]):
+            if error.fields.get("reason") != "batch_exists" or not _has_marks(self._definition["then"]):
                 raise
         # The job may have run first with raftq 0.4.0 or older, whose handlers made the same messages without marks.
-        return await self._create({**self._given, "then": _without_marks(self._given["then"])})
+        return await self._create({**self._definition, "then": _without_marks(self._definition["then"])})
 
     async def _create(self, definition: Mapping[str, Any]) -> BatchState:
         try:
@@ -79,8 +79,8 @@ class Batch:
 
     async def _put(self, definition: Mapping[str, Any]) -> BatchState:
         """Send the definition with the current trace, unless the node is too old for that."""
-        request = ApiRequest("PUT", self._path, repeatable=True)
-        if definition["then"] and (trace := outgoing()):
+        request = ApiRequest("PUT", self._path, idempotent=True)
+        if definition["then"] and (trace := outgoing_attributes()):
             try:
                 return await self._exchange(request, BatchState, {**definition, "trace": trace})
             except Refused as error:
@@ -93,23 +93,23 @@ class Batch:
         messages = []
         for message in then:
             text = next(stored, None)
-            body = message.body if text is None else self._coding.reused(message.body, b64decode(text))
+            body = message.body if text is None else self._coding.reuse_encoding(message.body, b64decode(text))
             later = message.then and self._with_stored_bodies(following(message.then), stored)
             messages.append(structs.replace(message, body=body, then=later))
         return messages
 
     async def close(self) -> BatchState:
         """Let the batch end as soon as all of its parts have ended. Until then, more parts can be added."""
-        return await self._exchange(ApiRequest("POST", f"{self._path}/close", repeatable=True), BatchState, {})
+        return await self._exchange(ApiRequest("POST", f"{self._path}/close", idempotent=True), BatchState, {})
 
     async def wait(self, wait_seconds: float | None = None) -> BatchState:
         """Return the state of the batch once it has ended, or after this time; None: no limit. Raises NotFound."""
-        most = math.inf if wait_seconds is None else wait_seconds
-        return await until_ended(self._exchange, self._path, BatchState, most)
+        timeout = math.inf if wait_seconds is None else wait_seconds
+        return await wait_for_completion(self._exchange, self._path, BatchState, timeout)
 
     async def pending(self) -> PendingParts:
         """Return up to 10 parts that the batch waits for, with their queues and workers. Raises NotFound."""
-        return await self._exchange(ApiRequest("GET", f"{self._path}/pending", repeatable=True), PendingParts)
+        return await self._exchange(ApiRequest("GET", f"{self._path}/pending", idempotent=True), PendingParts)
 
     async def results(self) -> list[Any]:
         """Return what the work on each part has returned, in the order of the parts: None if it was nothing. Raises
@@ -117,9 +117,9 @@ class Batch:
         found: list[Any] = []
         cursor: str | None = "0"
         while cursor is not None:
-            call = ApiRequest("GET", f"{self._path}/results?limit={PAGE}&cursor={cursor}", repeatable=True)
-            page = await self._exchange(call, BatchResults)
-            found += map(readable, page.results)
+            request = ApiRequest("GET", f"{self._path}/results?limit={PAGE_SIZE}&cursor={cursor}", idempotent=True)
+            page = await self._exchange(request, BatchResults)
+            found += map(require_decoded, page.results)
             cursor = page.cursor
         return found
 
@@ -134,53 +134,53 @@ class Batch:
             await self.close()
 
 
-async def until_ended(exchange: Exchange, path: str, kind: type[E], wait_seconds: float) -> E:
+async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
     """Read a message or a batch once it has ended, or after this time."""
     check_seconds(wait_seconds=wait_seconds)
 
-    def asked(wait_seconds: float) -> tuple[str, None]:
+    def build_request(wait_seconds: float) -> tuple[str, None]:
         return f"{path}?wait={wait_seconds:.3f}", None
 
-    until = monotonic() + wait_seconds
+    deadline = monotonic() + wait_seconds
     while True:  # a node that stops answers early
-        wait = min(max(until - monotonic(), 0.0), WAIT_SECONDS)
-        call = ApiRequest("GET", *asked(wait), repeatable=True, wait_seconds=wait, for_retry=asked)
-        found = await exchange(call, kind)
-        if found.has_ended or monotonic() >= until:
+        wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
+        request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
+        found = await exchange(request, kind)
+        if found.has_ended or monotonic() >= deadline:
             return found
 
 
-async def many_jobs(exchange: Exchange, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
+async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
     """Read many messages once all of them have ended, or after this time."""
     check_seconds(wait_seconds=wait_seconds)
-    until, found, left = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
+    deadline, found, pending = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
 
-    def asked(wait_seconds: float) -> tuple[str, None]:
-        return f"{path}?ids={quote(','.join(left[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None
+    def build_request(wait_seconds: float) -> tuple[str, None]:
+        return f"{path}?ids={quote(','.join(pending[:IDS_MAX]), safe=',')}&wait={wait_seconds:.3f}", None
 
-    while left:
-        wait = min(max(until - monotonic(), 0.0), WAIT_SECONDS)
-        call = ApiRequest("GET", *asked(wait), repeatable=True, wait_seconds=wait, for_retry=asked)
-        found |= {job.id: job for job in (await exchange(call, Jobs)).jobs}
-        is_over = monotonic() >= until
-        done = {one for one, job in found.items() if is_over or job.has_ended or job.state == "unknown"}
-        left = [one for one in left if one not in done]
-    return [found[one] for one in ids]
+    while pending:
+        wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
+        request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
+        found |= {job.id: job for job in (await exchange(request, Jobs)).jobs}
+        is_over = monotonic() >= deadline
+        done = {job_id for job_id, job in found.items() if is_over or job.has_ended or job.state == "unknown"}
+        pending = [job_id for job_id in pending if job_id not in done]
+    return [found[job_id] for job_id in ids]
 
 
 def _has_marks(then: Sequence[NextMessage]) -> bool:
     return any(
-        any(name.startswith(_MARK_PREFIX) for name in one.attributes) or _has_marks(following(one.then or ()))
-        for one in then
+        any(name.startswith(_MARK_PREFIX) for name in message.attributes) or _has_marks(following(message.then or ()))
+        for message in then
     )
 
 
 def _without_marks(then: Sequence[NextMessage]) -> list[NextMessage]:
     return [
         structs.replace(
-            one,
-            attributes={name: value for name, value in one.attributes.items() if not name.startswith(_MARK_PREFIX)},
-            then=one.then and _without_marks(following(one.then)),
+            message,
+            attributes={name: value for name, value in message.attributes.items() if not name.startswith(_MARK_PREFIX)},
+            then=message.then and _without_marks(following(message.then)),
         )
-        for one in then
+        for message in then
     ]

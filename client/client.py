@@ -16,15 +16,13 @@ import msgspec
 
 from raftq.client import environment
 from raftq.client.batches import Batch
-from raftq.client.bodies import as_sent, encode
-from raftq.client.calls import ApiRequest, Caller, Patience
-from raftq.client.checks import checked_token, queue_name
-from raftq.client.client_loop import ClientLoop
-from raftq.client.codec import Codec, Coding
+from raftq.client.body_encoding import encode, prepare_messages
+from raftq.client.codec import Codec, PayloadCodec
 from raftq.client.consumer import Consumer
-from raftq.client.dropped_messages import warn_of_own_duplicate
-from raftq.client.guard import guard
-from raftq.client.guard.guard import LeaseGuard
+from raftq.client.dropped_message_warnings import warn_of_own_duplicate
+from raftq.client.event_loop_binding import EventLoopBinding
+from raftq.client.lease_guard import guard
+from raftq.client.lease_guard.guard import LeaseGuard
 from raftq.client.leases import Leases
 from raftq.client.models import (
     Attribute,
@@ -37,13 +35,15 @@ from raftq.client.models import (
     Then,
     following,
 )
-from raftq.client.operations import FRESH, Consistency, Operations, RequestId, known_seconds, request_fields
+from raftq.client.operations import FRESH, Consistency, Operations, RequestId, reply_cache_seconds, request_fields
 from raftq.client.producer import Batching, Producer
+from raftq.client.request_retries import ApiRequest, Patience, RequestSender
 from raftq.client.settings import Filter, QueueChanges, QueueSettings, QueueState
 from raftq.client.stats import Stats
 from raftq.client.stream import PROTOCOL, Stream
-from raftq.client.tracing import OPENTELEMETRY, sending
+from raftq.client.tracing import OPENTELEMETRY, producer_span
 from raftq.client.transport import AiohttpTransport, Transport
+from raftq.client.validation import checked_token, queue_name
 from raftq.requests import DedupUntil
 from raftq.urls import node_urls
 
@@ -80,9 +80,9 @@ class AsyncClient(Operations):
         if not isinstance(patience, Patience | None):
             raise TypeError(f"patience must be a Patience: write Patience(timeout_seconds=30), not {patience!r}")
         self._patience, self._batching = patience, batching or Batching()
-        self._given = {"urls": urls, "namespace": namespace, "token": token, "ca_file": ca_file}
-        self._given_transport, self._coding = transport, Coding(codec)
-        self._loop = ClientLoop(self._begin)
+        self._constructor_arguments = {"urls": urls, "namespace": namespace, "token": token, "ca_file": ca_file}
+        self._custom_transport, self._coding = transport, PayloadCodec(codec)
+        self._loop = EventLoopBinding(self._on_new_loop)
         if urls is not None:
             self._caller  # noqa: B018 - it raises errors of the arguments
         else:
@@ -97,10 +97,10 @@ class AsyncClient(Operations):
     def _access(self) -> dict[str, Any]:
         """URLs, namespace, token and CA file. The environment is read when they are needed first: a test may set it
         after its program has made the client."""
-        if self._given["urls"] is not None:
-            return self._given
+        if self._constructor_arguments["urls"] is not None:
+            return self._constructor_arguments
         found = {"urls": environment.urls(), **environment.access()._asdict()}
-        return {name: value or found[name] for name, value in self._given.items()}
+        return {name: value or found[name] for name, value in self._constructor_arguments.items()}
 
     @cached_property
     def namespace(self) -> str | None:
@@ -110,23 +110,23 @@ class AsyncClient(Operations):
     @property
     def arguments(self) -> dict[str, Any] | None:
         """Arguments for another client of the same cluster. None: the program has given a transport."""
-        if self._given_transport is not None:
+        if self._custom_transport is not None:
             return None
         return {**self._access, "patience": self._patience, "codec": self._coding.codec}
 
     @cached_property
     def _transport(self) -> Transport:
-        return self._given_transport or AiohttpTransport(ca_file=self._access["ca_file"])
+        return self._custom_transport or AiohttpTransport(ca_file=self._access["ca_file"])
 
     @cached_property
-    def _caller(self) -> Caller:  # type: ignore[override] # mypy takes it for read-only
+    def _caller(self) -> RequestSender:  # type: ignore[override] # mypy takes it for read-only
         """Raises ValueError for an invalid URL, token or CA file."""
         token = self._access["token"]
         seeds = node_urls(self._access["urls"], secure=token is not None or self._access["ca_file"] is not None)
         checked = None if token is None else checked_token(token)
-        return Caller(self._loop, seeds, self._transport, self._patience or Patience(), self.namespace, checked)
+        return RequestSender(self._loop, seeds, self._transport, self._patience or Patience(), self.namespace, checked)
 
-    def _begin(self) -> None:
+    def _on_new_loop(self) -> None:
         """Create everything that belongs to one event loop."""
         self._caller.begin()
         timeout_seconds = self._caller.patience.timeout_seconds
@@ -196,9 +196,14 @@ class AsyncClient(Operations):
         result_seconds: how long the results of the parts are kept after the end; None: a day.
         dead: "wait": a dead letter keeps the batch open until it is redriven or removed. "count": it is a lost part.
         """
-        given = {"then": following(then), "dead": dead, "open_seconds": open_seconds, "result_seconds": result_seconds}
-        given = {name: value for name, value in given.items() if value is not None}
-        return Batch(self._exchange, name, given, self._coding)
+        definition = {
+            "then": following(then),
+            "dead": dead,
+            "open_seconds": open_seconds,
+            "result_seconds": result_seconds,
+        }
+        definition = {name: value for name, value in definition.items() if value is not None}
+        return Batch(self._exchange, name, definition, self._coding)
 
     @asynccontextmanager
     async def stream(self) -> AsyncIterator[Stream]:
@@ -214,15 +219,15 @@ class AsyncClient(Operations):
         """Enqueue encoded messages for the producer. `deadline` is a time of the loop. If it is infinite, the client's
         `Patience` decides."""
         body = {"messages": messages, **request_fields()}
-        call = ApiRequest(
+        request = ApiRequest(
             "POST",
             f"/v1/queues/{queue_name(queue)}/messages",
             encode(body),
-            known_seconds=known_seconds(body),
+            reply_cache_seconds=reply_cache_seconds(body),
             timeout_seconds=None if deadline == math.inf else max(deadline - asyncio.get_running_loop().time(), 0.001),
-            waits_for_room=len(messages) == 1,
+            waits_if_full=len(messages) == 1,
         )
-        return (await self._exchange(call, Enqueued)).messages
+        return (await self._exchange(request, Enqueued)).messages
 
 
 class Queue:
@@ -285,10 +290,10 @@ class Queue:
             then=then,
         )
         if OPENTELEMETRY in sys.modules:  # other programs skip the cost of a context manager
-            with sending(self.name):
-                enqueued = await self.client.producer.enqueue(self.name, *as_sent([message]))
+            with producer_span(self.name):
+                enqueued = await self.client.producer.enqueue(self.name, *prepare_messages([message]))
         else:
-            enqueued = await self.client.producer.enqueue(self.name, *as_sent([message]))
+            enqueued = await self.client.producer.enqueue(self.name, *prepare_messages([message]))
         if enqueued.duplicate:
             warn_of_own_duplicate(self.name, [enqueued])
         return enqueued

@@ -1,6 +1,6 @@
 """`Codec`: the program's own functions that encode what a client sends, so that only its holders can read it.
 
-`Coding` applies them to the values in requests and answers: bodies, results, progress, and reasons of failures. A node
+`PayloadCodec` applies them to the values in requests and answers: bodies, results, progress, and reasons of failures. A node
 stores what it gets, so the same text comes back from dead letters, following messages and backups. An encoded value
 begins with MARK. All others are returned as they are: they were sent before the program had a codec.
 """
@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 import msgspec
 from msgspec import structs
 
-from raftq.client import bodies
+from raftq.client import body_encoding
 from raftq.client.errors import one_line
 from raftq.requests import CODEC_MARK, REASON_BYTES_MAX, RESULT_BYTES_MAX
 
@@ -32,7 +32,7 @@ _ENCODED_TEXT = re.compile(rf"{MARK}(?=.)(?:[A-Za-z0-9+/]{{4}})*+(?:[A-Za-z0-9+/
 #: Begins a binary body. Other values are JSON text, which never begins so.
 _BINARY = b"\0"
 #: Fields of requests and answers that the program has chosen, but not as values to encode.
-_READABLE = ("attributes", "filter")
+_PLAINTEXT_FIELDS = ("attributes", "filter")
 
 
 class Codec(Protocol):
@@ -44,13 +44,13 @@ class Codec(Protocol):
     def decode(self, data: bytes, /) -> bytes: ...
 
 
-class _Stored(NamedTuple):
+class _PreEncoded(NamedTuple):
     """A body that is already encoded."""
 
     data: bytes
 
 
-class Coding:
+class PayloadCodec:
     """codec: None: requests and answers stay as they are."""
 
     #: A `Recorder` shows what the program enqueues.
@@ -68,56 +68,56 @@ class Coding:
 
     def encode(self, request: Any) -> bytes:
         """Return a request or a message as msgpack. Raises TypeError and ValueError for values that cannot be sent."""
-        return bodies.encode(self._with_encoded(request) if self.is_used else request)
+        return body_encoding.encode(self._with_encoded(request) if self.is_used else request)
 
-    def small(self, value: Any, bytes_max: int) -> bytes:
+    def encode_limited(self, value: Any, bytes_max: int) -> bytes:
         """Return a result or a progress as msgpack. Raises TypeError and ValueError for all that cannot be kept."""
-        data = bodies.small(value, bytes_max)
+        data = body_encoding.encode_limited(value, bytes_max)
         if not self.is_used or value is None:
             return data
-        text = self._text(msgspec.msgpack.decode(data))
+        text = self._encode_as_text(msgspec.msgpack.decode(data))
         if (size := len(text) + 2) > bytes_max:
             raise ValueError(f"it has {size:,} bytes after it was encoded, and may have {bytes_max:,}")
         return msgspec.msgpack.encode(text)
 
-    def result(self, value: Any, *, is_needed: bool) -> bytes:
+    def encode_result(self, value: Any, *, is_needed: bool) -> bytes:
         """Like `small`, for a result. is_needed: another message takes it."""
         if is_needed and not self.is_used and is_encoded(value) and isinstance(value, str):
             raise ValueError(LOOKS_ENCODED)
-        return self.small(value, RESULT_BYTES_MAX)
+        return self.encode_limited(value, RESULT_BYTES_MAX)
 
-    def reused(self, body: Any, stored: bytes) -> Any:
+    def reuse_encoding(self, body: Any, stored: bytes) -> Any:
         """Return what to send so that `body` is encoded as `stored`, although the codec may return other bytes each
         time. If `stored` decodes to another value, return the body itself."""
         assert self.codec is not None
         try:
-            is_same = self.codec.decode(stored.removeprefix(_BYTES_MARK)) == _serialized(body)
+            is_same = self.codec.decode(stored.removeprefix(_BYTES_MARK)) == _serialize(body)
         except Exception:  # for example, it has another key
             is_same = False
-        return _Stored(stored) if is_same else body
+        return _PreEncoded(stored) if is_same else body
 
-    def decode(self, answer: T) -> T:
+    def decode(self, response: T) -> T:
         """Decode all values of an answer, in place. Those that the codec refuses stay encoded."""
         if self.is_used:
-            self._open_fields(answer)
-        return answer
+            self._decode_fields(response)
+        return response
 
-    def obstacle(self, value: Any) -> str | None:
+    def decode_error(self, value: Any) -> str | None:
         """Return why a value of an answer is still encoded. None: it is not."""
         if not is_encoded(value):
             return None
         if not self.is_used:
             return "this program has no codec"
         try:
-            self._decoded(value)
+            self._decode_value(value)
         except Exception as error:
             return f"the codec raised {one_line(error)}"
         return None
 
-    def _encoded(self, value: Any) -> bytes:
+    def _encode_value(self, value: Any) -> bytes:
         """Raises ValueError if the codec fails, and like `bodies.encode`."""
         assert self.codec is not None
-        plain = _serialized(value)
+        plain = _serialize(value)
         try:
             data = self.codec.encode(plain)
         except Exception as error:
@@ -126,13 +126,13 @@ class Coding:
             raise TypeError(f"`encode` of the codec must return bytes, not {type(data).__name__}")
         return data
 
-    def _text(self, value: Any) -> str:
-        return MARK + b64encode(self._encoded(value)).decode()
+    def _encode_as_text(self, value: Any) -> str:
+        return MARK + b64encode(self._encode_value(value)).decode()
 
-    def _reason(self, text: str) -> str:
+    def _encode_reason(self, text: str) -> str:
         """Return as much of the text as fits when it is encoded."""
         while True:
-            encoded = MARK + self._encoded(text).hex()
+            encoded = MARK + self._encode_value(text).hex()
             if len(encoded) <= REASON_BYTES_MAX or not text:
                 return encoded
             text = text[: len(text) * 3 // 4]
@@ -142,85 +142,85 @@ class Coding:
         if isinstance(value, list | tuple):
             return [self._with_encoded(item) for item in value]
         if not isinstance(value, Mapping | msgspec.Struct):
-            plain = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=bodies.plain)
+            plain = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=body_encoding.encode_hook)
             return self._with_encoded(plain) if isinstance(plain, dict | list) else value
         fields = value if isinstance(value, Mapping) else structs.asdict(value)
         changed: dict[str, Any] = {}
         for name, field in fields.items():
-            if name == "body" and isinstance(field, _Stored):
+            if name == "body" and isinstance(field, _PreEncoded):
                 changed[name] = field.data
             elif name == "body" and field is not msgspec.UNSET:
-                changed |= {name: _BYTES_MARK + self._encoded(_body(field, fields.get("encoding")))}
+                changed |= {name: _BYTES_MARK + self._encode_value(_body(field, fields.get("encoding")))}
                 changed |= {"encoding": None} if fields.get("encoding") else {}
-            elif field is None or field is msgspec.UNSET or name in _READABLE:
+            elif field is None or field is msgspec.UNSET or name in _PLAINTEXT_FIELDS:
                 continue
             elif name == "results":
-                changed[name] = [self._result(result) for result in field]
+                changed[name] = [self._encode_result_field(result) for result in field]
             elif name == "progress":
-                changed[name] = self._result(field)
+                changed[name] = self._encode_result_field(field)
             elif name == "reason":
-                changed[name] = self._reason(field)
+                changed[name] = self._encode_reason(field)
             else:
                 changed[name] = self._with_encoded(field)
         return {**value, **changed} if isinstance(value, Mapping) else structs.replace(value, **changed)
 
-    def _result(self, value: Any) -> Any:
+    def _encode_result_field(self, value: Any) -> Any:
         """`small` has encoded those of deliveries already."""
         if isinstance(value, msgspec.Raw):
             value = msgspec.msgpack.decode(value)
             if is_encoded(value):
                 return value
-        return None if value is None else self._text(value)
+        return None if value is None else self._encode_as_text(value)
 
-    def _decoded(self, value: str | bytes) -> Any:
+    def _decode_value(self, value: str | bytes) -> Any:
         """Raises any error of the codec, and ValueError for what is not its work."""
         assert self.codec is not None
         if isinstance(value, str):
-            return _plain(self.codec.decode(b64decode(value.removeprefix(MARK), validate=True)))
-        return _plain(self.codec.decode(value.removeprefix(_BYTES_MARK)))
+            return _deserialize(self.codec.decode(b64decode(value.removeprefix(MARK), validate=True)))
+        return _deserialize(self.codec.decode(value.removeprefix(_BYTES_MARK)))
 
-    def _open(self, value: Any) -> Any:
+    def _try_decode(self, value: Any) -> Any:
         try:
-            return self._decoded(value) if is_encoded(value) else value
+            return self._decode_value(value) if is_encoded(value) else value
         except Exception:
             return value  # see `obstacle`
 
-    def _open_reason(self, found: re.Match[str]) -> str:
+    def _decode_reason(self, found: re.Match[str]) -> str:
         assert self.codec is not None
         try:
-            return str(_plain(self.codec.decode(bytes.fromhex(found[1]))))
+            return str(_deserialize(self.codec.decode(bytes.fromhex(found[1]))))
         except Exception:
             return found[0]
 
-    def _open_fields(self, answer: Any) -> None:
-        if isinstance(answer, list):
-            for item in answer:
-                self._open_fields(item)
-        elif isinstance(answer, dict | msgspec.Struct):
-            names = answer if isinstance(answer, dict) else answer.__struct_fields__
+    def _decode_fields(self, response: Any) -> None:
+        if isinstance(response, list):
+            for item in response:
+                self._decode_fields(item)
+        elif isinstance(response, dict | msgspec.Struct):
+            names = response if isinstance(response, dict) else response.__struct_fields__
             for name in list(names):
-                field = answer[name] if isinstance(answer, dict) else getattr(answer, name)
-                if not field or name in _READABLE:
+                field = response[name] if isinstance(response, dict) else getattr(response, name)
+                if not field or name in _PLAINTEXT_FIELDS:
                     continue
-                if (new := self._open_field(name, field)) is field:
+                if (new := self._decode_field(name, field)) is field:
                     continue
-                if isinstance(answer, dict):
-                    answer[name] = new
+                if isinstance(response, dict):
+                    response[name] = new
                 else:
-                    setattr(answer, name, new)
+                    setattr(response, name, new)
 
-    def _open_field(self, name: str, field: Any) -> Any:
+    def _decode_field(self, name: str, field: Any) -> Any:
         if name in ("body", "result", "progress"):
-            return self._open(field)
+            return self._try_decode(field)
         if name == "results" and not isinstance(field[0], msgspec.Struct):
-            return [self._open(result) for result in field]
+            return [self._try_decode(result) for result in field]
         if isinstance(field, str):
-            return _REASON.sub(self._open_reason, field) if MARK in field else field
-        self._open_fields(field)
+            return _REASON.sub(self._decode_reason, field) if MARK in field else field
+        self._decode_fields(field)
         return field
 
 
-def readable(result: Any) -> Any:
+def require_decoded(result: Any) -> Any:
     """Return the result of a message. Raises ValueError if the client could not decode it."""
     if is_encoded(result):
         raise ValueError("the result is encoded: give this client the codec and the key of the worker")
@@ -230,11 +230,11 @@ def readable(result: Any) -> Any:
 def is_encoded(value: Any) -> bool:
     """Return whether a client takes the value for the output of a codec."""
     if isinstance(value, bytes):
-        return value.startswith(_BYTES_MARK) and not isinstance(value, bodies.DecodedBytes)
+        return value.startswith(_BYTES_MARK) and not isinstance(value, body_encoding.DecodedBytes)
     return (
         isinstance(value, str)
         and value.startswith(MARK)
-        and not isinstance(value, bodies.DecodedText)
+        and not isinstance(value, body_encoding.DecodedText)
         and _ENCODED_TEXT.fullmatch(value) is not None
     )
 
@@ -246,20 +246,20 @@ def _body(body: Any, encoding: str | None) -> Any:
     return json.loads(body) if encoding == "json" else b64decode(body, validate=True)
 
 
-def _serialized(value: Any) -> bytes:
+def _serialize(value: Any) -> bytes:
     """Return the input of the codec. Raises TypeError and ValueError."""
     return _BINARY + bytes(value) if isinstance(value, bytes | bytearray | memoryview) else _json(value)
 
 
 def _json(value: Any) -> bytes:
     """Return the value as a node would store it. Raises TypeError and ValueError."""
-    plain = msgspec.to_builtins(value, enc_hook=bodies.plain)
+    plain = msgspec.to_builtins(value, enc_hook=body_encoding.encode_hook)
     return json.dumps(plain, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
-def _plain(data: bytes) -> Any:
+def _deserialize(data: bytes) -> Any:
     """Return the value that `_encoded` was given."""
     value = data[1:] if data.startswith(_BINARY) else json.loads(data)
     if is_encoded(value):
-        return bodies.DecodedText(value) if isinstance(value, str) else bodies.DecodedBytes(value)
+        return body_encoding.DecodedText(value) if isinstance(value, str) else body_encoding.DecodedBytes(value)
     return value

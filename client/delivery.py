@@ -9,13 +9,13 @@ from typing import Any, NoReturn
 
 import msgspec
 
-from raftq.client.checks import check_list, check_seconds
 from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, one_line
-from raftq.client.guard.guard import Place
-from raftq.client.leases import Leases, Work
+from raftq.client.lease_guard.guard import GuardSlot
+from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
 from raftq.client.settlements import Verb
 from raftq.client.transactions import Operation
+from raftq.client.validation import check_list, check_seconds
 from raftq.requests import PROGRESS_BYTES_MAX, REASON_BYTES_MAX
 
 #: How long the ack of a worker waits for others.
@@ -78,7 +78,7 @@ class Delivery:
         #: Length of the lease, and the time of the loop at which it may expire.
         self.lease_seconds, self.until = lease_seconds, until
         self._leases = leases
-        self.place: Place | None = None
+        self.place: GuardSlot | None = None
         self._settling = False
         #: A node has confirmed the settlement.
         self._settled = False
@@ -96,11 +96,11 @@ class Delivery:
     def __del__(self) -> None:
         """Warn if the program has dropped the message without settling it. Python may call this in any thread."""
         if self._is_open:
-            self._leases.forgotten(self.queue, self.id)
+            self._leases.report_unsettled(self.queue, self.id)
         if (place := getattr(self, "place", None)) is not None:
             self._leases.abandon(place)
 
-    def take(self, work: Work) -> bool:
+    def take(self, work: WorkSpec) -> bool:
         """Called when the program gets the delivery. Return False if it is too late to work on it."""
         self._is_open = self._lost is None and self._leases.take(self, work)
         return self._is_open
@@ -149,11 +149,11 @@ class Delivery:
         await self._ack(result, LINGER_SECONDS)
 
     async def _ack(self, result: Any, linger_seconds: float = 0.0) -> None:
-        options = {} if result is None else {"result": self._encoded(result)}
+        options = {} if result is None else {"result": self._encode_result(result)}
         await self._settle("ack", options, linger_seconds)
 
-    def _encoded(self, result: Any) -> bytes:
-        return self._leases.coding.result(result, is_needed=self.needs_result)
+    def _encode_result(self, result: Any) -> bytes:
+        return self._leases.coding.encode_result(result, is_needed=self.needs_result)
 
     async def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
         """Return the message to the queue and count a failure. It is ready again after the delay; None: after the
@@ -169,7 +169,7 @@ class Delivery:
             except Refused:  # nothing was settled
                 self._settling = False
                 raise
-        options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _cut(reason)}
+        options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _truncate_reason(reason)}
         await self._settle("nack", options)
 
     async def release(self, *, delay_seconds: float | None = None) -> None:
@@ -181,7 +181,7 @@ class Delivery:
     async def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once, with the first 1,024 bytes of the reason. Without a dead-letter queue it is
         discarded. Raises the same errors as `ack`."""
-        await self._settle("reject", {"reason": None if reason is None else _cut(reason)})
+        await self._settle("reject", {"reason": None if reason is None else _truncate_reason(reason)})
 
     async def extend(self) -> None:
         """Extend the lease now. The client does this regularly: call it only to be sure of the lease before an
@@ -194,7 +194,7 @@ class Delivery:
         """Say how far the work is: a JSON value of up to 1 KiB. `job` of the client shows it, and the next attempt gets
         it as `progress`. It extends the lease. Raises LeaseLost if the message was cancelled, and the same errors as
         `ack`."""
-        await self._leases.extend([self], self._leases.coding.small(progress, PROGRESS_BYTES_MAX))
+        await self._leases.extend([self], self._leases.coding.encode_limited(progress, PROGRESS_BYTES_MAX))
         if self._lost is not None:
             raise LeaseLost(self._lost)
 
@@ -205,21 +205,21 @@ class Delivery:
 
         result: as for `ack`."""
         check_list("operations", operations, '[Enqueue("invoices", [NewMessage(body=1)])]')
-        results = {} if result is None else {"results": [msgspec.Raw(self._encoded(result))]}
+        results = {} if result is None else {"results": [msgspec.Raw(self._encode_result(result))]}
         self._settling, self._is_open = True, False
         try:
             ack = {"ack": {"queue": self.queue, "receipts": [self.own_receipt], **results}}
-            answer = await self._leases.transact([ack, *operations])
+            response = await self._leases.transact([ack, *operations])
         except OutcomeUnknown:
             raise
         except Exception as error:  # nothing was settled
             self._settling = False
             if _is_too_late(error):
-                raise LeaseLost(self._too_late("ack")) from error
+                raise LeaseLost(self._too_late_message("ack")) from error
             raise
         self._leases.drop(self)
         self._settled, self.acked_without_result = True, result is None
-        return answer
+        return response
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:
         self._settling, self._is_open = True, False
@@ -230,10 +230,10 @@ class Delivery:
             raise
         self._leases.drop(self)
         if status != "done":
-            raise LeaseLost(self._too_late(verb))
+            raise LeaseLost(self._too_late_message(verb))
         self._settled = True
 
-    def _too_late(self, verb: str) -> str:
+    def _too_late_message(self, verb: str) -> str:
         why = "it was settled before" if self._settled else f"its lease had expired{self._leases.cause()}"
         return f"message {self.id} of {self.queue}: too late to {verb} it, {why}"
 
@@ -269,17 +269,17 @@ class Delivery:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if not self._outer_blocks:
-            raise LeaseLost(self._too_late("ack")) from error  # the worker has abandoned this block
+            raise LeaseLost(self._too_late_message("ack")) from error  # the worker has abandoned this block
         task, cancelling = self._task, self._cancelling
         assert task is not None
         self._task, self._cancelling = self._outer_blocks.pop()
         try:
-            await self._leave(error, task, cancelling)
+            await self._settle_on_exit(error, task, cancelling)
         finally:
             if self._task is None:
                 self._leases.drop(self)  # if it could not be settled, it comes again after its lease has expired
 
-    async def _leave(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
+    async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
         """Settle the message at the end of a block of `task`, unless that was done or an outer block will do it."""
         if self._lost is not None:
             by_others = (task.uncancel() if self._cancelled else task.cancelling()) > cancelling
@@ -303,12 +303,12 @@ class Delivery:
             self._leases.release([self])
 
 
-def _cut(reason: str) -> str:
+def _truncate_reason(reason: str) -> str:
     """Return as much of the text as a message keeps."""
     return reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
 
 
 def _is_too_late(error: Exception) -> bool:
     """Return whether a transaction was refused because its first operation, the ack, came too late."""
-    obstacles = error.fields.get("operations", []) if isinstance(error, Refused) else []
-    return any(each.get("operation") == 0 and each.get("type") == "gone" for each in obstacles)
+    refusals = error.fields.get("operations", []) if isinstance(error, Refused) else []
+    return any(refusal.get("operation") == 0 and refusal.get("type") == "gone" for refusal in refusals)

@@ -27,4 +27,4 @@ def urls() -> str:
 
 def access() -> Access:
     names = "RAFTQ_NAMESPACE", "RAFTQ_TOKEN", "RAFTQ_CA"
-    return Access(*(units.bare(os.environ.get(name, "")) or None for name in names))
+    return Access(*(units.strip_quotes(os.environ.get(name, "")) or None for name in names))

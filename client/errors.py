@@ -41,10 +41,10 @@ IN_PYTHON = (
 )
 
 
-def reworded(text: str, words: Iterable[tuple[str, str]]) -> str:
+def reword(text: str, words: Iterable[tuple[str, str]]) -> str:
     """Replace HTTP requests in the advice of a node by what the user can call."""
-    for pattern, instead in words:
-        text = re.sub(pattern, instead, text)
+    for pattern, replacement in words:
+        text = re.sub(pattern, replacement, text)
     return text
 
 
@@ -77,7 +77,7 @@ class Refused(NotApplied):
         self.detail = str(problem.get("detail", ""))
         #: The whole document, including extensions.
         self.fields = problem
-        super().__init__(reworded(self.detail or self.title, IN_PYTHON))
+        super().__init__(reword(self.detail or self.title, IN_PYTHON))
 
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self), (self.status, self.fields)
@@ -108,7 +108,7 @@ class Busy(Refused, Unavailable):
         return self.type.endswith("/queue-full")
 
 
-def refused(status: int, problem: dict[str, Any]) -> Refused:
+def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
     """Return the exception for a refused request. For a refused WebSocket, only the status is known."""
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
     return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
@@ -126,12 +126,12 @@ class JobFailed(RaftqError):
         self.reason = reason
         #: Why its work failed last: the exception of the handler.
         self.nack_reason = nack_reason
-        self._given = queue, message_id, reason, nack_reason
+        self._arguments = queue, message_id, reason, nack_reason
         why = reason if nack_reason is None else f"{reason}, last with {nack_reason}"
         super().__init__(f"message {message_id} of {queue} has no result: {why}")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), self._given
+        return type(self), self._arguments
 
 
 class OutcomeUnknown(RaftqError):

@@ -12,11 +12,11 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from raftq.client.bodies import JsonText, json_encoded
-from raftq.client.calls import ApiRequest
+from raftq.client.body_encoding import JsonText, encode_json
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown
 from raftq.client.models import Leased, LeasedMessage, Message, Page
+from raftq.client.request_retries import ApiRequest
 from raftq.client.settings import ScheduleState
 
 T = TypeVar("T")
@@ -27,27 +27,27 @@ JSON = "application/json"
 class JsonTextClient(AsyncClient):
     """The body of a message may be JsonText. Returned bodies are JsonText, except for strings and bytes."""
 
-    async def _exchange(self, call: ApiRequest, kind: type[T], value: Any = None) -> T:
+    async def _exchange(self, request: ApiRequest, kind: type[T], value: Any = None) -> T:
         if value is not None:
             try:
-                call = call._replace(body=msgspec.msgpack.encode(value))
+                request = request._replace(body=msgspec.msgpack.encode(value))
             except TypeError:  # it contains JsonText
-                call = call._replace(body=json_encoded(value), content_type=JSON)
+                request = request._replace(body=encode_json(value), content_type=JSON)
         if kind not in _WITH_RAW_BODIES:
-            return await super()._exchange(call, kind)
-        data = await self._caller.call(call._replace(accept=JSON))
+            return await super()._exchange(request, kind)
+        data = await self._caller.call(request._replace(accept=JSON))
         try:
-            answer: Any = msgspec.json.decode(data, type=_WITH_RAW_BODIES[kind])
+            response: Any = msgspec.json.decode(data, type=_WITH_RAW_BODIES[kind])
             if kind is ScheduleState:
                 schedule = msgspec.json.decode(data)
-                schedule["message"]["body"] = _body(answer.message.body, answer.message.encoding)
+                schedule["message"]["body"] = _body(response.message.body, response.message.encoding)
                 return cast("T", schedule)
         except msgspec.DecodeError as error:
             raise OutcomeUnknown(f"the answer is not from raftq: {error}") from error
-        messages = [answer] if kind is Message else answer.messages
+        messages = [response] if kind is Message else response.messages
         for message in messages:
             message.body = _body(message.body, message.encoding)
-        return cast("T", answer)
+        return cast("T", response)
 
 
 def _body(sent: msgspec.Raw, encoding: str | None) -> Any:

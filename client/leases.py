@@ -18,9 +18,9 @@ from weakref import WeakSet
 
 import msgspec
 
-from raftq.client.codec import Coding
+from raftq.client.codec import PayloadCodec
 from raftq.client.errors import RaftqError
-from raftq.client.guard.guard import LeaseGuard, Place
+from raftq.client.lease_guard.guard import GuardSlot, LeaseGuard
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Transacted
 from raftq.client.settlements import Action, Settle, Settlements, Verb
@@ -30,9 +30,9 @@ from raftq.client.settlements import Action, Settle, Settlements, Verb
 CHECKS_PER_LEASE = 6
 EXTEND_AT = 4.5
 #: Number of leases for which the guard extends that of a message on which the program has not begun to work.
-AHEAD_LEASES = 10
+PREFETCHED_LEASES_MAX = 10
 #: End of the message about a lost lease.
-OTHERS = "; another program may have it"
+LOST_LEASE_SUFFIX = "; another program may have it"
 #: How long `close` waits until the cluster has taken messages back.
 CLOSE_SECONDS = 5.0
 
@@ -40,14 +40,14 @@ _logger = Log("raftq.client")
 _log = RateLimitedLog(_logger)
 
 
-class Work(NamedTuple):
+class WorkSpec(NamedTuple):
     """The work of a program on the messages of a consumer."""
 
     name: str
     #: Time after which the work on a message is cancelled.
     timeout_seconds: float | None = None
 
-    def late(self) -> TimeoutError:
+    def timeout_error(self) -> TimeoutError:
         return TimeoutError(f"it took longer than timeout_seconds={self.timeout_seconds:g}")
 
 
@@ -60,7 +60,7 @@ class LeaseHolder(Protocol):
     #: Time of the loop at which the lease may expire.
     until: float
     #: Where the guard finds the lease, while the program works on the message.
-    place: Place | None
+    place: GuardSlot | None
 
     @property
     def settling(self) -> bool: ...
@@ -82,14 +82,14 @@ class Leases:
         transact: Callable[..., Awaitable[Transacted]],
         results: Callable[[str], Awaitable[list[Any]]],
         start_guard: Callable[[], LeaseGuard | None],
-        coding: Coding = Coding(),  # noqa: B008 - it never changes
+        coding: PayloadCodec = PayloadCodec(),  # noqa: B008 - it never changes
     ) -> None:
         self.transact, self.results, self.coding = transact, results, coding
         self._settlements = Settlements(settle)
         self._held: WeakSet[LeaseHolder] = WeakSet()
         #: Loop of the deliveries. Asking for the running one is slow.
         self.loop: asyncio.AbstractEventLoop | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._renewal_task: asyncio.Task[None] | None = None
         #: Length of the shortest lease that the keeper looks after.
         self._shortest_seconds = math.inf
         self._extending: asyncio.Task[None] | None = None
@@ -98,106 +98,108 @@ class Leases:
         #: Functions that end the running consumers.
         self.close_consumers: set[Callable[[], Awaitable[None]]] = set()
         #: Queues with a warning about messages that were dropped.
-        self._forgotten: set[str] = set()
+        self._warned_queues: set[str] = set()
         self._is_closing = False
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
         self._guard: LeaseGuard | None = None
         #: Difference between the monotonic clock, which the guard uses, and the time of the loop.
-        self._ahead_seconds = 0.0
+        self._clock_offset_seconds = 0.0
         #: Work on the messages in the guard's memory.
-        self._work: dict[Place, Work] = {}
+        self._work: dict[GuardSlot, WorkSpec] = {}
         #: Number of guarded lease requests.
-        self._expected = 0
+        self._pending_requests = 0
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
         """Extend the leases of these deliveries from now on, until `drop`."""
         self.loop = asyncio.get_running_loop()
         if deliveries and self._start_guard is not None:
             self._guard, self._start_guard = self._start_guard(), None
-            self._ahead_seconds = monotonic() - self.loop.time()
+            self._clock_offset_seconds = monotonic() - self.loop.time()
         if self._guard is not None:
-            self._guard.leases.seen()
-            for one in deliveries:
-                until = one.until + self._ahead_seconds
-                limit = until + AHEAD_LEASES * one.lease_seconds
-                one.place = self._guard.add(f"{one.queue} {one.own_receipt}", one.lease_seconds, until, limit)
+            self._guard.leases.heartbeat()
+            for delivery in deliveries:
+                until = delivery.until + self._clock_offset_seconds
+                limit = until + PREFETCHED_LEASES_MAX * delivery.lease_seconds
+                delivery.place = self._guard.add(
+                    f"{delivery.queue} {delivery.own_receipt}", delivery.lease_seconds, until, limit
+                )
         self._held.update(deliveries)
-        self._watch(min((each.lease_seconds for each in deliveries), default=math.inf))
+        self._ensure_renewal_task(min((holder.lease_seconds for holder in deliveries), default=math.inf))
 
-    def _watch(self, shortest: float) -> None:
+    def _ensure_renewal_task(self, shortest: float) -> None:
         """Let the keeper check leases of this length."""
         if shortest < self._shortest_seconds:
-            if self._keeper is not None:
-                self._keeper.cancel()
+            if self._renewal_task is not None:
+                self._renewal_task.cancel()
             self._shortest_seconds = shortest
-            self._keeper = asyncio.create_task(self._keep(shortest))
+            self._renewal_task = asyncio.create_task(self._renewal_loop(shortest))
 
-    def take(self, delivery: LeaseHolder, work: Work) -> bool:
+    def take(self, delivery: LeaseHolder, work: WorkSpec) -> bool:
         """Called when the program gets the delivery. Return False if its lease has expired."""
         now = asyncio.get_running_loop().time()
         if delivery.until <= now:
-            self._learn_from_guard()
+            self._sync_with_guard()
         if delivery.until <= now:
-            self._lose(delivery, f"its lease has expired{self.cause()}{OTHERS}")
+            self._lose(delivery, f"its lease has expired{self.cause()}{LOST_LEASE_SUFFIX}")
             return False
         if delivery.place is not None and self._guard is not None:
-            limit = 0.0 if work.timeout_seconds is None else now + self._ahead_seconds + work.timeout_seconds
-            self._guard.leases.limit(delivery.place, limit)
+            limit = 0.0 if work.timeout_seconds is None else now + self._clock_offset_seconds + work.timeout_seconds
+            self._guard.leases.set_limit(delivery.place, limit)
             self._work[delivery.place] = work
         return True
 
     def finish(self, delivery: LeaseHolder) -> None:
         """Called, in any thread, when the work on a message has ended. Its timeout no longer limits the guard, which
         must keep the lease if other work blocks the program before the message is settled."""
-        if (place := delivery.place) is not None and self._guard is not None:
-            self._guard.leases.limit(place, 0.0)
+        if (slot := delivery.place) is not None and self._guard is not None:
+            self._guard.leases.set_limit(slot, 0.0)
 
     @contextmanager
-    def expecting(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
+    def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
         """Guard a lease request: if the program is blocked when its messages come, they are released."""
         if self._guard is None:
             yield
             return
         lease_seconds = request["lease_seconds"]
         text = f"{queue} {msgspec.json.encode(request).decode()}"
-        place = self._guard.add(text, lease_seconds, sent_at + self._ahead_seconds + lease_seconds, 0.0)
-        self._expected += 1
-        self._watch(lease_seconds)
+        slot = self._guard.add(text, lease_seconds, sent_at + self._clock_offset_seconds + lease_seconds, 0.0)
+        self._pending_requests += 1
+        self._ensure_renewal_task(lease_seconds)
         try:
             yield
         finally:
-            self._expected -= 1
-            if place is not None:
-                self._leave(place)
+            self._pending_requests -= 1
+            if slot is not None:
+                self._free_slot(slot)
 
     def drop(self, delivery: LeaseHolder) -> None:
         """Stop extending the lease."""
         self._held.discard(delivery)
         if delivery.place is not None:
-            self._leave(delivery.place)
+            self._free_slot(delivery.place)
             delivery.place = None
 
-    def abandon(self, place: Place) -> None:
+    def abandon(self, slot: GuardSlot) -> None:
         """Called when Python drops a delivery, in any thread, or in a fork, which has the same memory."""
         if os.getpid() == self._process:
-            self._leave(place)
+            self._free_slot(slot)
 
-    def _leave(self, place: Place) -> None:
+    def _free_slot(self, slot: GuardSlot) -> None:
         """Stop guarding a lease."""
-        self._work.pop(place, None)
+        self._work.pop(slot, None)
         if self._guard is not None:
-            self._guard.leases.remove(place)
+            self._guard.leases.remove(slot)
 
-    def forgotten(self, queue: str, message: str) -> None:
+    def report_unsettled(self, queue: str, message: str) -> None:
         """Warn that the program has dropped a message without settling it. Any thread may call this."""
         if self.loop is not None:
             with suppress(RuntimeError):  # the loop is closed
-                self.loop.call_soon_threadsafe(self._warn_of_forgotten, queue, message)
+                self.loop.call_soon_threadsafe(self._warn_of_unsettled, queue, message)
 
-    def _warn_of_forgotten(self, queue: str, message: str) -> None:
-        if queue not in self._forgotten and not self._is_closing:
-            self._forgotten.add(queue)
+    def _warn_of_unsettled(self, queue: str, message: str) -> None:
+        if queue not in self._warned_queues and not self._is_closing:
+            self._warned_queues.add(queue)
             _logger.warning(
                 "message %s of %s was neither acked nor nacked, so it will be delivered again: put its work into "
                 "`with message:` (in a coroutine `async with message:`), or call its ack()",
@@ -209,45 +211,45 @@ class Leases:
         self, delivery: LeaseHolder, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0
     ) -> asyncio.Future[str]:
         """Return a future of `done` or `gone`, which may raise RaftqError. The lease is extended until `drop`."""
-        given = {name: value for name, value in options.items() if name != "result"}
-        action = Action(delivery.queue, verb, tuple(given.items()), linger_seconds)
+        fields = {name: value for name, value in options.items() if name != "result"}
+        action = Action(delivery.queue, verb, tuple(fields.items()), linger_seconds)
         return self._settlements.settle(action, delivery.own_receipt, options.get("result", b""))
 
     def release(
         self, deliveries: Iterable[LeaseHolder], delay_seconds: float | None = None
     ) -> list[asyncio.Future[str]]:
         """Return the messages to their queues, if possible. Only `close` has to wait for the answers."""
-        answers, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
+        futures, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
         for delivery in deliveries:
             self.drop(delivery)
-            answers.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
-        return answers
+            futures.append(self._settlements.settle(Action(delivery.queue, "release", options), delivery.own_receipt))
+        return futures
 
     async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
         """Extend leases now, and keep the progress of their work, as msgpack. Raises RaftqError if no node answers."""
         sent = asyncio.get_running_loop().time()
         report = () if progress is None else (("progress", progress),)
-        answers, failures = [], []
-        for each in deliveries:
-            action = Action(each.queue, "extend", (("lease_seconds", each.lease_seconds), *report))
-            answers.append(self._settlements.settle(action, each.own_receipt))
-        for delivery, answer in zip(deliveries, answers, strict=True):
+        futures, failures = [], []
+        for holder in deliveries:
+            action = Action(holder.queue, "extend", (("lease_seconds", holder.lease_seconds), *report))
+            futures.append(self._settlements.settle(action, holder.own_receipt))
+        for delivery, future in zip(deliveries, futures, strict=True):
             try:
-                status = await answer
+                status = await future
             except RaftqError as error:  # such as a deleted queue: the other leases go on
                 failures.append(error)
                 continue
             if status == "done":
                 delivery.until = sent + delivery.lease_seconds
                 if delivery.place is not None and self._guard is not None:
-                    self._guard.leases.extend(delivery.place, delivery.until + self._ahead_seconds)
+                    self._guard.leases.extend(delivery.place, delivery.until + self._clock_offset_seconds)
             elif delivery.settling:
                 continue
             elif status == "cancelled":
                 self._lose(delivery, "it was cancelled")
                 self.release([delivery])  # so that it ends at once
             else:
-                self._lose(delivery, f"its lease has expired or was ended{OTHERS}")
+                self._lose(delivery, f"its lease has expired or was ended{LOST_LEASE_SUFFIX}")
         if failures:
             raise failures[0]
 
@@ -255,11 +257,11 @@ class Leases:
         """End all consumers, release messages that were not handled, and wait for the answers to all settlements."""
         self._is_closing = True
         await asyncio.gather(*(close() for close in list(self.close_consumers)))
-        for delivery in [each for each in self._held if not each.settling]:
-            self._lose(delivery, f"the client was closed{OTHERS}")
+        for delivery in [holder for holder in self._held if not holder.settling]:
+            self._lose(delivery, f"the client was closed{LOST_LEASE_SUFFIX}")
             self.release([delivery])
         await self._settlements.close(CLOSE_SECONDS)
-        for task in (self._keeper, self._extending):
+        for task in (self._renewal_task, self._extending):
             if task is not None:
                 task.cancel()
         if self._guard is not None:
@@ -274,50 +276,50 @@ class Leases:
             "for example with `await asyncio.to_thread(function)`"
         )
 
-    async def _keep(self, shortest_seconds: float) -> None:
+    async def _renewal_loop(self, shortest_seconds: float) -> None:
         """Check all leases regularly, as long as there are any or may come. The guard acts if these checks stop."""
         pause, now = shortest_seconds / CHECKS_PER_LEASE, asyncio.get_running_loop().time
         try:
-            while self._held or self._expected:
+            while self._held or self._pending_requests:
                 due = now() + pause
                 await asyncio.sleep(pause)
                 late = now() - due
                 self._blocked_seconds = late if late > pause else 0.0
                 self._check()
         except asyncio.CancelledError:
-            if self._keeper is asyncio.current_task() and self._guard is not None:
+            if self._renewal_task is asyncio.current_task() and self._guard is not None:
                 self._guard.close()  # the event loop ends, and with it the work on the messages
             raise
         self._shortest_seconds = math.inf
 
     def _check(self) -> None:
         """Extend leases that are due, and give up those that may expire before the next check."""
-        self._learn_from_guard()
+        self._sync_with_guard()
         now = asyncio.get_running_loop().time()
         due = []
         for delivery in list(self._held):
             left = (delivery.until - now) / delivery.lease_seconds * CHECKS_PER_LEASE
             if left < 1 and not delivery.settling:
                 lease = f"its lease of {delivery.lease_seconds:g} s"
-                self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{OTHERS}")
+                self._lose(delivery, f"{lease} could not be extended in time{self.cause()}{LOST_LEASE_SUFFIX}")
             elif left < EXTEND_AT:
                 due.append(delivery)
         if due and (self._extending is None or self._extending.done()):
             self._extending = asyncio.create_task(self._extend(due))
 
-    def _learn_from_guard(self) -> None:
+    def _sync_with_guard(self) -> None:
         """Find the leases that the guard has extended, and log what has blocked the program."""
         if self._guard is None:
             return
         late, silent_seconds = list[str](), self._guard.leases.silent_seconds
         for delivery in list(self._held):
             if delivery.place is not None:
-                until = self._guard.leases.extended_until(delivery.place) - self._ahead_seconds
+                until = self._guard.leases.extended_until(delivery.place) - self._clock_offset_seconds
                 if until > delivery.until:
                     delivery.until = until
                     if delivery.place in self._work:
                         late.append(self._work[delivery.place].name)
-        self._guard.seen()
+        self._guard.heartbeat()
         if late:
             _logger.warning(
                 "%s blocked this process for %.1f s. Leases that a second process has extended meanwhile: %d",

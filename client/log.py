@@ -8,14 +8,14 @@ import threading
 import time
 
 #: Time after which `RateLimitedLog` repeats a warning.
-AGAIN_SECONDS = 60.0
+REPEAT_SECONDS = 60.0
 #: Loggers that are used in a client's thread.
 LOGGERS = ("raftq.client", "asyncio", "aiohttp.client", "aiohttp.internal", "py.warnings")
 #: How long a client that ends waits for the log handlers.
-END_SECONDS = 5.0
+FLUSH_TIMEOUT_SECONDS = 5.0
 
 #: Thread -> its log. Greenlets of one thread share its id.
-_logs: dict[int, OwnLog] = {}
+_logs: dict[int, LogForwarder] = {}
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):
@@ -28,11 +28,11 @@ class Log(logging.LoggerAdapter[logging.Logger]):
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))
         #: Nothing is logged here. If it is disabled, so were all loggers, and the program has not chosen this one.
-        self._witness = logging.getLogger(f"{name}.witness")
+        self._canary = logging.getLogger(f"{name}.witness")
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802 - the name is that of `logging`
-        if self._witness.disabled:
-            self._witness.disabled = self.logger.disabled = False
+        if self._canary.disabled:
+            self._canary.disabled = self.logger.disabled = False
         return super().isEnabledFor(level)
 
 
@@ -46,13 +46,13 @@ class RateLimitedLog:
 
     def warning(self, text: str) -> None:
         now = time.monotonic()
-        self._logged_at = {logged: at for logged, at in self._logged_at.items() if now - at < AGAIN_SECONDS}
+        self._logged_at = {logged: at for logged, at in self._logged_at.items() if now - at < REPEAT_SECONDS}
         if text not in self._logged_at:
             self._logged_at[text] = now
             self._log.warning("%s", text)
 
 
-class OwnLog:
+class LogForwarder:
     """Passes what is logged in a client's own thread to the log handlers in another thread. Use it as the context of
     everything that the client's thread does.
 
@@ -76,7 +76,7 @@ class OwnLog:
     def __exit__(self, *_: object) -> None:
         if self._thread is not None:
             self._records.put(None)
-            self._thread.join(END_SECONDS)
+            self._thread.join(FLUSH_TIMEOUT_SECONDS)
         del _logs[threading.get_native_id()]
 
     def is_handled_here(self, record: logging.LogRecord) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
-from raftq.client.checks import batch_name, check_eta, check_seconds, check_when
+from raftq.client.validation import batch_name, check_eta, check_seconds, check_when
 from raftq.requests import MessageFields, When
 
 Attribute = str | int | float | bool
@@ -81,10 +81,10 @@ Then = NextMessage | Sequence[NextMessage]
 def following(then: Any) -> list[NextMessage]:
     """Return the messages as a list. Raises TypeError for anything else."""
     messages = list(then) if isinstance(then, Sequence) and not isinstance(then, str) else [then]
-    for one in messages:
-        if not isinstance(one, NextMessage):
-            raise TypeError(f"then takes messages: write then=[handler.message(body)], not {str(one)[:60]!r}")
-        if one.eta is not None:
+    for message in messages:
+        if not isinstance(message, NextMessage):
+            raise TypeError(f"then takes messages: write then=[handler.message(body)], not {str(message)[:60]!r}")
+        if message.eta is not None:
             raise ValueError("a message in `then` cannot have an eta: its delay_seconds count from the step before it")
     return messages
 

@@ -1,6 +1,6 @@
 """`Operations`: each operation of the HTTP API as one typed coroutine. `AsyncClient` inherits them.
 
-This module knows paths, bodies and answers, and which requests are safe to repeat. `Caller` sends and repeats them. By
+This module knows paths, bodies and answers, and which requests are safe to repeat. `RequestSender` sends and repeats them. By
 default, every change carries a new request id, so that a repeated request has one effect.
 """
 
@@ -20,12 +20,10 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from raftq.client.backups import save_backup
-from raftq.client.batches import many_jobs, until_ended
-from raftq.client.bodies import as_new, as_sent, encode
-from raftq.client.calls import ApiRequest, Caller
-from raftq.client.checks import check_fields, check_list, check_seconds, queue_name
-from raftq.client.codec import Coding
-from raftq.client.dropped_messages import BodyFilterCheck, warn_of_duplicate_parts, warn_of_own_duplicate
+from raftq.client.batches import wait_for_completion, wait_for_jobs
+from raftq.client.body_encoding import as_new_message, encode, prepare_messages
+from raftq.client.codec import PayloadCodec
+from raftq.client.dropped_message_warnings import BodyFilterCheck, warn_of_duplicate_parts, warn_of_own_duplicate
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused
 from raftq.client.models import (
     Activity,
@@ -66,6 +64,7 @@ from raftq.client.models import (
     Token,
     Transacted,
 )
+from raftq.client.request_retries import ApiRequest, RequestSender
 from raftq.client.settings import (
     Filter,
     QueueSettings,
@@ -76,8 +75,9 @@ from raftq.client.settings import (
     TopicState,
 )
 from raftq.client.stats import Stats
-from raftq.client.tracing import sending
-from raftq.client.transactions import Enqueue, Operation, by_name, newer_field, without
+from raftq.client.tracing import producer_span
+from raftq.client.transactions import Enqueue, Operation, to_api_operation, unsupported_field, without_field
+from raftq.client.validation import check_fields, check_list, check_seconds, queue_name
 
 T = TypeVar("T")
 
@@ -108,7 +108,7 @@ class RequestOptions(TypedDict, total=False):
     request_seconds: float | None
 
 
-class Settling(ABC):
+class SettleOperations(ABC):
     """The operations that settle messages or extend their leases, for clients and streams."""
 
     async def ack(
@@ -179,23 +179,23 @@ class Settling(ABC):
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
         check_list("receipts", receipts, "[message.receipt]")
-        given = {name: value for name, value in (options or {}).items() if value is not None}
+        fields = {name: value for name, value in (options or {}).items() if value is not None}
         while True:
             try:
-                return (await self._send(queue, verb, {"receipts": receipts, **given}, request)).results
+                return (await self._send(queue, verb, {"receipts": receipts, **fields}, request)).results
             except Refused as error:
-                field = newer_field(error)
-                if field not in given:
+                field = unsupported_field(error)
+                if field not in fields:
                     raise
-                del given[field]
+                del fields[field]
 
     @abstractmethod
-    async def _send(self, queue: str, verb: str, given: dict[str, Any], request: RequestOptions) -> Results: ...
+    async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results: ...
 
 
-class Operations(Settling):
-    _caller: Caller
-    _coding = Coding()
+class Operations(SettleOperations):
+    _caller: RequestSender
+    _coding = PayloadCodec()
 
     @cached_property
     def _body_filters(self) -> BodyFilterCheck:
@@ -215,9 +215,9 @@ class Operations(Settling):
         """
         check_list("messages", messages, "[NewMessage(body=...)]")
         if NextMessage in map(type, messages):
-            messages = [as_new(message, queue) for message in messages]
-        with sending(queue, len(messages)):
-            body = {"messages": as_sent(messages), **request_fields(request_id, request_seconds)}
+            messages = [as_new_message(message, queue) for message in messages]
+        with producer_span(queue, len(messages)):
+            body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
             enqueued = await self._post(_queue(queue, "/messages"), body, Enqueued)
         warn_of_own_duplicate(queue, enqueued.messages)
         warn_of_duplicate_parts(queue, messages, enqueued.messages)
@@ -246,13 +246,17 @@ class Operations(Settling):
         if groups is not None:
             body["groups"] = list(groups)
 
-        def asked(wait_seconds: float) -> tuple[str, bytes]:
+        def build_request(wait_seconds: float) -> tuple[str, bytes]:
             return _queue(queue, "/lease"), encode({**body, "wait_seconds": wait_seconds})
 
-        call = ApiRequest(
-            "POST", *asked(wait_seconds), known_seconds=known_seconds(body), wait_seconds=wait_seconds, for_retry=asked
+        api_request = ApiRequest(
+            "POST",
+            *build_request(wait_seconds),
+            reply_cache_seconds=reply_cache_seconds(body),
+            wait_seconds=wait_seconds,
+            for_retry=build_request,
         )
-        return (await self._exchange(call, Leased)).messages
+        return (await self._exchange(api_request, Leased)).messages
 
     async def peek(
         self,
@@ -294,7 +298,7 @@ class Operations(Settling):
 
         wait_seconds: return once the message has ended, or after this time. The queue needs `result_seconds`."""
         try:
-            return await until_ended(self._exchange, _message(queue, message_id), Job, wait_seconds)
+            return await wait_for_completion(self._exchange, _message(queue, message_id), Job, wait_seconds)
         except Refused as error:
             if wait_seconds or error.fields.get("field") != "query.wait":
                 raise
@@ -311,7 +315,7 @@ class Operations(Settling):
 
         wait_seconds: return once all have ended, or after this time. The queue needs `result_seconds`."""
         check_list("ids", ids, "[message.id]")
-        return await many_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
+        return await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
 
     async def cancel_message(self, queue: str, message_id: str) -> bool:
         """Let a message not be delivered again. Return True if it waited and is removed. Return False if it is leased:
@@ -319,7 +323,7 @@ class Operations(Settling):
         is done."""
         path = f"{_message(queue, message_id)}/cancel"
         try:
-            return (await self._exchange(ApiRequest("POST", path, repeatable=True), Cancelled, {})).state == "dead"
+            return (await self._exchange(ApiRequest("POST", path, idempotent=True), Cancelled, {})).state == "dead"
         except OutcomeUnknown as error:
             if not isinstance(error.__cause__, NotFound):
                 raise
@@ -425,7 +429,7 @@ class Operations(Settling):
 
     async def change_queue(self, queue: str, settings: Mapping[str, Any]) -> QueueState:
         """Change only these settings of a queue; None restores a default. Returns all settings. Raises NotFound."""
-        return await self._exchange(ApiRequest("PATCH", _queue(queue), repeatable=True), QueueState, dict(settings))
+        return await self._exchange(ApiRequest("PATCH", _queue(queue), idempotent=True), QueueState, dict(settings))
 
     async def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
         """Give a restored queue the notes of its backup: SQS attributes, tags and muted causes. A queue that has notes
@@ -445,11 +449,11 @@ class Operations(Settling):
 
     async def pause(self, queue: str) -> QueueState:
         """Let no more messages be leased until `resume`. Returns the queue's settings. Raises NotFound."""
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), repeatable=True), QueueState, {})
+        return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, {})
 
     async def resume(self, queue: str) -> QueueState:
         """Let messages be leased again. Returns the queue's settings. Raises NotFound."""
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), repeatable=True), QueueState, {})
+        return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, {})
 
     async def redrive(
         self,
@@ -484,7 +488,7 @@ class Operations(Settling):
 
     async def cancel_redrive(self, queue: str) -> Redrive:
         """End the queue's redrive. Messages that were moved stay there. Raises NotFound if there was none."""
-        return await self._exchange(ApiRequest("DELETE", _queue(queue, "/redrive"), repeatable=True), Redrive)
+        return await self._exchange(ApiRequest("DELETE", _queue(queue, "/redrive"), idempotent=True), Redrive)
 
     async def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
@@ -493,18 +497,18 @@ class Operations(Settling):
         [NewMessage(body=1)])]`. Nack, Release and Reject are possible, too. Raises Refused, whose
         `fields["operations"]` name the operations that are not possible."""
         check_list("operations", operations, '[Enqueue("jobs", [NewMessage(body=1)])]')
-        given = [by_name(operation) for operation in operations]
+        encoded = [to_api_operation(operation) for operation in operations]
         request = request_fields(request_id, request_seconds)
         while True:
             try:
-                done = await self._post("/v1/transactions", {"operations": given, **request}, Transacted)
+                done = await self._post("/v1/transactions", {"operations": encoded, **request}, Transacted)
                 break
             except Refused as error:
-                field = newer_field(error)
+                field = unsupported_field(error)
                 if field is None:
                     raise
-                given = [without(operation, field) for operation in given]
-        for operation, result in zip(given, done.operations, strict=False):
+                encoded = [without_field(operation, field) for operation in encoded]
+        for operation, result in zip(encoded, done.operations, strict=False):
             if isinstance(enqueue := operation.get("enqueue"), Enqueue):
                 warn_of_duplicate_parts(enqueue.queue, enqueue.messages, result.messages)
         return done
@@ -520,8 +524,8 @@ class Operations(Settling):
         """Enqueue each message into every subscribed queue whose filter matches. Either all of this happens or nothing.
         Raises NotFound if there is no such topic."""
         check_list("messages", messages, "[NewMessage(body=...)]")
-        with sending(topic, len(messages)):
-            body = {"messages": as_sent(messages), **request_fields(request_id, request_seconds)}
+        with producer_span(topic, len(messages)):
+            body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
             published = await self._post(_topic(topic, "/messages"), body, Published)
         if self._coding.is_used:
             await self._body_filters.after_publish(topic, published, self.subscriptions)
@@ -581,13 +585,13 @@ class Operations(Settling):
         """Stop the ticks of a schedule until `resume_schedule`, even if a program defines it again. Returns its state.
         Raises NotFound."""
         return await self._exchange(
-            ApiRequest("POST", _schedule(schedule, "/pause"), repeatable=True), ScheduleState, {}
+            ApiRequest("POST", _schedule(schedule, "/pause"), idempotent=True), ScheduleState, {}
         )
 
     async def resume_schedule(self, schedule: str) -> ScheduleState:
         """Let a paused schedule tick again from now on. Returns its state. Raises NotFound."""
         return await self._exchange(
-            ApiRequest("POST", _schedule(schedule, "/resume"), repeatable=True), ScheduleState, {}
+            ApiRequest("POST", _schedule(schedule, "/resume"), idempotent=True), ScheduleState, {}
         )
 
     async def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
@@ -606,7 +610,7 @@ class Operations(Settling):
         """
         if of_leader and self._caller.discovery.leader is None:
             await self._caller.discovery.refresh()
-            await self._caller.meet_leader()
+            await self._caller.probe_leader()
         return await self._get("/v1/cluster", Cluster)
 
     async def activity(
@@ -626,8 +630,8 @@ class Operations(Settling):
         nodes: also new leaders and restarts of nodes.
         causes: also why work was stuck in this time. `did` is then the type of the cause.
         """
-        since_ms, until_ms = (None if one is None else round(one.timestamp() * 1000) for one in (since, until))
-        given = {
+        since_ms, until_ms = (None if bound is None else round(bound.timestamp() * 1000) for bound in (since, until))
+        query = {
             "queue": queue,
             "limit": limit,
             "since_ms": since_ms,
@@ -635,7 +639,7 @@ class Operations(Settling):
             "nodes": "true" if nodes else None,
             "causes": "true" if causes else None,
         }
-        return await self._get("/v1/activity", Activity, "linearizable", **given)
+        return await self._get("/v1/activity", Activity, "linearizable", **query)
 
     async def add_node(self, node: str, peer_address: str, *, replaces: str | None = None) -> int:
         """Add a node as a learner, and return the index of the change. Once the node has caught up, it votes, and the
@@ -649,13 +653,13 @@ class Operations(Settling):
     async def remove_node(self, node: str) -> int | None:
         """Remove a node, and return the index of the change. A leader transfers leadership first. Raises NotFound.
         Returns None if an answer was lost and the first attempt may have removed the node."""
-        answer = await self._delete(f"/v1/cluster/nodes/{quote(node, safe='')}")
-        return None if answer is None else _decode(answer, Changed).index
+        response = await self._delete(f"/v1/cluster/nodes/{quote(node, safe='')}")
+        return None if response is None else _decode(response, Changed).index
 
     async def transfer(self, node: str | None = None) -> str:
         """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
-        call = ApiRequest("POST", "/v1/cluster/leader", repeatable=node is not None)
-        return (await self._exchange(call, Led, {"node": node})).leader
+        api_request = ApiRequest("POST", "/v1/cluster/leader", idempotent=node is not None)
+        return (await self._exchange(api_request, Led, {"node": node})).leader
 
     async def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
@@ -697,8 +701,8 @@ class Operations(Settling):
         """Return the answer to any GET request of the API: `read("/v1/topics?prefix=a", dict)`."""
         return await self._get(path, kind)
 
-    async def _send(self, queue: str, verb: str, given: dict[str, Any], request: RequestOptions) -> Results:
-        return await self._post(_queue(queue, f"/{verb}"), given | request_fields(**request), Results)
+    async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results:
+        return await self._post(_queue(queue, f"/{verb}"), fields | request_fields(**request), Results)
 
     async def _manage(
         self, queue: str, action: str, ids: Sequence[str], to: str | None = None, **request: Unpack[RequestOptions]
@@ -708,33 +712,33 @@ class Operations(Settling):
         return (await self._post(_queue(queue, f"/messages/{action}"), body, AllManaged)).results
 
     async def _post(self, path: str, body: dict[str, Any], kind: type[T]) -> T:
-        return await self._exchange(ApiRequest("POST", path, known_seconds=known_seconds(body)), kind, body)
+        return await self._exchange(ApiRequest("POST", path, reply_cache_seconds=reply_cache_seconds(body)), kind, body)
 
     async def _put(self, path: str, value: Any, kind: type[T]) -> T:
-        return await self._exchange(ApiRequest("PUT", path, repeatable=True), kind, value)
+        return await self._exchange(ApiRequest("PUT", path, idempotent=True), kind, value)
 
     async def _get(self, path: str, kind: type[T], consistency: Consistency = "linearizable", **query: Any) -> T:
         stale = consistency == "stale"
-        given = {name: value for name, value in query.items() if value not in (None, "")}
-        text = urlencode(given | {"consistency": consistency} if stale else given)
-        call = ApiRequest("GET", f"{path}?{text}" if text else path, repeatable=True, any_node=stale)
-        return await self._exchange(call, kind)
+        parameters = {name: value for name, value in query.items() if value not in (None, "")}
+        text = urlencode(parameters | {"consistency": consistency} if stale else parameters)
+        api_request = ApiRequest("GET", f"{path}?{text}" if text else path, idempotent=True, any_node=stale)
+        return await self._exchange(api_request, kind)
 
     async def _delete(self, path: str) -> bytes | None:
         """Return the answer, or None if the first answer was lost and the thing does not exist now."""
         try:
-            return await self._caller.call(ApiRequest("DELETE", path, repeatable=True))
+            return await self._caller.call(ApiRequest("DELETE", path, idempotent=True))
         except OutcomeUnknown as error:
             if not isinstance(error.__cause__, NotFound):
                 raise
             return None
 
-    async def _exchange(self, call: ApiRequest, kind: type[T], value: Any = None) -> T:
+    async def _exchange(self, api_request: ApiRequest, kind: type[T], value: Any = None) -> T:
         """Send `call`, with `value` as its body unless that is None, and decode the answer."""
         if isinstance(value, Mapping):
             check_fields(value)
-        body = call.body if value is None else self._coding.encode(value)
-        return self._coding.decode(_decode(await self._caller.call(call._replace(body=body)), kind))
+        body = api_request.body if value is None else self._coding.encode(value)
+        return self._coding.decode(_decode(await self._caller.call(api_request._replace(body=body)), kind))
 
     async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
         """Return the items of all pages. Each page has them in `field`."""
@@ -758,7 +762,7 @@ def request_fields(request_id: RequestId = FRESH, request_seconds: float | None 
     return fields if request_seconds is None else {**fields, "request_seconds": request_seconds}
 
 
-def known_seconds(body: Mapping[str, Any]) -> float:
+def reply_cache_seconds(body: Mapping[str, Any]) -> float:
     """Return how long nodes know the id of a request with this body."""
     return body.get("request_seconds", REQUEST_SECONDS) if "request_id" in body else 0.0
 

@@ -1,6 +1,6 @@
 """Combines many calls of `Queue.enqueue`, of one message each, into few requests.
 
-Each queue has one `Batcher`, so messages are stored in the order of the calls. An invalid message does not affect
+Each queue has one `Coalescer`, so messages are stored in the order of the calls. An invalid message does not affect
 others: if a node refuses a request because of its content, the request is split until only that message is refused.
 
 Messages are kept in memory only while their callers wait for the answer.
@@ -15,13 +15,13 @@ from functools import partial
 
 import msgspec
 
-from raftq.client.batcher import Batcher, Batchers, PendingCall, fail
-from raftq.client.bodies import encode
-from raftq.client.checks import check_seconds
-from raftq.client.client_loop import CLOSED
-from raftq.client.dropped_messages import on_part_enqueued
+from raftq.client.body_encoding import encode
+from raftq.client.dropped_message_warnings import on_part_enqueued
 from raftq.client.errors import Busy, Refused, Unavailable
+from raftq.client.event_loop_binding import CLOSED
 from raftq.client.models import EnqueuedMessage, NewMessage
+from raftq.client.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
+from raftq.client.validation import check_seconds
 
 #: Sends encoded messages to a queue in one request. It gives up at a time of the loop, the last argument. It raises
 #: Busy at once if several messages do not fit into the queue.
@@ -63,7 +63,7 @@ class Producer:
         self._timeout_seconds, self._encode = timeout_seconds, encode
         self._is_closed = False
         #: Queue -> its batcher.
-        self._batchers: Batchers[str, _Call] = Batchers(lambda queue: _QueueBatcher(queue, send, batching))
+        self._coalescers: Coalescers[str, _Call] = Coalescers(lambda queue: _QueueCoalescer(queue, send, batching))
 
     def enqueue(self, queue: str, message: NewMessage) -> asyncio.Future[EnqueuedMessage]:
         """Raises TypeError for a body that cannot be sent, and RuntimeError after `close`. The future raises the errors
@@ -71,62 +71,62 @@ class Producer:
         if self._is_closed:
             raise RuntimeError(CLOSED)
         encoded = msgspec.Raw(self._encode(message))
-        batcher = self._batchers[queue]
-        answer: asyncio.Future[EnqueuedMessage] = batcher.loop.create_future()
+        coalescer = self._coalescers[queue]
+        future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
         if message.batch is not None and message.dedup_until is not None:
-            answer.add_done_callback(partial(on_part_enqueued, queue, message))
+            future.add_done_callback(partial(on_part_enqueued, queue, message))
         # A timeout of 0 allows one attempt, however long the message waits for it.
-        deadline = batcher.loop.time() + (self._timeout_seconds or math.inf)
-        batcher.waiting.append(_Call(answer, encoded, deadline))
-        return answer
+        deadline = coalescer.loop.time() + (self._timeout_seconds or math.inf)
+        coalescer.waiting.append(_Call(future, encoded, deadline))
+        return future
 
     async def close(self) -> None:
         """Accept no more messages, and wait until all others are answered."""
         self._is_closed = True
-        await self._batchers.flush()
+        await self._coalescers.flush()
 
 
-class _QueueBatcher(Batcher[_Call]):
+class _QueueCoalescer(Coalescer[_Call]):
     def __init__(self, queue: str, send: Send, batching: Batching) -> None:
         super().__init__(batching.messages_max, batching.linger_seconds)
         self._queue, self._send, self._bytes_max = queue, send, batching.bytes_max
         #: Error of the last request, if other messages have to wait because of it, too.
         self._last_error: Unavailable | None = None
 
-    def take(self) -> list[_Call]:
-        batch: list[_Call] = []
+    def next_calls(self) -> list[_Call]:
+        calls: list[_Call] = []
         size = 0
         latest = self.waiting[0].deadline + _AGE_SECONDS_MAX
-        while self.waiting and len(batch) < self._calls_max and self.waiting[0].deadline <= latest:
+        while self.waiting and len(calls) < self._calls_max and self.waiting[0].deadline <= latest:
             size += len(self.waiting[0].message)
-            if batch and size > self._bytes_max:
+            if calls and size > self._bytes_max:
                 break
-            batch.append(self.waiting.popleft())
-        return batch
+            calls.append(self.waiting.popleft())
+        return calls
 
     async def send(self, calls: list[_Call]) -> None:
         now = self.loop.time()
         too_late = self._last_error or Unavailable("the timeout ended before the message could be sent")
-        fail([call for call in calls if call.deadline <= now], too_late)
+        fail_calls([call for call in calls if call.deadline <= now], too_late)
         calls = [call for call in calls if not call.answer.done()]
         if not calls:
             return
         try:
-            self.answer(calls, await self._send(self._queue, [call.message for call in calls], calls[-1].deadline))
+            self.set_results(calls, await self._send(self._queue, [call.message for call in calls], calls[-1].deadline))
             self._last_error = None
         except Exception as error:
             self._last_error = first_error = error if isinstance(error, Unavailable) else None
-            if len(calls) == 1 or not _is_about_content(error):
-                fail(calls, error)
+            if len(calls) == 1 or not _is_content_error(error):
+                fail_calls(calls, error)
                 return
             middle = len(calls) // 2
             await self.send(calls[:middle])
-            self.deliver(len(self._answered))  # the other half may have to wait for room
+            self.deliver(len(self._undelivered))  # the other half may have to wait for room
             self._last_error = self._last_error or first_error
             await self.send(calls[middle:])
 
 
-def _is_about_content(error: Exception) -> bool:
+def _is_content_error(error: Exception) -> bool:
     """Return whether a node refused the request for its content or size: it may accept a part of it."""
     if isinstance(error, Busy):
         return error.is_queue_full

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from raftq.client.batches import Batch
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient, Queue
 from raftq.client.codec import Codec
 from raftq.client.consumer import Consumer
@@ -39,6 +38,7 @@ from raftq.client.models import (
     Settled,
 )
 from raftq.client.producer import Batching
+from raftq.client.request_retries import Patience
 from raftq.client.settings import Backoff, QueueSettings, Schedule
 from raftq.client.stats import Stats
 from raftq.client.sync import Client, SyncBatch, SyncDelivery, SyncQueue

@@ -10,12 +10,12 @@ from typing import Any, ClassVar, NoReturn, TypeVar, cast
 
 import msgspec
 
-from raftq.client.bodies import encode
-from raftq.client.codec import Coding
+from raftq.client.body_encoding import encode
+from raftq.client.codec import PayloadCodec
 from raftq.client.delivery import Delivery
 from raftq.client.leases import Leases
 from raftq.client.models import Attribute, LeasedMessage, Transacted
-from raftq.client.transactions import by_name
+from raftq.client.transactions import to_api_operation
 from raftq.client.worker.delivery import HandlerDelivery, WorkerLoop
 from raftq.client.worker.parameters import Parameters
 from raftq.requests import MessageFields, When
@@ -57,7 +57,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
         own = {name: getattr(self, name) for name in ("id", "attributes", "group", "priority", "batch")}
         fields = {**own, "deliveries": 1, "progress": progress, **fields}
         message = LeasedMessage(**fields, body=deepcopy(self.body), receipt="", fence=1)
-        return HandlerDelivery(Delivery(message, cast("Leases", leases), self.queue or "", 0.0, 0.0), _NoLoop())
+        return HandlerDelivery(Delivery(message, cast("Leases", leases), self.queue or "", 0.0, 0.0), _InlineLoop())
 
 
 class RecordedLease:
@@ -68,21 +68,21 @@ class RecordedLease:
     #: Records the messages of a transaction. None while no recorder is active.
     record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]]], Transacted] | None] = None
 
-    def __init__(self, of_parts: Sequence[Any] | None) -> None:
-        self._of_parts = of_parts
-        self.coding = Coding()
+    def __init__(self, batch_results: Sequence[Any] | None) -> None:
+        self._batch_results = batch_results
+        self.coding = PayloadCodec()
         #: The verb and the options with which the message was settled.
         self.settlement: tuple[str, Mapping[str, Any]] | None = None
         #: The last report of the handler.
         self.progress: Any = None
 
     async def results(self, _batch: str) -> list[Any]:
-        return list(self._of_parts or ())
+        return list(self._batch_results or ())
 
     async def transact(self, operations: Sequence[Any]) -> Transacted:
         if RecordedLease.record_transaction is None:
             raise RuntimeError("the recorder has ended: call the handler within its block")
-        ack, *others = msgspec.msgpack.decode(encode([by_name(operation) for operation in operations]))
+        ack, *others = msgspec.msgpack.decode(encode([to_api_operation(operation) for operation in operations]))
         done = RecordedLease.record_transaction(others)
         self.settlement = "ack", {"result": ack["ack"].get("results", [None])[0]}
         return done
@@ -99,13 +99,13 @@ class RecordedLease:
         )
 
 
-class _NoLoop(WorkerLoop):
+class _InlineLoop(WorkerLoop):
     """Runs the methods of a delivery in the thread that calls them. They never wait."""
 
     def __init__(self) -> None: ...
 
     @property
-    def is_here(self) -> bool:
+    def is_current_thread(self) -> bool:
         """The handler is async, so it awaits them."""
         try:
             return asyncio.get_running_loop() is not None

@@ -15,9 +15,8 @@ from unittest.mock import patch
 
 import msgspec
 
-from raftq.client.bodies import THEN_MAX, encode
-from raftq.client.checks import check_seconds
-from raftq.client.codec import Coding
+from raftq.client.body_encoding import THEN_MAX, encode
+from raftq.client.codec import PayloadCodec
 from raftq.client.models import (
     BatchState,
     Cluster,
@@ -29,10 +28,11 @@ from raftq.client.models import (
     PublishedMessage,
     Transacted,
 )
-from raftq.client.recorded_jobs import RecordedJobs
 from raftq.client.recorded_message import NEEDS_A_NODE, RecordedLease, RecordedMessage
-from raftq.client.recorded_work import RecordedWork
+from raftq.client.simulated_cluster import SimulatedCluster
+from raftq.client.simulated_worker import SimulatedWorker
 from raftq.client.transport import AiohttpTransport, Exchange, Response
+from raftq.client.validation import check_seconds
 from raftq.client.worker.worker import Worker
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
@@ -42,7 +42,7 @@ _JOBS = re.compile(r"/v1/queues/[^/]+/jobs\?ids=([^&]+)&.*")
 _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
 
-class _TooMany(ValueError):
+class _TooManyMessages(ValueError):
     """A request has more messages than a node takes."""
 
 
@@ -61,11 +61,11 @@ class Recorder:
         #: The most messages in one request. Change it if your nodes have another `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
-        self._jobs = RecordedJobs(self._new_id)
+        self._jobs = SimulatedCluster(self._new_id)
         self._patches = (
-            patch.object(AiohttpTransport, "send", self._answer),
+            patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
-            patch.object(Coding, "is_suspended", True),
+            patch.object(PayloadCodec, "is_suspended", True),
             patch.object(RecordedLease, "record_transaction", self.transacted),
         )
 
@@ -79,7 +79,7 @@ class Recorder:
 
     def record(self, queue: str, message: NewMessage) -> None:
         """Record a message that the program would send later, from its own database."""
-        self.messages += self._made(msgspec.msgpack.decode(encode([message])), queue=queue)
+        self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), queue=queue)
 
     def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
         """Call the worker's handlers in this thread with all messages, including those that handlers enqueue and those
@@ -94,57 +94,57 @@ class Recorder:
         seconds: simulated time that passes. Messages that are due later wait for the next call. None: as much as all
         delays need. No call really waits."""
         check_seconds(seconds=seconds)
-        return RecordedWork(worker, self._jobs, self.messages, follow_failures=follow_failures).run(seconds)
+        return SimulatedWorker(worker, self._jobs, self.messages, follow_failures=follow_failures).run(seconds)
 
     def __enter__(self) -> Recorder:
-        for each in self._patches:
-            each.start()
+        for patcher in self._patches:
+            patcher.start()
         Recorder.running = self
         return self
 
     def __exit__(self, *_: object) -> None:
         Recorder.running = None
-        for each in self._patches:
-            each.stop()
+        for patcher in self._patches:
+            patcher.stop()
 
-    async def _answer(self, exchange: Exchange) -> Response:
+    async def _respond(self, exchange: Exchange) -> Response:
         """Answer a request as a node would. Raises RuntimeError if that needs a cluster."""
-        given = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
+        body = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
         try:
-            answer = self._done(exchange, given)
-        except _TooMany as error:
+            response = self._handle_request(exchange, body)
+        except _TooManyMessages as error:
             return Response(413, {}, json.dumps({"title": "too large", "detail": str(error)}).encode())
         except (msgspec.ValidationError, ValueError) as error:
             return Response(422, {}, json.dumps({"title": "invalid message", "detail": str(error)}).encode())
-        return Response(200, {}, msgspec.msgpack.encode(answer))
+        return Response(200, {}, msgspec.msgpack.encode(response))
 
-    def _done(self, exchange: Exchange, given: Mapping[str, Any]) -> Any:
+    def _handle_request(self, exchange: Exchange, body: Mapping[str, Any]) -> Any:
         method, path = exchange.method, "/v1/" + exchange.url.partition("/v1/")[2]
         if found := _BATCH.fullmatch(path):
             if method == "PUT":
-                if any(later.get("takes_result") for later in given["then"]):
+                if any(follower.get("takes_result") for follower in body["then"]):
                     raise ValueError("then: a batch has many results: read them with delivery.results()")
-                self.batches[found[1]] = msgspec.convert(_plain_then(given["then"]), list[RecordedMessage])
-                self._jobs.create_batch(found[1], self.batches[found[1]], given)
+                self.batches[found[1]] = msgspec.convert(_then_as_received(body["then"]), list[RecordedMessage])
+                self._jobs.create_batch(found[1], self.batches[found[1]], body)
             elif found[2]:
                 self._jobs.close_batch(found[1])
             return BatchState(name=found[1], state="open" if method == "PUT" else "closed")
         if method == "PUT":
             if found := _QUEUE.fullmatch(path):
-                self._jobs.settings[found[1]] = given
-            return given
+                self._jobs.settings[found[1]] = body
+            return body
         if (method, path) == ("GET", "/v1/cluster"):  # each client asks for its nodes
             return Cluster(cluster_id="recorder")
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
             kind, name = found.groups()
-            self._check_count(len(given["messages"]))
-            new = self._made(given["messages"], **{kind: name})
+            self._check_count(len(body["messages"]))
+            new = self._convert_messages(body["messages"], **{kind: name})
             self.messages += new
             if kind == "queue":
                 return Enqueued(messages=_ids(new), index=1)
             return Published(messages=[PublishedMessage(queues=1) for _ in new], index=1)
         if path == "/v1/transactions":
-            return self.transacted(given["operations"])
+            return self.transacted(body["operations"])
         if method == "GET" and (found := _JOBS.fullmatch(path)):
             return {"jobs": [self._jobs.status(name) for name in found[1].split(",")]}
         if method == "GET" and (found := _MESSAGE.fullmatch(path)):
@@ -159,13 +159,13 @@ class Recorder:
             raise RuntimeError(f"a Recorder only takes new messages, not {', '.join(others)}: {NEEDS_A_NODE}")
         enqueues = [operation["enqueue"] for operation in operations]
         self._check_count(sum(len(enqueue["messages"]) for enqueue in enqueues))
-        all_new = [self._made(enqueue["messages"], queue=enqueue["queue"]) for enqueue in enqueues]
+        all_new = [self._convert_messages(enqueue["messages"], queue=enqueue["queue"]) for enqueue in enqueues]
         self.messages += chain(*all_new)
         return Transacted(operations=[OperationDone(messages=_ids(new)) for new in all_new], index=1)
 
     def _check_count(self, messages: int) -> None:
         if messages > self.batch_messages:
-            raise _TooMany(
+            raise _TooManyMessages(
                 f"A request takes at most {self.batch_messages:,} messages, this has {messages:,}: send several "
                 "requests. If your nodes take more, set `batch_messages` of the Recorder."
             )
@@ -173,10 +173,11 @@ class Recorder:
     def _new_id(self) -> str:
         return f"1-0-{next(self._numbers)}"
 
-    def _made(self, messages: Sequence[dict[str, Any]], **to: str) -> list[RecordedMessage]:
+    def _convert_messages(self, messages: Sequence[dict[str, Any]], **to: str) -> list[RecordedMessage]:
         """Raises ValueError and msgspec.ValidationError if a node would refuse one of the messages."""
         return [
-            msgspec.convert({**_plain(message), **to, "id": self._new_id()}, RecordedMessage) for message in messages
+            msgspec.convert({**_as_received(message), **to, "id": self._new_id()}, RecordedMessage)
+            for message in messages
         ]
 
 
@@ -189,24 +190,24 @@ def _json(value: Any) -> Any:
     return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))
 
 
-def _plain(message: dict[str, Any]) -> dict[str, Any]:
+def _as_received(message: dict[str, Any]) -> dict[str, Any]:
     """Return the message with its body as a worker would get it."""
     body: Any = message.get("body")
     if message.pop("encoding", None) == "json":
         body = json.loads(body)
     elif not isinstance(body, bytes):
         body = _json(body)
-    return {**message, "body": body, "then": _plain_then(message.get("then", ()))}
+    return {**message, "body": body, "then": _then_as_received(message.get("then", ()))}
 
 
-def _plain_then(then: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _then_as_received(then: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Like `_plain`, for the messages that follow a step or a batch. Raises ValueError if a node would refuse them."""
     if len(then) > THEN_MAX:
         raise ValueError(f"then: at most {THEN_MAX} messages can follow")
-    for later, name in product(then, ("dedup_id", "replace_key", "dedup_until")):
-        if later.get(name) is not None:
+    for follower, name in product(then, ("dedup_id", "replace_key", "dedup_until")):
+        if follower.get(name) is not None:
             raise ValueError(f"then: leave out {name}, since this message is sent exactly once")
-    return [_plain(later) for later in then]
+    return [_as_received(follower) for follower in then]
 
 
 async def _refuse_connection(_transport: AiohttpTransport) -> NoReturn:

@@ -11,13 +11,13 @@ from typing import Any, Literal, TypedDict
 import msgspec
 from msgspec import structs
 
-from raftq.client.bodies import as_new
-from raftq.client.checks import check_fields, check_seconds
+from raftq.client.body_encoding import as_new_message
 from raftq.client.models import Attribute, NewMessage, NextMessage
-from raftq.requests import BackoffGiven, ScheduleOf
+from raftq.client.validation import check_fields, check_seconds
+from raftq.requests import BackoffFields, GenericSchedule
 
 
-class Backoff(BackoffGiven, frozen=True, kw_only=True):
+class Backoff(BackoffFields, frozen=True, kw_only=True):
     """Delay of a message after a nack without `delay_seconds`: `initial_seconds` after the first failure, then `factor`
     times as long after each further one, up to `max_seconds`."""
 
@@ -165,7 +165,7 @@ class SubscriptionState(TypedDict):
     filter: dict[str, list[Attribute | Condition]]
 
 
-class Schedule(ScheduleOf[NewMessage], frozen=True, kw_only=True):
+class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):
     """Enqueues a message at set times. It has either `cron` or `interval_seconds`, and either `queue` or `topic`. The
     message of a handler names the queue: `Schedule(cron="30 2 * * *", message=report.message())`."""
 
@@ -177,7 +177,7 @@ class Schedule(ScheduleOf[NewMessage], frozen=True, kw_only=True):
             if self.message.when is not None:
                 raise ValueError("a schedule sends its message at each tick: leave out when")
             structs.force_setattr(self, "queue", self.message.queue)
-            structs.force_setattr(self, "message", as_new(self.message, self.message.queue))
+            structs.force_setattr(self, "message", as_new_message(self.message, self.message.queue))
 
 
 class ScheduleState(TypedDict):

@@ -1,6 +1,6 @@
 """Sends the acks, nacks, releases, rejects and extensions of many deliveries together.
 
-Equal actions share requests (`client/batcher.py`), and each caller gets the answer for its receipt.
+Equal actions share requests (`client/request_coalescing.py`), and each caller gets the answer for its receipt.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Any, Literal
 
 import msgspec
 
-from raftq.client.batcher import Batcher, Batchers, PendingCall, fail
 from raftq.client.models import Settled
+from raftq.client.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 
 RECEIPTS_MAX = 1000
 #: Maximum size of the results in one request.
 RESULTS_BYTES_MAX = 4 * 1024 * 1024
-_NOTHING = msgspec.msgpack.encode(None)
+_NO_RESULT = msgspec.msgpack.encode(None)
 #: How long nodes recognise a repeated request.
 REQUEST_SECONDS = 120.0
 
@@ -46,37 +46,37 @@ class _Call(PendingCall):
 
 class Settlements:
     def __init__(self, settle: Settle) -> None:
-        self._batchers: Batchers[Action, _Call] = Batchers(lambda action: _ActionBatcher(settle, action))
+        self._coalescers: Coalescers[Action, _Call] = Coalescers(lambda action: _ActionCoalescer(settle, action))
 
     def settle(self, action: Action, receipt: str, result: bytes = b"") -> asyncio.Future[str]:
         """Return a future of `done` or `gone`, or `cancelled` after an extension. It may raise RaftqError. The request
         is sent even if nobody awaits the future."""
-        batcher = self._batchers[action]
-        answer: asyncio.Future[str] = batcher.loop.create_future()
-        batcher.waiting.append(_Call(answer, receipt, result))
-        return answer
+        coalescer = self._coalescers[action]
+        future: asyncio.Future[str] = coalescer.loop.create_future()
+        coalescer.waiting.append(_Call(future, receipt, result))
+        return future
 
     async def close(self, timeout_seconds: float) -> None:
         """Wait until all actions are answered, and cancel the others after the timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_seconds):
-                await self._batchers.flush()
-        self._batchers.cancel()
+                await self._coalescers.flush()
+        self._coalescers.cancel()
 
 
-class _ActionBatcher(Batcher[_Call]):
+class _ActionCoalescer(Coalescer[_Call]):
     def __init__(self, settle: Settle, action: Action) -> None:
         super().__init__(RECEIPTS_MAX, action.linger_seconds)
         self._settle, self._action = settle, action
 
-    def take(self) -> list[_Call]:
+    def next_calls(self) -> list[_Call]:
         """Take as many results as a request may have."""
-        taken, size = super().take(), 0
-        for at, call in enumerate(taken):
+        taken, size = super().next_calls(), 0
+        for index, call in enumerate(taken):
             size += len(call.result)
-            if size > RESULTS_BYTES_MAX and at:
-                self.waiting.extendleft(reversed(taken[at:]))
-                return taken[:at]
+            if size > RESULTS_BYTES_MAX and index:
+                self.waiting.extendleft(reversed(taken[index:]))
+                return taken[:index]
         return taken
 
     async def send(self, calls: list[_Call]) -> None:
@@ -85,9 +85,9 @@ class _ActionBatcher(Batcher[_Call]):
         if "progress" in options:
             options["progress"] = msgspec.Raw(options["progress"])
         if any(call.result for call in calls):
-            options["results"] = [msgspec.Raw(call.result or _NOTHING) for call in calls]
+            options["results"] = [msgspec.Raw(call.result or _NO_RESULT) for call in calls]
         try:
             results = await self._settle(queue, verb, receipts, options, request_seconds=REQUEST_SECONDS)
-            self.answer(calls, ["cancelled" if result.cancelled else result.status for result in results])
+            self.set_results(calls, ["cancelled" if result.cancelled else result.status for result in results])
         except Exception as error:
-            fail(calls, error)
+            fail_calls(calls, error)

@@ -12,11 +12,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftq.client.bodies import as_sent, plain
-from raftq.client.codec import Coding
-from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, refused
+from raftq.client.body_encoding import encode_hook, prepare_messages
+from raftq.client.codec import PayloadCodec
+from raftq.client.errors import Busy, OutcomeUnknown, RaftqError, Unavailable, error_for_refusal
 from raftq.client.models import Enqueued, EnqueuedMessage, Leased, LeasedMessage, NewMessage, Results
-from raftq.client.operations import RequestOptions, Settling, request_fields
+from raftq.client.operations import RequestOptions, SettleOperations, request_fields
 from raftq.client.transport import Lost, Socket
 
 T = TypeVar("T")
@@ -86,32 +86,32 @@ class Subscription:
         self._pushed.put_nowait(error)
 
 
-class Stream(Settling):
+class Stream(SettleOperations):
     """Operations raise Refused, Unavailable or OutcomeUnknown, like those of the client."""
 
-    def __init__(self, socket: Socket, coding: Coding) -> None:
+    def __init__(self, socket: Socket, coding: PayloadCodec) -> None:
         self._socket, self._coding = socket, coding
         self._loop = asyncio.get_running_loop()
         self._last_id = 0
-        self._room = asyncio.Semaphore(IN_FLIGHT_MAX)
-        self._asked: dict[int, asyncio.Future[msgspec.Raw]] = {}
+        self._in_flight_limit = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._pending: dict[int, asyncio.Future[msgspec.Raw]] = {}
         #: Id -> encoded operation for the next frame.
         self._unsent: dict[int, bytes] = {}
         self._has_unsent = asyncio.Event()
         self._subscriptions: dict[int, Subscription] = {}
-        self._ended: Unavailable | None = None
+        self._close_error: Unavailable | None = None
         self._tasks = [asyncio.ensure_future(self._read()), asyncio.ensure_future(self._write())]
 
     async def enqueue(
         self, queue: str, message: NewMessage, *, request_id: str | None = None, auto_create: bool = True
     ) -> EnqueuedMessage:
         """Enqueue one message. You can call it many times at once: messages are stored in the order of the calls."""
-        given = msgspec.to_builtins(as_sent([message])[0], builtin_types=(bytes,), enc_hook=plain)
+        fields = msgspec.to_builtins(prepare_messages([message])[0], builtin_types=(bytes,), enc_hook=encode_hook)
         if request_id is not None:
-            given["request_id"] = request_id
+            fields["request_id"] = request_id
         if not auto_create:
-            given["auto_create"] = False
-        return (await self.ask("enqueue", Enqueued, queue=queue, **given)).messages[0]
+            fields["auto_create"] = False
+        return (await self.ask("enqueue", Enqueued, queue=queue, **fields)).messages[0]
 
     async def lease(
         self,
@@ -125,8 +125,8 @@ class Stream(Settling):
         """Lease up to `max` messages. If none is ready, wait up to `wait_seconds` for the first.
 
         groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`."""
-        given = _given(lease_seconds=lease_seconds, groups=None if groups is None else list(groups))
-        return (await self.ask("lease", Leased, queue=queue, max=max, wait_seconds=wait_seconds, **given)).messages
+        fields = _without_none(lease_seconds=lease_seconds, groups=None if groups is None else list(groups))
+        return (await self.ask("lease", Leased, queue=queue, max=max, wait_seconds=wait_seconds, **fields)).messages
 
     async def subscribe(self, queue: str, *, credit: int, lease_seconds: float | None = None) -> Subscription:
         """Let the node push messages when they become ready.
@@ -134,34 +134,34 @@ class Stream(Settling):
         credit: maximum number of pushed messages that are not settled."""
         name = self._last_id + 1  # the id that `ask` will use
         subscription = self._subscriptions[name] = Subscription(self, name)
-        given = _given(lease_seconds=lease_seconds)
+        fields = _without_none(lease_seconds=lease_seconds)
         try:
-            await self.ask("subscribe", dict[str, int], queue=queue, credit=credit, **given)
+            await self.ask("subscribe", dict[str, int], queue=queue, credit=credit, **fields)
         except BaseException:
             del self._subscriptions[name]
             raise
         return subscription
 
-    async def _send(self, queue: str, verb: str, given: dict[str, Any], request: RequestOptions) -> Results:
+    async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results:
         known = request_fields(request.get("request_id"), request.get("request_seconds"))
-        return await self.ask(verb, Results, queue=queue, **given, **known)
+        return await self.ask(verb, Results, queue=queue, **fields, **known)
 
-    async def ask(self, verb: str, kind: type[T], /, **given: Any) -> T:
+    async def ask(self, verb: str, kind: type[T], /, **fields: Any) -> T:
         """Send any operation of the protocol, and return its answer."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("the stream was opened in another event loop: open one in each")
         self._last_id += 1
         name = self._last_id
-        operation = self._coding.encode({"op": verb, "id": name, **given})
-        async with self._room:
-            if self._ended is not None:
-                raise self._ended
-            answered = self._asked[name] = asyncio.get_running_loop().create_future()
+        operation = self._coding.encode({"op": verb, "id": name, **fields})
+        async with self._in_flight_limit:
+            if self._close_error is not None:
+                raise self._close_error
+            future = self._pending[name] = asyncio.get_running_loop().create_future()
             self._unsent[name] = operation
             self._has_unsent.set()
-            answer = await answered
+            response = await future
         try:
-            return self._coding.decode(msgspec.msgpack.decode(answer, type=kind))
+            return self._coding.decode(msgspec.msgpack.decode(response, type=kind))
         except msgspec.DecodeError as error:
             raise OutcomeUnknown(f"the answer is not from raftq: {error}") from error
 
@@ -175,25 +175,25 @@ class Stream(Settling):
         try:
             while True:
                 for item in _items.decode(await self._socket.receive()):
-                    self._take(item)
+                    self._dispatch(item)
         except Lost as error:
             self._fail(str(error))
         except Exception as error:
             self._fail(f"a frame is not from raftq: {error}")
 
-    def _take(self, item: _Item) -> None:
+    def _dispatch(self, item: _Item) -> None:
         if item.push is not None or item.ended is not None:
             self._coding.decode(item.push)
             if isinstance(item.id, int) and item.id in self._subscriptions:
                 self._subscriptions[item.id].take(item)
             return
-        asked = self._asked.pop(item.id, None) if isinstance(item.id, int) else None
-        if asked is None or asked.done():  # the caller was cancelled
+        future = self._pending.pop(item.id, None) if isinstance(item.id, int) else None
+        if future is None or future.done():  # the caller was cancelled
             return
         if item.problem is None:
-            asked.set_result(item.answer)
+            future.set_result(item.answer)
         else:
-            asked.set_exception(_error(item.problem))
+            future.set_exception(_error(item.problem))
 
     async def _write(self) -> None:
         try:
@@ -212,20 +212,20 @@ class Stream(Settling):
         except Exception as error:
             self._fail(str(error))
 
-    def _fail(self, why: str) -> None:
+    def _fail(self, reason: str) -> None:
         """Raise an error in all operations and subscriptions, after the connection has ended."""
-        if self._ended is not None:
+        if self._close_error is not None:
             return
-        self._ended = Unavailable(f"the stream has ended ({why}): open another one")
-        for name, asked in self._asked.items():
-            if not asked.done():
-                lost = OutcomeUnknown(f"it may have happened or not: the stream ended first ({why})")
-                asked.set_exception(self._ended if name in self._unsent else lost)
+        self._close_error = Unavailable(f"the stream has ended ({reason}): open another one")
+        for name, future in self._pending.items():
+            if not future.done():
+                lost = OutcomeUnknown(f"it may have happened or not: the stream ended first ({reason})")
+                future.set_exception(self._close_error if name in self._unsent else lost)
         for subscription in self._subscriptions.values():
-            subscription.fail(self._ended)
+            subscription.fail(self._close_error)
 
 
-def _given(**options: Any) -> dict[str, Any]:
+def _without_none(**options: Any) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value is not None}
 
 
@@ -238,4 +238,4 @@ def _error(problem: dict[str, Any]) -> RaftqError:
         return Busy(status, problem)
     if status in (307, 503):
         return Unavailable(detail)
-    return refused(status, problem)
+    return error_for_refusal(status, problem)

@@ -15,7 +15,6 @@ from types import TracebackType
 from typing import Any, BinaryIO, Literal, Unpack
 
 from raftq.client.batches import Batch
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient, Queue
 from raftq.client.codec import Codec
 from raftq.client.consumer import Consumer
@@ -57,6 +56,7 @@ from raftq.client.models import (
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, RequestOptions, T
 from raftq.client.producer import Batching
+from raftq.client.request_retries import Patience
 from raftq.client.settings import (
     Filter,
     QueueChanges,

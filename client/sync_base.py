@@ -14,9 +14,9 @@ from functools import partial
 from typing import Any, Generic, TypeVar
 
 from raftq.client.background_loop import BackgroundLoop
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
-from raftq.client.client_loop import CLOSED
+from raftq.client.event_loop_binding import CLOSED
+from raftq.client.request_retries import Patience
 
 T = TypeVar("T")
 
@@ -35,10 +35,10 @@ class LoopThread:
     def __init__(self, client: AsyncClient, patience: Patience) -> None:
         self._client = client
         self._background = BackgroundLoop(
-            max(patience.timeout_seconds, BLOCKED_SECONDS_MIN), at_exit=partial(_leave, client)
+            max(patience.timeout_seconds, BLOCKED_SECONDS_MIN), at_exit=partial(_flush_at_exit, client)
         )
         self._closed = False
-        when_dropped = weakref.finalize(self, self._background.end_soon, client.close)
+        when_dropped = weakref.finalize(self, self._background.stop_soon, client.close)
         when_dropped.atexit = False  # type: ignore[misc] # typeshed takes it for a slot
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -63,7 +63,7 @@ class LoopThread:
     def close(self) -> None:
         """Close the client, and wait until the thread has ended."""
         self._closed = True
-        self._background.end(self._client.close)
+        self._background.stop(self._client.close)
 
 
 class SyncObject(Generic[T]):
@@ -88,7 +88,7 @@ class SyncClient(SyncObject[T]):
         self.close()
 
 
-async def _leave(client: AsyncClient) -> None:
+async def _flush_at_exit(client: AsyncClient) -> None:
     """Finish the work in this event loop. Exit handlers may still use the client, in another one."""
     await asyncio.gather(client.producer.close(), client.leases.close())
 

@@ -45,7 +45,7 @@ class Server:
         return self._url
 
     def __enter__(self) -> Server:
-        self.folder = Path(tempfile.mkdtemp(prefix="raftq-", dir=_memory()))
+        self.folder = Path(tempfile.mkdtemp(prefix="raftq-", dir=_tmpfs_folder()))
         self._log = self.folder / "log"
         # If this process is killed, a shell deletes the folder. The node holds the shell's input open, too: so the
         # shell waits until both have ended.
@@ -56,18 +56,18 @@ class Server:
         try:
             self._url = wait_until_ready(self._process, self._log, self._seconds)
         except BaseException:
-            self._end()
+            self._kill()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._end()
+        self._kill()
 
     async def __aenter__(self) -> Server:
         return await asyncio.to_thread(self.__enter__)
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.to_thread(self._end)
+        await asyncio.to_thread(self._kill)
 
     def clear(self, namespace: str = "default") -> None:
         """Delete all queues, topics and schedules of the namespace, for example between two tests. If it has batches,
@@ -131,7 +131,7 @@ class Server:
         assert self._cleaner.stdin is not None
         return spawn_node([*flags, *self._flags], self._log, env=environ, pass_fds=[self._cleaner.stdin.fileno()])
 
-    def _end(self) -> None:
+    def _kill(self) -> None:
         """Kill the node, since its data are not needed any more."""
         self._url = ""
         for process in (self._cleaner, self._process):
@@ -140,7 +140,7 @@ class Server:
         shutil.rmtree(self.folder)
 
 
-def _memory() -> Path | None:
+def _tmpfs_folder() -> Path | None:
     """Return None if the data should go into the system's folder for temporary files."""
     has_room = _MEMORY.is_dir() and shutil.disk_usage(_MEMORY).free >= _MEMORY_BYTES_MIN
     return _MEMORY if has_room and os.access(_MEMORY, os.W_OK) else None

@@ -24,7 +24,7 @@ OPENTELEMETRY = "opentelemetry.trace"
 _current: ContextVar[Mapping[str, str]] = ContextVar("raftq_trace", default={})  # noqa: B039 - never modified
 
 
-def outgoing() -> Mapping[str, str]:
+def outgoing_attributes() -> Mapping[str, str]:
     """Return the attributes for new messages. Empty without a trace."""
     if OPENTELEMETRY not in sys.modules:
         return _current.get()
@@ -36,12 +36,12 @@ def outgoing() -> Mapping[str, str]:
 
 def trace_id(attributes: Mapping[str, Attribute]) -> str | None:
     """Return the id of the current trace, else that of a message with these attributes."""
-    _, _, trace = str(outgoing().get("traceparent") or attributes.get("traceparent")).partition("-")
+    _, _, trace = str(outgoing_attributes().get("traceparent") or attributes.get("traceparent")).partition("-")
     return trace.partition("-")[0] or None
 
 
 @contextmanager
-def sending(destination: str, count: int = 1) -> Iterator[None]:
+def producer_span(destination: str, count: int = 1) -> Iterator[None]:
     """Run the block in a producer span, if OpenTelemetry records the current trace. Outside of a trace there is no
     span: bulk loads and relays would start a trace for each request."""
     trace: Any = sys.modules.get(OPENTELEMETRY)
@@ -54,12 +54,12 @@ def sending(destination: str, count: int = 1) -> Iterator[None]:
 
 
 @contextmanager
-def handling(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
+def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
     """Let the block belong to the trace of the message."""
     carrier = {name: str(attributes[name]) for name in TRACE_FIELDS if name in attributes}
     if "baggage" in carrier and "=" not in carrier["baggage"]:  # the program uses this name for something else
         del carrier["baggage"]
-    with continued(carrier):
+    with continue_trace(carrier):
         if OPENTELEMETRY not in sys.modules:
             yield
             return
@@ -72,7 +72,7 @@ def handling(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -
 
 
 @contextmanager
-def continued(trace: Mapping[str, str]) -> Iterator[None]:
+def continue_trace(trace: Mapping[str, str]) -> Iterator[None]:
     """Let the block belong to a trace: `trace` is what `outgoing` returned in it, perhaps in another process."""
     if OPENTELEMETRY not in sys.modules:
         token = _current.set(trace)

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.bodies import as_new, as_sent
+from raftq.client.body_encoding import as_new_message, prepare_messages
 from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
 from raftq.requests import NackOperation, RejectOperation, ReleaseOperation, SettleOperation
@@ -44,7 +44,7 @@ class Reject(RejectOperation, frozen=True):
 Operation = Enqueue | Ack | Nack | Release | Reject | NextMessage | Mapping[str, Any]
 
 
-def by_name(operation: Operation) -> Mapping[str, Any]:
+def to_api_operation(operation: Operation) -> Mapping[str, Any]:
     """Return the operation as the API expects it."""
     if isinstance(operation, Mapping):
         return operation
@@ -53,18 +53,21 @@ def by_name(operation: Operation) -> Mapping[str, Any]:
             raise ValueError("a transaction enqueues this message at once: leave out when, or pass the message in then")
         operation = Enqueue(operation.queue, [operation])
     if isinstance(operation, Enqueue):
-        operation = Enqueue(operation.queue, as_sent([as_new(one, operation.queue) for one in operation.messages]))
+        operation = Enqueue(
+            operation.queue,
+            prepare_messages([as_new_message(message, operation.queue) for message in operation.messages]),
+        )
     return {type(operation).__name__.lower(): operation}
 
 
-def newer_field(error: Refused) -> str | None:
+def unsupported_field(error: Refused) -> str | None:
     """Return the field that a node refused because it is older. Then repeat the request without it."""
     found = re.search(r"\b(reason|results|progress): there is no such field", error.detail)
     return found and found[1]
 
 
-def without(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]:
+def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]:
     """Return the operation for a node that does not know the field."""
-    [(kind, given)] = operation.items()
-    fields = given if isinstance(given, Mapping) else msgspec.to_builtins(given)
+    [(kind, value)] = operation.items()
+    fields = value if isinstance(value, Mapping) else msgspec.to_builtins(value)
     return {kind: {name: value for name, value in fields.items() if name != field}}

@@ -16,9 +16,9 @@ from typing import Any, NamedTuple, Protocol
 
 import aiohttp
 
-from raftq.trust import Trust, needed, reason
+from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
-_PIECE_BYTES = 256 * 1024
+_CHUNK_BYTES = 256 * 1024
 #: Methods that need no protection from repetition: aiohttp does not repeat a POST or PATCH, and a GET may be repeated.
 _NOT_REPEATED = frozenset(("GET", "POST", "PATCH"))
 #: Timeout of a WebSocket's handshake, and the time after which a silent node gets a ping.
@@ -101,24 +101,24 @@ class AiohttpTransport:
 
     def __init__(self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None) -> None:
         self._connect_seconds, self.ca_file = connect_seconds, ca_file
-        self._trust = Trust(ca_file)
-        self._opening: _Opening | None = None
+        self._trust = TrustStore(ca_file)
+        self._open_session: _OpenSession | None = None
 
     async def send(self, exchange: Exchange) -> Response:
         total = None if exchange.timeout_seconds == math.inf else exchange.timeout_seconds
         timeout = aiohttp.ClientTimeout(total=total, sock_connect=self._connect_seconds)
-        async with self._answered(exchange, timeout) as response:
+        async with self._request(exchange, timeout) as response:
             return Response(response.status, response.headers, await response.read())
 
     async def receive(self, exchange: Exchange, take: Callable[[bytes], Awaitable[None]]) -> Response:
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=self._connect_seconds, sock_read=exchange.timeout_seconds
         )
-        async with self._answered(exchange, timeout) as response:
+        async with self._request(exchange, timeout) as response:
             if response.status != 200:
                 return Response(response.status, response.headers, await response.read())
-            async for piece in response.content.iter_chunked(_PIECE_BYTES):
-                await take(piece)
+            async for chunk in response.content.iter_chunked(_CHUNK_BYTES):
+                await take(chunk)
             return Response(response.status, response.headers, b"")
 
     async def connect(self, url: str, headers: Mapping[str, str], protocol: str) -> Socket | Response:
@@ -142,7 +142,7 @@ class AiohttpTransport:
             raise NotSent(f"cannot reach {url}: {_cause(error)}") from error
 
     @asynccontextmanager
-    async def _answered(
+    async def _request(
         self, exchange: Exchange, timeout: aiohttp.ClientTimeout
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request and yield the response. Raises NotSent and Lost for errors of the connection in the block."""
@@ -151,7 +151,7 @@ class AiohttpTransport:
             async with session.request(
                 exchange.method,
                 exchange.url,
-                **_sent_once(exchange),
+                **_no_retry_arguments(exchange),
                 timeout=timeout,
                 allow_redirects=False,
                 ssl=self._ssl(exchange.url),
@@ -173,27 +173,29 @@ class AiohttpTransport:
         return self._trust.context() if url.startswith("https:") else True
 
     async def _opened(self) -> aiohttp.ClientSession:
-        opening = self._opening
-        if opening is None or opening.session.closed or opening.loop.is_closed():
+        open_session = self._open_session
+        if open_session is None or open_session.session.closed or open_session.loop.is_closed():
             # No limit: a request that waits for a free connection would lose a part of its timeout before it is sent.
             session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
-            opening = self._opening = _Opening(session, asyncio.get_running_loop(), _closed_at_the_end(session))
-            await anext(opening.end)
-        return opening.session
+            open_session = self._open_session = _OpenSession(
+                session, asyncio.get_running_loop(), _close_with_loop(session)
+            )
+            await anext(open_session.end)
+        return open_session.session
 
     async def close(self) -> None:
-        opening, self._opening = self._opening, None
-        if opening is not None and not opening.loop.is_closed():
-            await opening.end.aclose()
+        open_session, self._open_session = self._open_session, None
+        if open_session is not None and not open_session.loop.is_closed():
+            await open_session.end.aclose()
 
 
-class _Opening(NamedTuple):
+class _OpenSession(NamedTuple):
     session: aiohttp.ClientSession
     loop: asyncio.AbstractEventLoop
     end: AsyncGenerator[None, None]
 
 
-async def _closed_at_the_end(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
+async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
     """Close the connections at the end of the loop: `asyncio.run` closes async generators before it closes the loop."""
     try:
         yield
@@ -224,31 +226,33 @@ class _AiohttpSocket:
         await self._socket.close()
 
 
-def _sent_once(exchange: Exchange) -> dict[str, Any]:
+def _no_retry_arguments(exchange: Exchange) -> dict[str, Any]:
     """Return body and headers for aiohttp, so that it does not repeat the request. If a connection breaks, aiohttp
     repeats a PUT or DELETE, except if its body comes from a generator."""
     body, headers = exchange.body or b"", exchange.headers
-    if exchange.method in _NOT_REPEATED and len(body) <= _PIECE_BYTES:
+    if exchange.method in _NOT_REPEATED and len(body) <= _CHUNK_BYTES:
         return {"data": exchange.body, "headers": headers}
     headers = {**headers, "Content-Length": str(len(body))}
     # Otherwise aiohttp would add a content type to an empty body.
-    return {"data": _pieces(body), "headers": headers, "skip_auto_headers": ["Content-Type"]}
+    return {"data": _chunks(body), "headers": headers, "skip_auto_headers": ["Content-Type"]}
 
 
-async def _pieces(body: bytes) -> AsyncIterator[bytes]:
-    for at in range(0, len(body), _PIECE_BYTES):
-        yield body[at : at + _PIECE_BYTES]
+async def _chunks(body: bytes) -> AsyncIterator[bytes]:
+    for offset in range(0, len(body), _CHUNK_BYTES):
+        yield body[offset : offset + _CHUNK_BYTES]
 
 
 def _distrusted(url: str, error: Exception) -> Distrusted:
-    below = getattr(error, "certificate_error", None)
-    advice = (isinstance(below, ssl.SSLError) and needed(below)) or "check the CA file and the host name"
+    underlying = getattr(error, "certificate_error", None)
+    advice = (
+        isinstance(underlying, ssl.SSLError) and extension_hint(underlying)
+    ) or "check the CA file and the host name"
     return Distrusted(f"the certificate of {url} is not trusted ({_cause(error)}): {advice}")
 
 
 def _cause(error: Exception) -> str:
     """Return the message of the system, without the text that aiohttp adds."""
-    if isinstance(below := getattr(error, "certificate_error", None), ssl.SSLError):
-        return reason(below)
-    below = getattr(error, "os_error", error)
-    return getattr(below, "strerror", None) or str(below) or type(below).__name__
+    if isinstance(underlying := getattr(error, "certificate_error", None), ssl.SSLError):
+        return handshake_failure_reason(underlying)
+    underlying = getattr(error, "os_error", error)
+    return getattr(underlying, "strerror", None) or str(underlying) or type(underlying).__name__

@@ -27,7 +27,7 @@ while true; do
 done
 
 trap 'exit "$code"' TERM INT
-# Exit codes after which a restart does not help (node/exits.py).
+# Exit codes after which a restart does not help (node/exit_codes.py).
 if [[ $1 == node && ${STAY_DOWN:-} == true && $signals == 0 && " 2 10 11 12 13 14 15 16 17 21 22 " == *" $code "* ]]; then
   sleep infinity &
   trap 'kill "$!"; exit "$code"' TERM INT

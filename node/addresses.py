@@ -35,15 +35,15 @@ def is_loopback(address: str) -> bool:
         return host.lower() == "localhost"
 
 
-def checked(text: Any) -> str:
+def validate(text: Any) -> str:
     """Return `text` if it is host:port. Raises ValueError with the reason."""
     address = text.strip() if isinstance(text, str) else ""
-    if re.match(PATTERN, address) and split(address)[1] <= 65535 and _is_name(split(address)[0]):
+    if re.match(PATTERN, address) and split(address)[1] <= 65535 and _is_valid_host(split(address)[0]):
         return address
-    raise ValueError(_lacks(address))
+    raise ValueError(_explain_invalid(address))
 
 
-def _is_name(host: str) -> bool:
+def _is_valid_host(host: str) -> bool:
     """Return False for names that cannot be resolved, such as a..b."""
     try:
         return bool(host.encode("idna"))
@@ -51,7 +51,7 @@ def _is_name(host: str) -> bool:
         return False
 
 
-def _lacks(text: str) -> str:
+def _explain_invalid(text: str) -> str:
     host, colon, port = text.rpartition(":")
     if "://" in text:
         return "expected host:port, without a scheme such as http://"
@@ -66,20 +66,20 @@ def _lacks(text: str) -> str:
     return "expected host:port, as 127.0.0.1:8701"
 
 
-def members(given: Any) -> dict[str, str]:
+def parse_members(value: Any) -> dict[str, str]:
     """Return the members of `n1=host:port,n2=host:port`, or of a table. Raises ValueError."""
-    found: dict[str, str] = {}
-    for name, address in given.items() if isinstance(given, dict) else _pairs(given):
-        if name in found:
+    parsed: dict[str, str] = {}
+    for name, address in value.items() if isinstance(value, dict) else _split_pairs(value):
+        if name in parsed:
             raise ValueError(f"expected each node once, but {name} is given twice")
         try:
-            found[name] = checked(address)
+            parsed[name] = validate(address)
         except ValueError as error:
             raise ValueError(f"{error} (of {name})") from error
-    return found
+    return parsed
 
 
-def _pairs(text: Any) -> list[tuple[str, str]]:
+def _split_pairs(text: Any) -> list[tuple[str, str]]:
     """Split the list at commas, and at blanks, line ends and semicolons, which names and addresses cannot contain."""
     items = re.split(r"[,;\s]+", re.sub(r"\s*=\s*", "=", text)) if isinstance(text, str) else None
     pairs = [item.partition("=") for item in items or () if item]
@@ -88,13 +88,13 @@ def _pairs(text: Any) -> list[tuple[str, str]]:
     return [(name, address) for name, _, address in pairs]
 
 
-def alike(members: Mapping[str, str]) -> str | None:
+def find_duplicate_member(members: Mapping[str, str]) -> str | None:
     """Return which members are one node under two names or at one address, or None."""
     names: dict[str, str] = {}
-    places: dict[str, str] = {}
+    names_by_address: dict[str, str] = {}
     for name, address in members.items():
         if (other := names.setdefault(name.lower(), name)) != name:
             return f"members has {other} and {name}, which differ only in case: give each node another name"
-        if (other := places.setdefault(address.lower(), name)) != name:
+        if (other := names_by_address.setdefault(address.lower(), name)) != name:
             return f"members has {other} and {name} at {address}: give each node another address"
     return None

@@ -12,11 +12,11 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-from raftq.api.ports import BackupRefused
-from raftq.storage.failures import EnvironmentDamaged, StorageError
+from raftq.api.interfaces import BackupRefused
+from raftq.storage.errors import EnvironmentDamaged, StorageError
 from raftq.storage.snapshot import PART, SnapshotError, SnapshotHead
 
-_PIECE_BYTES = 256 * 1024
+_CHUNK_BYTES = 256 * 1024
 
 
 class FileBackup:
@@ -29,7 +29,7 @@ class FileBackup:
         file.seek(0)
 
     async def read(self) -> bytes:
-        return await asyncio.to_thread(self._file.read, _PIECE_BYTES)
+        return await asyncio.to_thread(self._file.read, _CHUNK_BYTES)
 
 
 class Backups:
@@ -39,13 +39,13 @@ class Backups:
     """
 
     def __init__(
-        self, folder: Path, write: Callable[[Path], Awaitable[SnapshotHead]], room_bytes: Callable[[], int]
+        self, folder: Path, write: Callable[[Path], Awaitable[SnapshotHead]], spare_bytes: Callable[[], int]
     ) -> None:
         self._path = folder / "snapshots" / "backup.snapshot"
-        self._write, self._room_bytes = write, room_bytes
+        self._write, self._spare_bytes = write, spare_bytes
         self._busy = False
-        for left in (self._path, self._path.with_name(self._path.name + PART)):
-            left.unlink(missing_ok=True)
+        for leftover in (self._path, self._path.with_name(self._path.name + PART)):
+            leftover.unlink(missing_ok=True)
 
     @asynccontextmanager
     async def backup(self) -> AsyncIterator[FileBackup]:
@@ -54,15 +54,15 @@ class Backups:
             raise BackupRefused("this node is already making a backup: wait, or ask another node")
         self._busy = True
         try:
-            head, file = await self._made()
+            head, file = await self._create_snapshot()
             with file:
                 yield FileBackup(file, head)
         finally:
             self._busy = False
 
-    async def _made(self) -> tuple[SnapshotHead, BinaryIO]:
+    async def _create_snapshot(self) -> tuple[SnapshotHead, BinaryIO]:
         try:
-            if self._room_bytes() < 0:
+            if self._spare_bytes() < 0:
                 folder = self._path.parent.parent
                 raise BackupRefused(
                     f"the disk of {folder} has not enough space for a backup: free some, or ask another node"

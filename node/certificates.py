@@ -22,21 +22,21 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from raftq import files as text_files
+from raftq import text_files as text_files
 from raftq.node import secret_file
-from raftq.node.secret_file import Unusable
-from raftq.trust import alike, needed, reason, stamp, trusting
+from raftq.node.secret_file import UnusableFile
+from raftq.tls_trust import create_context, extension_hint, file_stamp, handshake_failure_reason, normalize_verify_flags
 
-LOOK_SECONDS = 2.0
-SOON = timedelta(days=30)
-VERY_SOON = timedelta(days=7)
+POLL_SECONDS = 2.0
+EXPIRY_WARNING_PERIOD = timedelta(days=30)
+EXPIRY_ERROR_PERIOD = timedelta(days=7)
 _DAY_SECONDS = 86_400.0
 _MINUTE_SECONDS = 60.0
 
 _log = structlog.get_logger("raftq.node")
 
 
-class Files(NamedTuple):
+class TlsFiles(NamedTuple):
     """PEM files. The names of their settings begin with `side`: `peer_tls_cert`, ..."""
 
     side: Literal["api", "peer"]
@@ -45,20 +45,20 @@ class Files(NamedTuple):
     ca: Path | None
 
 
-class Warned(NamedTuple):
+class CertificateWarning(NamedTuple):
     """A problem that a person should fix. It is logged again every `seconds`."""
 
     #: Level of the standard library's logging.
     level: int
     line: str
-    seconds: float
+    repeat_seconds: float
 
 
-class _Used(NamedTuple):
+class _LoadedContexts(NamedTuple):
     server: ssl.SSLContext | None
     client: ssl.SSLContext
     #: The certificate or authority that expires first.
-    first: tuple[Path, x509.Certificate] | None
+    first_to_expire: tuple[Path, x509.Certificate] | None
 
 
 class Certificates:
@@ -67,154 +67,162 @@ class Certificates:
     Otherwise only the server does, as for the API.
     """
 
-    def __init__(self, files: Files, *, mutual: bool, now: Callable[[], datetime] = lambda: datetime.now(UTC)) -> None:
+    def __init__(
+        self, files: TlsFiles, *, mutual: bool, now: Callable[[], datetime] = lambda: datetime.now(UTC)
+    ) -> None:
         """Raises Unusable."""
         self._files, self._mutual, self._now = files, mutual, now
-        self._seen = self._stamp()
-        self._used = _load(files, mutual)
-        self._front: ssl.SSLContext | None = None
-        self._broken: Warned | None = None
-        self._told: dict[str, float] = {}
+        self._last_stamp = self._stamp()
+        self._loaded = _load(files, mutual)
+        self._listener_context: ssl.SSLContext | None = None
+        self._reload_warning: CertificateWarning | None = None
+        self._logged_at: dict[str, float] = {}
 
     def server_context(self) -> ssl.SSLContext:
         """Return the context for accepting a connection now."""
-        assert self._used.server is not None, "there is no certificate to serve with"
-        return self._used.server
+        assert self._loaded.server is not None, "there is no certificate to serve with"
+        return self._loaded.server
 
     def client_context(self) -> ssl.SSLContext:
         """Return the context for opening a connection now."""
-        return self._used.client
+        return self._loaded.client
 
-    def lasting_context(self) -> ssl.SSLContext:
+    def listener_context(self) -> ssl.SSLContext:
         """Return a context for the whole life of a server.
 
         Each new connection gets the current content of the files.
         """
-        if self._front is None:
-            self._front = _server(self._files, self._mutual)
+        if self._listener_context is None:
+            self._listener_context = _make_server_context(self._files, self._mutual)
             # It is called for every handshake, even if the client names no server.
-            self._front.sni_callback = self._take_newest
-        return self._front
+            self._listener_context.sni_callback = self._use_current_context
+        return self._listener_context
 
     @property
     def expires_seconds(self) -> float:
         """Return when the first of them expires, in Unix time, or infinity if there are none."""
-        return self._used.first[1].not_valid_after_utc.timestamp() if self._used.first else math.inf
+        return (
+            self._loaded.first_to_expire[1].not_valid_after_utc.timestamp()
+            if self._loaded.first_to_expire
+            else math.inf
+        )
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Load changed files, and report problems."""
-        found = self._stamp()
-        if found != self._seen:
-            self._seen = found
+        current_stamp = self._stamp()
+        if current_stamp != self._last_stamp:
+            self._last_stamp = current_stamp
             self._reload()
-        told, now = {}, time.monotonic()
-        for warned in self.warnings():
-            last = self._told.get(warned.line)
-            if last is None or now - last > warned.seconds:
+        logged_at, now = {}, time.monotonic()
+        for warning in self.warnings():
+            last = self._logged_at.get(warning.line)
+            if last is None or now - last > warning.repeat_seconds:
                 last = now
-                _log.log(warned.level, warned.line)
-            told[warned.line] = last
-        self._told = told
+                _log.log(warning.level, warning.line)
+            logged_at[warning.line] = last
+        self._logged_at = logged_at
 
-    def warnings(self) -> list[Warned]:
-        found = [] if self._broken is None else [self._broken]
-        if self._used.first is not None:
-            found += _of_time(*self._used.first, self._now())
-        return found
+    def warnings(self) -> list[CertificateWarning]:
+        result = [] if self._reload_warning is None else [self._reload_warning]
+        if self._loaded.first_to_expire is not None:
+            result += _validity_warnings(*self._loaded.first_to_expire, self._now())
+        return result
 
     def _reload(self) -> None:
         try:
-            self._used = _load(self._files, self._mutual)
-        except Unusable as error:
+            self._loaded = _load(self._files, self._mutual)
+        except UnusableFile as error:
             line = f"the previous certificates are still in use: {error}"
-            self._broken = Warned(logging.ERROR, line, _MINUTE_SECONDS)
+            self._reload_warning = CertificateWarning(logging.ERROR, line, _MINUTE_SECONDS)
             return
-        self._broken = None
-        ends = {"ends": str(self._used.first[1].not_valid_after_utc)} if self._used.first else {}
-        _log.info("certificates changed", side=self._files.side, **ends)
+        self._reload_warning = None
+        expiry_field = (
+            {"ends": str(self._loaded.first_to_expire[1].not_valid_after_utc)} if self._loaded.first_to_expire else {}
+        )
+        _log.info("certificates changed", side=self._files.side, **expiry_field)
 
-    def _take_newest(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
+    def _use_current_context(self, connection: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
         connection.context = self.server_context()
 
     def _stamp(self) -> list[tuple[int, ...] | None]:
-        return [stamp(path) for path in self._files[1:] if path is not None]
+        return [file_stamp(path) for path in self._files[1:] if path is not None]
 
 
-async def watch(sides: Sequence[Certificates]) -> None:
+async def watch(certificate_sets: Sequence[Certificates]) -> None:
     """Check the files until cancelled."""
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
-        for side in sides:
-            side.look()
+        await asyncio.sleep(POLL_SECONDS)
+        for certificates in certificate_sets:
+            certificates.poll()
 
 
-def _load(files: Files, mutual: bool) -> _Used:
+def _load(files: TlsFiles, mutual: bool) -> _LoadedContexts:
     """Raises Unusable."""
-    ends: list[tuple[Path, x509.Certificate]] = []
+    expiring: list[tuple[Path, x509.Certificate]] = []
     if files.cert is not None and files.key is not None:
-        leaf = _certificates(files.cert, f"{files.side}_tls_cert")[0]
+        leaf = _read_certificates(files.cert, f"{files.side}_tls_cert")[0]
         _check_key(files.key, f"{files.side}_tls_key", files.cert, leaf)
-        ends.append((files.cert, leaf))
+        expiring.append((files.cert, leaf))
     if files.ca is not None:
         # While an authority is being replaced, the file contains both the old and the new one.
-        newest = max(_certificates(files.ca, f"{files.side}_tls_ca"), key=lambda each: each.not_valid_after_utc)
-        ends.append((files.ca, newest))
+        newest = max(_read_certificates(files.ca, f"{files.side}_tls_ca"), key=lambda item: item.not_valid_after_utc)
+        expiring.append((files.ca, newest))
     try:
-        server = None if files.cert is None else _server(files, mutual)
-        client = _client(files, mutual)
+        server = None if files.cert is None else _make_server_context(files, mutual)
+        client = _make_client_context(files, mutual)
     except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-        raise Unusable(f"{files.side}_tls_cert, _key and _ca cannot be used together: {error}") from error
+        raise UnusableFile(f"{files.side}_tls_cert, _key and _ca cannot be used together: {error}") from error
     if mutual and server is not None:
-        _check_uses(files, server, client)
-    return _Used(server, client, min(ends, key=lambda each: each[1].not_valid_after_utc, default=None))
+        _check_key_usage(files, server, client)
+    return _LoadedContexts(server, client, min(expiring, key=lambda item: item[1].not_valid_after_utc, default=None))
 
 
-def _certificates(path: Path, setting: str) -> list[x509.Certificate]:
+def _read_certificates(path: Path, setting: str) -> list[x509.Certificate]:
     try:
-        return x509.load_pem_x509_certificates(_pem(path.read_bytes()))
+        return x509.load_pem_x509_certificates(_strip_bom(path.read_bytes()))
     except OSError as error:
-        raise Unusable(f"{setting}: cannot read {path}: {error.strerror}") from error
+        raise UnusableFile(f"{setting}: cannot read {path}: {error.strerror}") from error
     except ValueError as error:
-        raise Unusable(f"{setting}: {path} has no complete certificate in PEM") from error
+        raise UnusableFile(f"{setting}: {path} has no complete certificate in PEM") from error
 
 
 def _check_key(path: Path, setting: str, cert: Path, leaf: x509.Certificate) -> None:
-    data = _pem(secret_file.read(path, setting))
+    data = _strip_bom(secret_file.read(path, setting))
     try:
         key = load_pem_private_key(data, password=None)
     except TypeError as error:
-        raise Unusable(f"{setting}: {path} needs a passphrase: use a key without one") from error
+        raise UnusableFile(f"{setting}: {path} needs a passphrase: use a key without one") from error
     except ValueError as error:
-        raise Unusable(f"{setting}: {path} has no complete private key in PEM") from error
+        raise UnusableFile(f"{setting}: {path} has no complete private key in PEM") from error
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
     if key.public_key().public_bytes(*form) != leaf.public_key().public_bytes(*form):
-        raise Unusable(f"{setting}: {path} is not the key of {cert}")
+        raise UnusableFile(f"{setting}: {path} is not the key of {cert}")
 
 
-def _server(files: Files, mutual: bool) -> ssl.SSLContext:
+def _make_server_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if mutual else ssl.TLSVersion.TLSv1_2
-    _show(context, files)
+    _load_cert_chain(context, files)
     if mutual:
         context.verify_mode = ssl.CERT_REQUIRED
         with _for_openssl(files.ca) as ca:
-            alike(context).load_verify_locations(ca)
+            normalize_verify_flags(context).load_verify_locations(ca)
         # A resumed session would skip the verification of the client's certificate.
         context.num_tickets = 0
     return context
 
 
-def _client(files: Files, mutual: bool) -> ssl.SSLContext:
-    context = trusting(files.ca)
+def _make_client_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
+    context = create_context(files.ca)
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if mutual else ssl.TLSVersion.TLSv1_2
     if mutual:
         # Nodes are dialed by address, but their certificates contain the node's name (`replication.network.security`).
         context.check_hostname = False
-        _show(context, files)
+        _load_cert_chain(context, files)
     return context
 
 
-def _check_uses(files: Files, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+def _check_key_usage(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
     """Raise Unusable if an extension keeps other nodes from accepting the certificate: connect this node to itself."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialed, accepted = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
@@ -224,28 +232,28 @@ def _check_uses(files: Files, server: ssl.SSLContext, client: ssl.SSLContext) ->
         except ssl.SSLWantReadError:
             continue
         except ssl.SSLError as error:
-            if (extension := needed(error)) is None:
+            if (extension := extension_hint(error)) is None:
                 return  # such as an expired certificate, which `Certificates.warnings` reports
-            line = f"{files.side}_tls_cert: other nodes refuse {files.cert}: {reason(error)}: {extension}"
-            raise Unusable(line) from error
+            line = f"{files.side}_tls_cert: other nodes refuse {files.cert}: {handshake_failure_reason(error)}: {extension}"
+            raise UnusableFile(line) from error
 
 
-def _show(context: ssl.SSLContext, files: Files) -> None:
+def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
     with _for_openssl(files.cert) as cert, _for_openssl(files.key) as key:
         assert cert is not None
         context.load_cert_chain(cert, key, password="")  # an empty password prevents a prompt on the terminal
 
 
-def _pem(data: bytes) -> bytes:
+def _strip_bom(data: bytes) -> bytes:
     """Return `data` without a byte-order mark, which OpenSSL would take for text before the first certificate."""
-    return text_files.decoded(data).encode() if data.startswith(text_files.MARKS) else data
+    return text_files.decode(data).encode() if data.startswith(text_files.BYTE_ORDER_MARKS) else data
 
 
 @contextmanager
 def _for_openssl(path: Path | None) -> Iterator[Path | None]:
     """Return the path, or a pipe with the text if the file has a byte-order mark. So no key is written to disk."""
     data = b"" if path is None else path.read_bytes()
-    if (pem := _pem(data)) is data:
+    if (pem := _strip_bom(data)) is data:
         yield path
         return
     reading, writing = os.pipe()
@@ -257,14 +265,16 @@ def _for_openssl(path: Path | None) -> Iterator[Path | None]:
         yield Path(f"/dev/fd/{pipe.fileno()}")
 
 
-def _of_time(path: Path, certificate: x509.Certificate, now: datetime) -> list[Warned]:
+def _validity_warnings(path: Path, certificate: x509.Certificate, now: datetime) -> list[CertificateWarning]:
     begin, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     if now < begin:
-        return [Warned(logging.ERROR, f"{path} is not valid before {begin}: check the clock", _MINUTE_SECONDS)]
+        return [
+            CertificateWarning(logging.ERROR, f"{path} is not valid before {begin}: check the clock", _MINUTE_SECONDS)
+        ]
     if now >= end:
-        return [Warned(logging.ERROR, f"{path} has expired, at {end}: replace it", _MINUTE_SECONDS)]
-    if end - now < SOON:
-        level = logging.ERROR if end - now < VERY_SOON else logging.WARNING
+        return [CertificateWarning(logging.ERROR, f"{path} has expired, at {end}: replace it", _MINUTE_SECONDS)]
+    if end - now < EXPIRY_WARNING_PERIOD:
+        level = logging.ERROR if end - now < EXPIRY_ERROR_PERIOD else logging.WARNING
         line = f"{path} expires in {(end - now).days} days, at {end}: replace it"
-        return [Warned(level, line, _DAY_SECONDS)]
+        return [CertificateWarning(level, line, _DAY_SECONDS)]
     return []

@@ -15,7 +15,7 @@ from raftq.node_process import spawn_node
 HOST = "127.0.0.1"
 _LOG_BYTES_MAX = 64 << 20
 #: Variables not passed to the node. It needs no token, and others can read its environment in /proc.
-_KEPT_BACK = frozenset(("RAFTQ_TOKEN", "RAFTQ_CA"))
+_WITHHELD_VARIABLES = frozenset(("RAFTQ_TOKEN", "RAFTQ_CA"))
 
 
 def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> subprocess.Popen[bytes]:
@@ -24,14 +24,16 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
     if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
         log.replace(log.with_suffix(".log.1"))
     # RAFTQ_CONFIG may name a file that sets `join`. The flag of a joining node overrides the variable.
-    environ = {name: value for name, value in os.environ.items() if name not in _KEPT_BACK} | {"RAFTQ_JOIN": "false"}
-    return spawn_node([*_settings(state, node), *flags], log, env=environ)
+    environ = {name: value for name, value in os.environ.items() if name not in _WITHHELD_VARIABLES} | {
+        "RAFTQ_JOIN": "false"
+    }
+    return spawn_node([*_setting_flags(state, node), *flags], log, env=environ)
 
 
-def _settings(state: LocalClusterState, node: LocalNode) -> list[str]:
+def _setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
     """Return the node's settings. Only a joining node gets all members; others get the first members."""
-    begun = [each for each in state.nodes if node.joins or not each.joins]
-    members = ",".join(f"{each.id}={each.peer_address}" for each in begun)
+    listed = [member for member in state.nodes if node.joins or not member.joins]
+    members = ",".join(f"{member.id}={member.peer_address}" for member in listed)
     settings = {
         "node-id": node.id,
         "cluster-id": state.cluster_id,
@@ -47,7 +49,7 @@ def _settings(state: LocalClusterState, node: LocalNode) -> list[str]:
     return [*switches, *(f"--{name}={value}" for name, value in settings.items())]
 
 
-def is_taken(port: int) -> bool:
+def is_port_taken(port: int) -> bool:
     """Return whether a program listens on the port. Remaining connections of an ended program do not matter."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftq import disk, files
-from raftq.node.exits import Exit, Fatal
+from raftq import disk_errors, text_files
+from raftq.node.exit_codes import Exit, Fatal
 
 
 class LocalNode(msgspec.Struct):
@@ -44,10 +44,10 @@ class LocalClusterState(msgspec.Struct):
 
     def node(self, node_id: str) -> LocalNode:
         """Return the node. Raises Fatal if there is none with that name."""
-        if (found := self.find(node_id)) is None:
+        if (entry := self.find(node_id)) is None:
             names = ", ".join(node.id for node in self.nodes)
             raise Fatal(Exit.USAGE, f"there is no node {node_id}: the cluster has {names}")
-        return found
+        return entry
 
     def find(self, node_id: str) -> LocalNode | None:
         return next((node for node in self.nodes if node.id == node_id), None)
@@ -58,13 +58,13 @@ class ClusterFile:
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / "cluster.json"
-        self._new = folder / "cluster.json.new"
+        self._temporary = folder / "cluster.json.new"
         self._lock = folder / "cluster.json.lock"
 
     def read(self) -> LocalClusterState | None:
         """Return the state, or None if there is no cluster. Raises Fatal for an invalid file."""
         try:
-            return msgspec.json.decode(files.read(self.path), type=LocalClusterState)
+            return msgspec.json.decode(text_files.read(self.path), type=LocalClusterState)
         except FileNotFoundError:
             return None
         except OSError as error:
@@ -78,7 +78,7 @@ class ClusterFile:
             self._replace(state)
 
     def delete(self) -> None:
-        for path in (self.path, self._new, self._lock):
+        for path in (self.path, self._temporary, self._lock):
             path.unlink(missing_ok=True)
 
     @contextmanager
@@ -100,16 +100,19 @@ class ClusterFile:
             line = f"the path of {self.path.parent} is not UTF-8: use another folder, with --data"
             raise Fatal(Exit.CONFIG, line) from error
         try:
-            with self._new.open("wb") as file:
+            with self._temporary.open("wb") as file:
                 file.write(msgspec.json.format(encoded, indent=2) + b"\n")
                 file.flush()
                 os.fsync(file.fileno())
-            self._new.rename(self.path)
+            self._temporary.rename(self.path)
         except OSError as error:
-            raise self._unwritable(error) from error
+            raise self._write_error(error) from error
 
-    def _unwritable(self, error: OSError) -> Fatal:
-        return Fatal(Exit.DISK_FULL if error.errno in disk.FULL else Exit.CONFIG, disk.cannot_write(self.path, error))
+    def _write_error(self, error: OSError) -> Fatal:
+        return Fatal(
+            Exit.DISK_FULL if error.errno in disk_errors.DISK_FULL_ERRNOS else Exit.CONFIG,
+            disk_errors.format_write_error(self.path, error),
+        )
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -119,7 +122,7 @@ class ClusterFile:
         try:
             opened = self._lock.open("wb")
         except OSError as error:
-            raise self._unwritable(error) from error
+            raise self._write_error(error) from error
         with opened as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
             yield

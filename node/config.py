@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
-from raftq import files, units
+from raftq import text_files, units
 from raftq.node import addresses
 from raftq.urls import node_urls
 
@@ -20,7 +20,7 @@ from raftq.urls import node_urls
 #: (`replication.network.wire`).
 BATCH_BYTES_LIMIT = 32 << 20
 #: With less, no client could send a request.
-HEAD_BYTES_LEAST = 512
+HEAD_BYTES_MIN = 512
 
 
 class ByteCount(int):
@@ -32,9 +32,9 @@ def about(text: str) -> Meta:
     return Meta(description=text)
 
 
-def _read(reader: Callable[[Any], Any]) -> dict[str, Any]:
+def _parsed_by(parser: Callable[[Any], Any]) -> dict[str, Any]:
     """Return a `Meta.extra` with the function that converts a setting's text. It raises ValueError."""
-    return {"read": reader}
+    return {"read": parser}
 
 
 def _milliseconds(value: Any) -> int:
@@ -43,7 +43,7 @@ def _milliseconds(value: Any) -> int:
 
 def _count(value: Any) -> Any:
     """Return the number in a text. A file has numbers, too."""
-    return units.whole(value) if isinstance(value, str) else value
+    return units.integer(value) if isinstance(value, str) else value
 
 
 def _size(value: Any) -> ByteCount:
@@ -53,7 +53,7 @@ def _size(value: Any) -> ByteCount:
 def _folder(text: Any) -> Path:
     if not isinstance(text, str) or not text:
         raise ValueError
-    return files.path(text)
+    return text_files.expand_path(text)
 
 
 def _file(text: Any) -> str:
@@ -64,39 +64,45 @@ def _urls(text: Any) -> str:
     return ",".join(node_urls(str(text), exact=True)) if str(text).strip() else ""
 
 
-def _word(text: Any) -> str:
+def _normalize_word(text: Any) -> str:
     """Return the word in lower case, and `warning` for `warn`."""
     word = str(text).lower()
     return "warning" if word == "warn" else word
 
 
 Name = Annotated[str, Meta(pattern=r"^[A-Za-z0-9._-]{1,128}$", title="name (letters, digits, . _ -)")]
-Address = Annotated[str, Meta(pattern=addresses.PATTERN, title="host:port", extra=_read(addresses.checked))]
-Members = Annotated[dict[Name, Address], Meta(title="n1=host:port,...", extra=_read(addresses.members))]
-Folder = Annotated[Path, Meta(title="folder", extra=_read(_folder))]
-Size = Annotated[ByteCount, Meta(title="bytes, 16MB or 16MiB", extra=_read(_size))]
+Address = Annotated[str, Meta(pattern=addresses.PATTERN, title="host:port", extra=_parsed_by(addresses.validate))]
+Members = Annotated[dict[Name, Address], Meta(title="n1=host:port,...", extra=_parsed_by(addresses.parse_members))]
+Folder = Annotated[Path, Meta(title="folder", extra=_parsed_by(_folder))]
+Size = Annotated[ByteCount, Meta(title="bytes, 16MB or 16MiB", extra=_parsed_by(_size))]
 Milliseconds = Annotated[
-    int, Meta(ge=5, le=600_000, title="milliseconds, 5 to 600000, or 2s", extra=_read(_milliseconds))
+    int, Meta(ge=5, le=600_000, title="milliseconds, 5 to 600000, or 2s", extra=_parsed_by(_milliseconds))
 ]
-Seconds = Annotated[float, Meta(ge=0, le=3600, title="seconds, 0 to 3600, or 5m", extra=_read(units.seconds))]
-Duration = Annotated[float, Meta(ge=0.01, le=3600, title="seconds, 0.01 to 3600, or 5m", extra=_read(units.seconds))]
-Count = Annotated[int, Meta(ge=1, le=1_000_000, title="a number, 1 to 1000000", extra=_read(_count))]
-CountOrNone = Annotated[int, Meta(ge=0, le=1_000_000, title="a number, 0 to 1000000", extra=_read(_count))]
+Seconds = Annotated[float, Meta(ge=0, le=3600, title="seconds, 0 to 3600, or 5m", extra=_parsed_by(units.seconds))]
+Duration = Annotated[
+    float, Meta(ge=0.01, le=3600, title="seconds, 0.01 to 3600, or 5m", extra=_parsed_by(units.seconds))
+]
+Count = Annotated[int, Meta(ge=1, le=1_000_000, title="a number, 1 to 1000000", extra=_parsed_by(_count))]
+CountOrNone = Annotated[int, Meta(ge=0, le=1_000_000, title="a number, 0 to 1000000", extra=_parsed_by(_count))]
 OptionalAddress = Annotated[
     str,
     Meta(
         pattern=f"{addresses.PATTERN}|^$",
         title="host:port",
-        extra=_read(lambda text: text and addresses.checked(text)),
+        extra=_parsed_by(lambda text: text and addresses.validate(text)),
     ),
 ]
 OptionalUrls = Annotated[
     str,
-    Meta(pattern=r"^https?://[^\s/,]+(,https?://[^\s/,]+)*$|^$", title="URL, as http://host:7701", extra=_read(_urls)),
+    Meta(
+        pattern=r"^https?://[^\s/,]+(,https?://[^\s/,]+)*$|^$",
+        title="URL, as http://host:7701",
+        extra=_parsed_by(_urls),
+    ),
 ]
-OptionalFile = Annotated[str, Meta(pattern=r"^[^\x00]*$", title="file", extra=_read(_file))]
-Switch = Annotated[bool, Meta(title="true or false", extra=_read(units.switch))]
-Word = Meta(extra=_read(_word))
+OptionalFile = Annotated[str, Meta(pattern=r"^[^\x00]*$", title="file", extra=_parsed_by(_file))]
+Switch = Annotated[bool, Meta(title="true or false", extra=_parsed_by(units.switch))]
+Word = Meta(extra=_parsed_by(_normalize_word))
 
 
 class Config(Struct, frozen=True, kw_only=True):
@@ -186,7 +192,7 @@ class Config(Struct, frozen=True, kw_only=True):
     body_bytes_max: Annotated[Size, about("Maximum size of a message body.")] = ByteCount(1 << 20)
     batch_messages_max: Annotated[
         int,
-        Meta(ge=1, le=1000, title="messages, 1 to 1000", extra=_read(_count)),
+        Meta(ge=1, le=1000, title="messages, 1 to 1000", extra=_parsed_by(_count)),
         about("Maximum number of messages in one request."),
     ] = 1000
     batch_bytes_max: Annotated[Size, about("Maximum size of a request, up to 32MiB.")] = ByteCount(8 << 20)
@@ -262,17 +268,17 @@ class Config(Struct, frozen=True, kw_only=True):
         return self.members or {self.node_id: self.public_peer_address}
 
 
-def contradiction(config: Config) -> str | None:
+def find_conflict(config: Config) -> str | None:
     """Return why settings contradict each other and what to do, or None."""
-    return _wrong_addresses(config) or _wrong_files(config) or _wrong_amounts(config)
+    return _address_conflict(config) or _tls_file_conflict(config) or _limit_conflict(config)
 
 
-def _wrong_addresses(config: Config) -> str | None:
+def _address_conflict(config: Config) -> str | None:
     own, url, peer = config.node_id, config.public_url, config.public_peer_address
     if config.join and not set(config.members) - {own}:
         return "to join, members must name at least one node of the cluster: add node=host:port"
     if config.members and own not in config.members and not config.join:
-        same = next((f", but {each}" for each in config.members if each.lower() == own.lower()), "")
+        same = next((f", but {item}" for item in config.members if item.lower() == own.lower()), "")
         return (
             f"members does not have this node, {own}{same}: add {own}=host:port, or set join to be added to a cluster "
             "that runs"
@@ -282,7 +288,7 @@ def _wrong_addresses(config: Config) -> str | None:
     if any(addresses.is_wildcard(address) for address in (peer, *config.first_members.values())):
         return "other nodes cannot dial 0.0.0.0 or [::]: name the host in members, or peer_address"
     stays_alone = addresses.split(peer)[1] == 0  # clients then need no URL of another node
-    if not stays_alone and any(addresses.is_wildcard(each.partition("://")[2]) for each in url.split(",")):
+    if not stays_alone and any(addresses.is_wildcard(item.partition("://")[2]) for item in url.split(",")):
         return f"clients cannot dial {url}: set api_url to the URL that they use"
     is_alone = not config.join and len(config.first_members) == 1
     if not is_alone and any(addresses.split(address)[1] == 0 for address in (peer, *config.first_members.values())):
@@ -290,21 +296,21 @@ def _wrong_addresses(config: Config) -> str | None:
     return None
 
 
-def _wrong_files(config: Config) -> str | None:
+def _tls_file_conflict(config: Config) -> str | None:
     peer = {name: getattr(config, name) for name in ("peer_tls_cert", "peer_tls_key", "peer_tls_ca")}
     if any(peer.values()) and not all(peer.values()):
-        given, missing = ([name for name, file in peer.items() if bool(file) is there] for there in (True, False))
-        return f"{given[0]} is set, but not {' and '.join(missing)}: TLS between nodes takes certificate, key and CA"
+        present, missing = ([name for name, file in peer.items() if bool(file) is is_set] for is_set in (True, False))
+        return f"{present[0]} is set, but not {' and '.join(missing)}: TLS between nodes takes certificate, key and CA"
     if bool(config.api_tls_cert) != bool(config.api_tls_key):
         names = ["api_tls_cert", "api_tls_key"]
-        given_one, missing_one = names if config.api_tls_cert else reversed(names)
-        return f"{given_one} is set, but not {missing_one}: HTTPS takes both"
+        present_name, missing_name = names if config.api_tls_cert else reversed(names)
+        return f"{present_name} is set, but not {missing_name}: HTTPS takes both"
     if config.api_tls_cert and "http://" in config.api_url:
         return f"api_url is {config.api_url}, but with api_tls_cert only HTTPS is served: make it https://"
     return None
 
 
-def _wrong_amounts(config: Config) -> str | None:
+def _limit_conflict(config: Config) -> str | None:
     if config.election_ms_max <= config.election_ms_min:
         return f"election_ms_max, {config.election_ms_max}, must be above election_ms_min, {config.election_ms_min}"
     if config.election_ms_min < 3 * config.heartbeat_ms:
@@ -314,8 +320,8 @@ def _wrong_amounts(config: Config) -> str | None:
     if config.batch_bytes_max < config.body_bytes_max:
         return f"batch_bytes_max, {config.batch_bytes_max}, must be body_bytes_max, {config.body_bytes_max}, or more"
     for name in ("target_bytes_max", "field_bytes_max", "head_bytes_max"):
-        if getattr(config, name) < HEAD_BYTES_LEAST:
-            return f"{name}, {getattr(config, name)}, must be {HEAD_BYTES_LEAST} or more: clients send as much"
+        if getattr(config, name) < HEAD_BYTES_MIN:
+            return f"{name}, {getattr(config, name)}, must be {HEAD_BYTES_MIN} or more: clients send as much"
     if config.batch_bytes_max > BATCH_BYTES_LIMIT:
         return f"batch_bytes_max, {config.batch_bytes_max}, must be {BATCH_BYTES_LIMIT}, 32MiB, or less"
     return None

@@ -9,71 +9,73 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
-from raftq import files
+from raftq import text_files
 from raftq.node import addresses
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 #: A member with a name this similar to a setting's is a setting below [members] by mistake.
-_ALIKE = 0.85
+_SIMILARITY_MIN = 0.85
 
 
 def read(file: Path, names: Collection[str]) -> dict[str, Any]:
     """Return the values in `file`, which may name only the settings `names`. Raises Fatal(CONFIG)."""
     try:
-        text = files.read(file).replace("\xa0", " ")  # no-break spaces come from text copied from a web page
+        text = text_files.read(file).replace("\xa0", " ")  # no-break spaces come from text copied from a web page
         # tomllib gives no line number for errors at the end of the text
         values = tomllib.loads(f"{text}\n", parse_float=str)  # `units` reads them
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot read the configuration {file}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
-        raise Fatal(Exit.CONFIG, f"the configuration {file} is not TOML: {_fault(text, str(error))}") from error
+        raise Fatal(
+            Exit.CONFIG, f"the configuration {file} is not TOML: {_explain_toml_error(text, str(error))}"
+        ) from error
     except ValueError as error:
         raise Fatal(Exit.CONFIG, f"the configuration {file} is not TOML: {error}") from error
     for name, value in values.items():
         if name not in names:
-            raise Fatal(Exit.CONFIG, f"{file}: {_unknown(name, value, names)}")
+            raise Fatal(Exit.CONFIG, f"{file}: {_explain_unknown(name, value, names)}")
     if isinstance(members := values.get("members"), dict):
         for name, value in members.items():
-            if (setting := _misplaced(name, value, names)) is not None:
+            if (setting := _misplaced_setting(name, value, names)) is not None:
                 line = f"{name} stands below [members], where each line is a node: move {setting} above [members]"
                 raise Fatal(Exit.CONFIG, f"{file}: {line}")
     return values
 
 
-def nearest(name: str, names: Collection[str], least: float = 0.6) -> str | None:
+def closest_name(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:
     """Return the name that a misspelt `name` probably means, also if it is in capitals or has hyphens."""
     plain = name.lower().replace("-", "_").removeprefix("raftq_")
-    return next(iter(difflib.get_close_matches(plain, names, n=1, cutoff=least)), None)
+    return next(iter(difflib.get_close_matches(plain, names, n=1, cutoff=similarity_min)), None)
 
 
-def _unknown(name: str, value: Any, names: Collection[str]) -> str:
+def _explain_unknown(name: str, value: Any, names: Collection[str]) -> str:
     if isinstance(value, dict):
         return f"there is no table [{name}]: put its settings at the top of the file, above [members]"
-    close = nearest(name, names)
+    close = closest_name(name, names)
     return f"there is no setting {name!r}" + (
         f"; did you mean {close}?" if close else "; docs/configuration.md lists them"
     )
 
 
-def _misplaced(name: str, value: Any, names: Collection[str]) -> str | None:
+def _misplaced_setting(name: str, value: Any, names: Collection[str]) -> str | None:
     """Return the setting that the member `name` probably means. A node may be called `data` if it has an address."""
-    close = nearest(name, names, _ALIKE)
+    close = closest_name(name, names, _SIMILARITY_MIN)
     has_address = isinstance(value, str) and re.match(addresses.PATTERN, value)
     return None if close is None or (has_address and "_" not in close) else close
 
 
-def _fault(text: str, why: str) -> str:
+def _explain_toml_error(text: str, message: str) -> str:
     """Return `why` with the line concerned, and the fix for common mistakes."""
-    place = re.search(r"\(at line (\d+), column \d+\)", why)
-    if place is None:
-        return why
+    position = re.search(r"\(at line (\d+), column \d+\)", message)
+    if position is None:
+        return message
     lines = text.splitlines()
-    number = min(int(place[1]), len(lines))  # an error at the end of the text may be reported one line below it
+    number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line below it
     line = lines[number - 1].strip()
     name, equals, value = (part.strip() for part in line.partition("="))
-    if "overwrite" in why or "twice" in why:
+    if "overwrite" in message or "twice" in message:
         return f"line {number}, {line!r}, repeats a line above: delete one of them"
-    if why.startswith("Invalid value") and equals and value:
+    if message.startswith("Invalid value") and equals and value:
         quoted = '"' + value.strip('“”"') + '"'
         return f"line {number} is {line!r}: put text into quotes, as {name} = {quoted}"
-    return f"line {number} is {line!r}: {why}"
+    return f"line {number} is {line!r}: {message}"

@@ -13,21 +13,23 @@ from typing import Any, Literal
 import msgspec
 from msgspec import inspect
 
-from raftq import files, units
+from raftq import text_files, units
 from raftq.node import config_file
-from raftq.node.config import Config, contradiction
-from raftq.node.exits import Exit, Fatal
+from raftq.node.config import Config, find_conflict
+from raftq.node.exit_codes import Exit, Fatal
 
 #: The settings by name, in the order of the table.
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
 FILE_VARIABLE = "RAFTQ_CONFIG"
 #: Variables of commands that talk to a cluster, and those that Kubernetes sets for a service named raftq.
-_OTHERS = re.compile(r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)")
+_UNRELATED_VARIABLES = re.compile(
+    r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)"
+)
 #: A variable with a name this similar to a setting's is misspelt. Other programs may have variables of their own.
-_ALIKE = 0.85
+_SIMILARITY_MIN = 0.85
 
 #: (where it was given, setting, value as given)
-_Given = tuple[str, str, Any]
+_RawSetting = tuple[str, str, Any]
 
 
 def variable(name: str) -> str:
@@ -50,42 +52,42 @@ def is_switch(name: str) -> bool:
     return FIELDS[name].default is False
 
 
-def says(name: str, what: Literal["title", "description"]) -> str:
+def schema_text(name: str, key: Literal["title", "description"]) -> str:
     """Return the kind of the setting's values ("title") or its help."""
     info = inspect.type_info(FIELDS[name].type)
     assert isinstance(info, inspect.Metadata)
-    return str((info.extra_json_schema or {})[what])
+    return str((info.extra_json_schema or {})[key])
 
 
-def kind(name: str) -> str:
+def describe_type(name: str) -> str:
     """Return a description of the setting's values."""
-    return ", ".join(choices(name)) or says(name, "title")
+    return ", ".join(choices(name)) or schema_text(name, "title")
 
 
 def load(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None = None) -> Config:
     """Return the settings. `flags` has the given flags by the setting's name. Raises Fatal(CONFIG)."""
-    if file is None and (named := _unquoted(environ.get(FILE_VARIABLE, ""))):
-        file = files.path(named)
+    if file is None and (file_name := _unquote(environ.get(FILE_VARIABLE, ""))):
+        file = text_files.expand_path(file_name)
     values: dict[str, Any] = {}
     from_flags = ((flag(name), name, value) for name, value in flags.items())
-    for where, name, value in (*_in_file(file), *_in_environment(environ), *from_flags):
-        values[name] = checked(name, value, where)
+    for source, name, value in (*_from_file(file), *_from_environment(environ), *from_flags):
+        values[name] = parse_setting(name, value, source)
     for name in (name for name, field in FIELDS.items() if field.required and name not in values):
         raise Fatal(
             Exit.CONFIG, f"{name} is not set: give {flag(name)}, {variable(name)}, or {name} in a --config file"
         )
     config = Config(**values)
-    if wrong := contradiction(config):
-        raise Fatal(Exit.CONFIG, wrong)
+    if conflict := find_conflict(config):
+        raise Fatal(Exit.CONFIG, conflict)
     return config
 
 
-def _in_file(file: Path | None) -> Iterator[_Given]:
+def _from_file(file: Path | None) -> Iterator[_RawSetting]:
     values = {} if file is None else config_file.read(file, FIELDS)
     return ((f"{file}: {name}", name, value) for name, value in values.items())
 
 
-def _in_environment(environ: Mapping[str, str]) -> Iterator[_Given]:
+def _from_environment(environ: Mapping[str, str]) -> Iterator[_RawSetting]:
     """Yield the settings from variables.
 
     An empty variable counts as not set, because Docker Compose sets unset variables to "". But for a setting that may
@@ -94,34 +96,34 @@ def _in_environment(environ: Mapping[str, str]) -> Iterator[_Given]:
     known = {variable(name): name for name in FIELDS}
     for key, value in environ.items():
         if key in known:
-            if (text := _unquoted(value)) or FIELDS[known[key]].default == "":
+            if (text := _unquote(value)) or FIELDS[known[key]].default == "":
                 yield key, known[key], text
-        elif (meant := _misspelt(key)) is not None:
-            raise Fatal(Exit.CONFIG, f"{key} is not a setting: did you mean {variable(meant)}?")
+        elif (suggestion := _misspelt_setting(key)) is not None:
+            raise Fatal(Exit.CONFIG, f"{key} is not a setting: did you mean {variable(suggestion)}?")
 
 
-def _misspelt(key: str) -> str | None:
+def _misspelt_setting(key: str) -> str | None:
     """Return the setting that a variable name probably means."""
-    is_ours = key.startswith("RAFTQ_") and key != FILE_VARIABLE and not _OTHERS.fullmatch(key)
-    return config_file.nearest(key, FIELDS, _ALIKE) if is_ours else None
+    is_ours = key.startswith("RAFTQ_") and key != FILE_VARIABLE and not _UNRELATED_VARIABLES.fullmatch(key)
+    return config_file.closest_name(key, FIELDS, _SIMILARITY_MIN) if is_ours else None
 
 
-def _unquoted(value: str) -> str:
+def _unquote(value: str) -> str:
     """Return the value without quotes and the Windows line end that an environment file may leave around it."""
     text = value.strip()
     return text[1:-1] if text[:1] in ("'", '"') and text[-1] == text[0] else text
 
 
-def checked(name: str, value: Any, where: str) -> Any:
+def parse_setting(name: str, value: Any, source: str) -> Any:
     """Return the value of one setting. `where` names its origin in errors. Raises Fatal(CONFIG)."""
     info = inspect.type_info(FIELDS[name].type)
     assert isinstance(info, inspect.Metadata)
-    reader = (info.extra or {}).get("read")
+    parser = (info.extra or {}).get("read")
     try:
-        read = value if reader is None else reader(value)
-        return msgspec.convert(read, FIELDS[name].type, strict=not isinstance(read, str))
+        parsed = value if parser is None else parser(value)
+        return msgspec.convert(parsed, FIELDS[name].type, strict=not isinstance(parsed, str))
     except units.Ambiguous as error:
-        raise Fatal(Exit.CONFIG, f"{where}: {error}") from error
+        raise Fatal(Exit.CONFIG, f"{source}: {error}") from error
     except ValueError as error:
-        why = str(error) if str(error).startswith("expected") else f"expected {kind(name)}"
-        raise Fatal(Exit.CONFIG, f"{where} is {value!r}: {why}") from error
+        reason = str(error) if str(error).startswith("expected") else f"expected {describe_type(name)}"
+        raise Fatal(Exit.CONFIG, f"{source} is {value!r}: {reason}") from error

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from raftq.node.config import ByteCount
-from raftq.node.config_sources import FIELDS, choices, flag, kind, says, variable
+from raftq.node.config_sources import FIELDS, choices, describe_type, flag, schema_text, variable
 
 
 class Row(NamedTuple):
@@ -36,10 +36,17 @@ def markdown() -> str:
 
 def _row(name: str) -> Row:
     field = FIELDS[name]
-    return Row(name, kind(name), choices(name), _shown(field.default), field.required, says(name, "description"))
+    return Row(
+        name,
+        describe_type(name),
+        choices(name),
+        _format_default(field.default),
+        field.required,
+        schema_text(name, "description"),
+    )
 
 
-def _shown(default: Any) -> str:
+def _format_default(default: Any) -> str:
     if default is msgspec.NODEFAULT:
         return ""
     if isinstance(default, bool):

@@ -8,30 +8,30 @@ import re
 import sys
 from pathlib import Path
 
-from raftq.api.monitoring.causes.cause import KINDS, Type
+from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
 from raftq.api.monitoring.metric_families import FAMILIES
-from raftq.api.request.routing import Need
+from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
 from raftq.node import config_table
-from raftq.node.exits import Exit, needs_a_person
-from raftq.node.measures import METRICS
+from raftq.node.exit_codes import Exit, needs_operator
+from raftq.node.metrics import METRICS
 
 #: The last column of exit codes after which neither a restart nor a person is needed.
-_WELL = {Exit.STOPPED: "", Exit.NOT_ALL: "a loop of `raftq lease` ends like this"}
+_NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "a loop of `raftq lease` ends like this"}
 
 
 def exit_codes() -> str:
     lines = ["| code | what happened | start it again? |", "|---|---|---|"]
     for code in Exit:
-        again = _WELL.get(code, "a person must look first" if needs_a_person(code) else "yes")
+        again = _NORMAL_EXITS.get(code, "a person must look first" if needs_operator(code) else "yes")
         lines.append(f"| {code:d} | {code.meaning} | {again} |")
     return "\n".join(lines)
 
 
 def metrics() -> str:
     lines = ["| metric | kind | labels | what |", "|---|---|---|---|"]
-    for name, kind, told, _, labels in FAMILIES:
-        text = re.sub(r" All queues together(, including deleted ones)?\.", "", told)  # the page says it once
+    for name, kind, description, _, labels in FAMILIES:
+        text = re.sub(r" All queues together(, including deleted ones)?\.", "", description)  # the page says it once
         lines.append(f"| `{name}` | {kind} | {', '.join(labels)} | {text} |".replace("|  |", "| |"))
     lines += [f"| `{name}` | {kind} | | {text} |" for name, kind, text, _ in METRICS]
     return "\n".join(lines)
@@ -39,9 +39,9 @@ def metrics() -> str:
 
 def scopes() -> str:
     lines = ["| needs | |", "|---|---|"]
-    for need in Need:
-        found = [f"`{route.method} {route.pattern}`" for route in ROUTES if route.needs is need]
-        lines.append(f"| {need.value} | {', '.join(found)} |")
+    for need in Permission:
+        routes = [f"`{route.method} {route.pattern}`" for route in ROUTES if route.needs is need]
+        lines.append(f"| {need.value} | {', '.join(routes)} |")
     return "\n".join(lines)
 
 
@@ -53,7 +53,7 @@ class _Facts(dict[str, str]):
 
 
 #: Facts in the examples of causes: those of most types, and those of single types.
-_FACTS = {
+_DEFAULT_FACTS = {
     "queue": "thumbnails",
     "worker": "worker-3",
     "wait": "59 messages wait",
@@ -61,7 +61,7 @@ _FACTS = {
     "node": "n2",
     "length": "12 s",
 }
-_FACTS_OF: dict[Type, dict[str, str]] = {
+_FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "no-consumer": {"since": "since 00:30 UTC", "wait": "1,961 messages wait"},
     "silent-worker": {"leased": "5 messages", "seen": ""},
     "long-lease": {"message": "9-0-1", "usual": "Others take about 2 s", "wait": "1,961 messages wait"},
@@ -110,10 +110,10 @@ _FACTS_OF: dict[Type, dict[str, str]] = {
 
 def causes() -> str:
     lines = ["| type | example | appears when | what helps |", "|---|---|---|---|"]
-    for name, row in KINDS.items():
-        facts = _Facts(_FACTS | _FACTS_OF.get(name, {}))
+    for name, row in TEMPLATES.items():
+        facts = _Facts(_DEFAULT_FACTS | _FACTS_BY_TYPE.get(name, {}))
         text, advice = row.text.format_map(facts), row.help.format_map(facts)
-        lines.append(f"| `{name}`, {row.level} | {text} | {row.begins} | {advice} |")
+        lines.append(f"| `{name}`, {row.level} | {text} | {row.condition} | {advice} |")
     return "\n".join(lines)
 
 
@@ -127,7 +127,7 @@ TABLES = {
 }
 
 
-def with_table(text: str, mark: str, table: str) -> str:
+def replace_table(text: str, mark: str, table: str) -> str:
     """Return `text` with the table between its marks replaced. Raises ValueError if the marks are missing."""
     begin, end = f"<!-- {mark}: made by `make docs` -->\n", f"\n<!-- end of {mark} -->"
     before, rest = text.split(begin, 1)
@@ -138,7 +138,7 @@ def with_table(text: str, mark: str, table: str) -> str:
 def main(folder: Path) -> None:
     for (name, mark), table in TABLES.items():
         file = folder / name
-        file.write_text(with_table(file.read_text(encoding="utf-8"), mark, table()), encoding="utf-8")
+        file.write_text(replace_table(file.read_text(encoding="utf-8"), mark, table()), encoding="utf-8")
 
 
 if __name__ == "__main__":

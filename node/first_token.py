@@ -13,17 +13,17 @@ from typing import Any, Protocol
 import msgspec
 import structlog
 
-from raftq import files
-from raftq.api.http import token_text
-from raftq.node.secret_file import Unusable
+from raftq import text_files
+from raftq.api.http import token_format
+from raftq.node.secret_file import UnusableFile
 from raftq.queues.commands import CreateToken, Grant
 from raftq.queues.replies import Refused
 from raftq.replication.replica import OutcomeUnknown, Replica, ReplicaError
 
 NAME = "first"
-AGAIN_SECONDS = 0.2
+RETRY_SECONDS = 0.2
 #: Time until the next attempt after the cluster has refused the token.
-REFUSED_SECONDS = 60.0
+REFUSED_RETRY_SECONDS = 60.0
 
 _log = structlog.get_logger("raftq.node")
 
@@ -41,44 +41,44 @@ class _Leader(Protocol):
     def leads(self) -> bool: ...
 
 
-def make() -> tuple[str, bytes]:
+def generate() -> tuple[str, bytes]:
     """Return the text of a new token, and the content of its file."""
-    made = token_text.new()
-    kept = FirstToken(made.id, token_text.digest(made.secret).hex())
-    return token_text.text(made), msgspec.json.encode(kept) + b"\n"
+    token = token_format.new()
+    stored = FirstToken(token.id, token_format.digest(token.secret).hex())
+    return token_format.text(token), msgspec.json.encode(stored) + b"\n"
 
 
 def read(path: Path) -> CreateToken:
     """Raises Unusable."""
     try:
-        found = msgspec.json.decode(files.read(path), type=FirstToken)
-        digest = bytes.fromhex(found.sha256)
+        stored = msgspec.json.decode(text_files.read(path), type=FirstToken)
+        digest = bytes.fromhex(stored.sha256)
     except OSError as error:
-        raise Unusable(f"first_token_file: cannot read {path}: {error.strerror}") from error
+        raise UnusableFile(f"first_token_file: cannot read {path}: {error.strerror}") from error
     except ValueError as error:
-        raise Unusable(f"first_token_file: {path} is not what `raftq tokens first {path}` writes") from error
+        raise UnusableFile(f"first_token_file: {path} is not what `raftq tokens first {path}` writes") from error
     grants = [Grant("produce", "*"), Grant("consume", "*"), Grant("admin", "*")]
-    return CreateToken(found.id, digest, NAME, "*", grants, first=True)
+    return CreateToken(stored.id, digest, NAME, "*", grants, first=True)
 
 
-async def see_to(node: _Leader, command: CreateToken) -> None:
+async def ensure_in_cluster(node: _Leader, command: CreateToken) -> None:
     """Propose the token whenever this node leads, until the cluster has it or has had it."""
-    while (wait := await _step(node, command)) is not None:
+    while (wait := await _try_propose(node, command)) is not None:
         await asyncio.sleep(wait)
 
 
-async def _step(node: _Leader, command: CreateToken) -> float | None:
+async def _try_propose(node: _Leader, command: CreateToken) -> float | None:
     """Return the seconds until the next step, or None if nothing is left to do."""
     try:
         view = node.replica.stale()
         if view.token(command.id) is not None:
             return None
         if not node.leads() or view.version < CreateToken.since:
-            return AGAIN_SECONDS
+            return RETRY_SECONDS
         committed = await node.replica.propose(command)
     except (ReplicaError, OutcomeUnknown):
-        return AGAIN_SECONDS
+        return RETRY_SECONDS
     if isinstance(committed.reply, Refused):
         _log.error("the first token was refused", id=command.id, reason=committed.reply.detail)
-        return REFUSED_SECONDS
+        return REFUSED_RETRY_SECONDS
     return None

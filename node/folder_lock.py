@@ -9,7 +9,7 @@ import fcntl
 import os
 from pathlib import Path
 
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 
 class FolderLock:

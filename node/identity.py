@@ -11,14 +11,14 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.environment import Environment
-from raftq.storage.failures import EnvironmentDamaged
-from raftq.storage.folder_reader import FolderReader
+from raftq.storage.errors import EnvironmentDamaged
 
-META = "identity"
+IDENTITY_KEY = "identity"
 #: A file that is in a data folder while a restore fills it. It has no effect once the folder has an identity.
-RESTORING = "restoring"
+RESTORE_MARKER = "restoring"
 
 _MACHINE_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
@@ -35,17 +35,17 @@ class Identity(msgspec.Struct, frozen=True):
     machine_boot_id: str = ""
 
 
-def begin(environment: Environment, cluster_id: str, node_id: str) -> Identity:
+def record_start(environment: Environment, cluster_id: str, node_id: str) -> Identity:
     """Store and return the identity of this start. An empty folder gets a new identity.
 
     Raises Fatal(FOREIGN_DATA) if the folder belongs to another node, and StorageError.
     """
-    before = checked(environment.log.named, environment.folder, cluster_id, node_id) or new(cluster_id, node_id)
-    now = msgspec.structs.replace(
-        before, boot=before.boot + 1, boot_id=uuid.uuid4().hex, machine_boot_id=machine_boot_id()
+    previous = check_owner(environment.log.named, environment.folder, cluster_id, node_id) or new(cluster_id, node_id)
+    current = msgspec.structs.replace(
+        previous, boot=previous.boot + 1, boot_id=uuid.uuid4().hex, machine_boot_id=machine_boot_id()
     )
-    environment.append({META: encode(now)})
-    return now
+    environment.append({IDENTITY_KEY: encode(current)})
+    return current
 
 
 def machine_boot_id() -> str:
@@ -61,35 +61,35 @@ def encode(identity: Identity) -> bytes:
     return msgspec.msgpack.encode(identity)
 
 
-def stored(environment: Environment | FolderReader) -> Identity | None:
+def load(environment: Environment | FolderReader) -> Identity | None:
     """Return the stored identity, or None for an empty folder. Raises EnvironmentDamaged."""
-    return _decoded(environment.log.named, environment.folder)
+    return _decode(environment.log.named, environment.folder)
 
 
-def checked(named: dict[str, bytes], folder: Path, cluster_id: str, node_id: str) -> Identity | None:
+def check_owner(named: dict[str, bytes], folder: Path, cluster_id: str, node_id: str) -> Identity | None:
     """Return the identity among the `named` values of the folder, or None.
 
     Raises Fatal(FOREIGN_DATA) if it is that of another node, Fatal(CONFIG) after an interrupted restore, and
     EnvironmentDamaged."""
-    found = _decoded(named, folder)
-    if found is None and (folder / RESTORING).exists():
+    owner = _decode(named, folder)
+    if owner is None and (folder / RESTORE_MARKER).exists():
         line = f"the restore into {folder} was interrupted: run raftq restore again, or empty the folder"
         raise Fatal(Exit.CONFIG, line)
-    if found is not None and found.cluster_id != cluster_id:
+    if owner is not None and owner.cluster_id != cluster_id:
         advice = "give this node its own folder"
-        if not found.boot:
-            advice = f"after a restore or a recovery, set cluster_id to {found.cluster_id}"
-        line = f"{folder} holds data of cluster {found.cluster_id}, not {cluster_id}: {advice}"
+        if not owner.boot:
+            advice = f"after a restore or a recovery, set cluster_id to {owner.cluster_id}"
+        line = f"{folder} holds data of cluster {owner.cluster_id}, not {cluster_id}: {advice}"
         raise Fatal(Exit.FOREIGN_DATA, line)
-    if found is not None and found.node_id != node_id:
-        line = f"{folder} holds data of node {found.node_id}, not {node_id}: give this node its own folder"
+    if owner is not None and owner.node_id != node_id:
+        line = f"{folder} holds data of node {owner.node_id}, not {node_id}: give this node its own folder"
         raise Fatal(Exit.FOREIGN_DATA, line)
-    return found
+    return owner
 
 
-def _decoded(named: dict[str, bytes], folder: Path) -> Identity | None:
-    found = named.get(META)
+def _decode(named: dict[str, bytes], folder: Path) -> Identity | None:
+    raw = named.get(IDENTITY_KEY)
     try:
-        return None if found is None else msgspec.msgpack.decode(found, type=Identity)
+        return None if raw is None else msgspec.msgpack.decode(raw, type=Identity)
     except msgspec.DecodeError as error:
         raise EnvironmentDamaged(f"{folder}: the identity is invalid: {error}") from error

@@ -15,23 +15,23 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq import disk
-from raftq.node import folder_lock, probe
-from raftq.node.child_process import HOST, is_taken, port_of, spawn
+from raftq import disk_errors
+from raftq.node import folder_lock, http_probe
+from raftq.node.child_process import HOST, is_port_taken, port_of, spawn
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
-from raftq.node.probe import Access
-from raftq.node.secure_folder import SecureFolder
-from raftq.node.waiting import wait_until
+from raftq.node.http_probe import Credentials
+from raftq.node.local_credentials import LocalCredentials
+from raftq.node.polling import wait_until
 from raftq.node_process import last_line
 
 FIRST_PORT = 7701
 #: Difference between a node's API port and its peers' port, unless another one is chosen.
-PEER_PORTS = 1000
+PEER_PORT_OFFSET = 1000
 
 
-class Ended(NamedTuple):
+class NodeExit(NamedTuple):
     node: str
     #: Exit code, or the negative number of the signal that ended the node.
     code: int
@@ -66,7 +66,7 @@ class LocalCluster:
         try:
             state = self._open(size, port, peer_port, secure)
             #: None if the cluster is not secure.
-            self.secure = _prepared(self.folder) if state.secure else None
+            self.secure = _prepare_credentials(self.folder) if state.secure else None
         except BaseException:
             self._lock.unlock()
             raise
@@ -80,9 +80,9 @@ class LocalCluster:
         return sorted(self._processes)
 
     @property
-    def access(self) -> Access:
+    def credentials(self) -> Credentials:
         """Return what `node.probe` needs for requests to the nodes."""
-        return self.secure.access() if self.secure is not None else probe.NO_ACCESS
+        return self.secure.supervisor_credentials() if self.secure is not None else http_probe.NO_CREDENTIALS
 
     def url(self, node_id: str) -> str:
         return (self._state().find(node_id) or self._started[node_id]).api_url
@@ -110,7 +110,7 @@ class LocalCluster:
             flags = [*self.secure.flags(node_id), *flags]
         process = spawn(state, node, flags)
         self._processes[node_id], self._started[node_id] = process, node
-        self._record(node_id, process.pid)
+        self._record_pid(node_id, process.pid)
 
     def signal(self, node_id: str, number: signal.Signals) -> None:
         """SIGSTOP, SIGCONT, SIGTERM, ..."""
@@ -127,23 +127,23 @@ class LocalCluster:
             if (node := state.find(node_id)) is not None:
                 node.kept_down = True
 
-    def ended(self) -> list[Ended]:
+    def reap_exited(self) -> list[NodeExit]:
         """Return the nodes that ended since the last call without being stopped by this object."""
         dead = [node_id for node_id, process in self._processes.items() if process.poll() is not None]
-        return [Ended(node, self._reap(node), last_line(Path(self._started[node].log))) for node in dead]
+        return [NodeExit(node, self._reap(node), last_line(Path(self._started[node].log))) for node in dead]
 
-    def strays(self) -> list[str]:
+    def unlisted_nodes(self) -> list[str]:
         """Return running nodes that are no longer in the file, or have another data folder there."""
         state = self._state()
-        found = [(node_id, state.find(node_id)) for node_id in self.running]
-        return [node_id for node_id, node in found if node is None or node.data != self._started[node_id].data]
+        entries = [(node_id, state.find(node_id)) for node_id in self.running]
+        return [node_id for node_id, node in entries if node is None or node.data != self._started[node_id].data]
 
-    def stop_one(self, node_id: str, seconds: float = 10.0) -> None:
+    def stop_node(self, node_id: str, seconds: float = 10.0) -> None:
         """Send SIGTERM, then SIGKILL."""
         self._terminate(node_id)
-        self._await_end(node_id, seconds)
+        self._wait_for_exit(node_id, seconds)
 
-    def drop_those_that_left(self) -> list[LocalNode]:
+    def drop_removed_nodes(self) -> list[LocalNode]:
         """Stop nodes that were removed from the cluster, and remove them from the file. Their data stays.
 
         A node counts as removed when no node that answers has it as a member.
@@ -152,28 +152,34 @@ class LocalCluster:
         if not leaving:
             return []
         staying = [node.api_url for node in self.nodes if not node.leaves and node.id in self._processes]
-        answers = [answer for url in staying if (answer := probe.cluster(url, access=self.access)) and answer["nodes"]]
-        members = {member["id"] for answer in answers for member in answer["nodes"]}
-        left = [node for node in leaving if any(answer["leader"] for answer in answers) and node.id not in members]
-        for node in left:
+        responses = [
+            response
+            for url in staying
+            if (response := http_probe.cluster_status(url, credentials=self.credentials)) and response["nodes"]
+        ]
+        members = {member["id"] for response in responses for member in response["nodes"]}
+        removed = [
+            node for node in leaving if any(response["leader"] for response in responses) and node.id not in members
+        ]
+        for node in removed:
             if node.id in self._processes:
-                self.stop_one(node.id)
+                self.stop_node(node.id)
             with self.file.change() as state:
                 state.nodes.remove(state.node(node.id))
-        return left
+        return removed
 
     def stop(self, seconds: float = 10.0) -> list[str]:
         """Send SIGTERM to all nodes. Send SIGKILL to those still running after `seconds`, and return them."""
         for node_id in self.running:
             self._terminate(node_id)
-        end = time.monotonic() + seconds
-        return [node_id for node_id in self.running if self._await_end(node_id, end - time.monotonic())]
+        deadline = time.monotonic() + seconds
+        return [node_id for node_id in self.running if self._wait_for_exit(node_id, deadline - time.monotonic())]
 
     def close(self, seconds: float = 10.0) -> list[str]:
         """Stop all nodes and unlock the folder."""
-        late = self.stop(seconds)
+        killed = self.stop(seconds)
         self._lock.unlock()
-        return late
+        return killed
 
     def leader(self) -> str | None:
         """Return the leader, if every running node names the same one and that one runs.
@@ -181,9 +187,14 @@ class LocalCluster:
         Nodes that wait to be added are not asked.
         """
         joining = {node.id for node in self.nodes if node.joins}
-        answers = {node_id: probe.cluster(self.url(node_id), access=self.access) for node_id in self.running}
-        waiting = {node_id for node_id, answer in answers.items() if answer and not answer["nodes"]} & joining
-        leaders = {answer["leader"] if answer else None for node, answer in answers.items() if node not in waiting}
+        responses = {
+            node_id: http_probe.cluster_status(self.url(node_id), credentials=self.credentials)
+            for node_id in self.running
+        }
+        waiting = {node_id for node_id, response in responses.items() if response and not response["nodes"]} & joining
+        leaders = {
+            response["leader"] if response else None for node, response in responses.items() if node not in waiting
+        }
         return next((leader for leader in leaders if len(leaders) == 1 and leader in self._processes), None)
 
     def wait_ready(self, seconds: float = 60.0) -> str:
@@ -193,16 +204,16 @@ class LocalCluster:
         diverged folder. Raises Fatal if another node ends, or if there is no leader in time.
         """
         try:
-            return wait_until(self._leader_or_ended, seconds, "a leader that every node knows")
+            return wait_until(self._poll_leader, seconds, "a leader that every node knows")
         except TimeoutError as error:
             raise Fatal(Exit.NOT_READY, f"the cluster in {self.folder} is not ready: {error}") from error
 
-    def _leader_or_ended(self) -> str | None:
-        for ended in self.ended():
+    def _poll_leader(self) -> str | None:
+        for exited in self.reap_exited():
             has_majority = len(self._processes) > len(self.nodes) // 2
-            if ended.code != Exit.FENCED and not (has_majority and ended.code in (Exit.DAMAGED, Exit.DIVERGED)):
-                raise Fatal(Exit.NOT_READY, f"{ended.node} ended: {ended.last_line}")
-            self.keep_down(ended.node)
+            if exited.code != Exit.FENCED and not (has_majority and exited.code in (Exit.DAMAGED, Exit.DIVERGED)):
+                raise Fatal(Exit.NOT_READY, f"{exited.node} ended: {exited.last_line}")
+            self.keep_down(exited.node)
         return self.leader()
 
     def _open(self, size: int | None, port: int | None, peer_port: int | None, secure: bool) -> LocalClusterState:
@@ -250,38 +261,38 @@ class LocalCluster:
         process.send_signal(signal.SIGTERM)
         process.send_signal(signal.SIGCONT)  # a paused process cannot end
 
-    def _await_end(self, node_id: str, seconds: float) -> bool:
+    def _wait_for_exit(self, node_id: str, seconds: float) -> bool:
         """Wait for the node to end. Return whether it had to be killed."""
         try:
             self._processes[node_id].wait(max(0.0, seconds))
-            late = False
+            killed = False
         except subprocess.TimeoutExpired:
             self._processes[node_id].kill()
-            late = True
+            killed = True
         self._reap(node_id)
-        return late
+        return killed
 
     def _reap(self, node_id: str) -> int:
         process = self._processes.pop(node_id)
         code = process.wait()
         assert process.stdin is not None
         process.stdin.close()
-        self._record(node_id, None)
+        self._record_pid(node_id, None)
         return code
 
-    def _record(self, node_id: str, pid: int | None) -> None:
+    def _record_pid(self, node_id: str, pid: int | None) -> None:
         with self.file.change() as state:
             if (node := state.find(node_id)) is not None:
                 node.pid = pid
 
 
-def _prepared(folder: Path) -> SecureFolder:
-    secure = SecureFolder(folder)
+def _prepare_credentials(folder: Path) -> LocalCredentials:
+    secure = LocalCredentials(folder)
     try:
         folder.chmod(0o700)
         secure.prepare()
     except OSError as error:
-        raise Fatal(Exit.CONFIG, disk.cannot_write(Path(error.filename or secure.path), error)) from error
+        raise Fatal(Exit.CONFIG, disk_errors.format_write_error(Path(error.filename or secure.path), error)) from error
     return secure
 
 
@@ -289,37 +300,37 @@ def new_state(
     folder: Path, size: int, port: int, peer_port: int | None = None, *, secure: bool = False
 ) -> LocalClusterState:
     """Return the state of a new cluster, with API ports from `port` on and peers' ports from `peer_port` on."""
-    up = PEER_PORTS if peer_port is None else peer_port - port
-    nodes = [_node(folder, f"n{number + 1}", port + number, up, secure=secure) for number in range(size)]
+    peer_offset = PEER_PORT_OFFSET if peer_port is None else peer_port - port
+    nodes = [_new_node(folder, f"n{number + 1}", port + number, peer_offset, secure=secure) for number in range(size)]
     return LocalClusterState(f"local-{uuid.uuid4().hex[:8]}", nodes, secure)
 
 
-def joining(folder: Path, state: LocalClusterState, node_id: str) -> LocalNode:
+def new_joining_node(folder: Path, state: LocalClusterState, node_id: str) -> LocalNode:
     """Return an additional node that waits to be added, with a new data folder.
 
     If a node of that name exists, it gets the same ports, otherwise new ones.
     """
-    before, first = state.find(node_id), state.nodes[0]
-    up = port_of(first.peer_address) - port_of(first.api_url)
-    port = _free_port(state, up) if before is None else port_of(before.api_url)
-    node = _node(folder, node_id, port, up, secure=state.secure)
+    existing, first = state.find(node_id), state.nodes[0]
+    peer_offset = port_of(first.peer_address) - port_of(first.api_url)
+    port = _free_port(state, peer_offset) if existing is None else port_of(existing.api_url)
+    node = _new_node(folder, node_id, port, peer_offset, secure=state.secure)
     names = itertools.chain([node_id], (f"{node_id}-{number}" for number in itertools.count(2)))
     node.data = str(next(path for path in map(folder.joinpath, names) if not path.exists()))
     node.joins = True
     return node
 
 
-def _free_port(state: LocalClusterState, up: int) -> int:
+def _free_port(state: LocalClusterState, peer_offset: int) -> int:
     """Return the port after the highest API port in use. The peers' port is higher by `up`."""
     used = {port_of(text) for node in state.nodes for text in (node.api_url, node.peer_address)}
     port = max(port_of(node.api_url) for node in state.nodes) + 1
-    while any(each in used or is_taken(each) for each in (port, port + up)):
+    while any(candidate in used or is_port_taken(candidate) for candidate in (port, port + peer_offset)):
         port += 1
     return port
 
 
-def _node(folder: Path, name: str, port: int, up: int, *, secure: bool) -> LocalNode:
-    peer = f"{HOST}:{port + up}"
+def _new_node(folder: Path, name: str, port: int, peer_offset: int, *, secure: bool) -> LocalNode:
+    peer = f"{HOST}:{port + peer_offset}"
     return LocalNode(name, _api_url(port, secure=secure), peer, None, str(folder / name), str(folder / f"{name}.log"))
 
 
@@ -340,6 +351,6 @@ def _check_ports(state: LocalClusterState, peers_hint: str) -> None:
                 line = f"port {port} would serve an API and peers: choose --port and --peer-port further apart"
                 raise Fatal(Exit.CONFIG, line)
             used.add(port)
-            if is_taken(port):
+            if is_port_taken(port):
                 line = f"port {port}, which {node.id} needs for {what}, is taken by another program: {hint}"
                 raise Fatal(Exit.PORT_TAKEN, line)

@@ -20,10 +20,12 @@ Format = Literal["auto", "json", "logfmt", "human"]
 
 #: Characters that are escaped: they could begin a line, move a terminal's cursor, reverse text or fail to encode. The
 #: renderers escape line feeds themselves; the JSON renderer escapes all of these.
-_HIDDEN = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]")
+_UNSAFE_CHARACTERS = re.compile(
+    r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
+)
 
 
-def setup(level: str, form: Format, node_id: str) -> None:
+def setup(level: str, log_format: Format, node_id: str) -> None:
     """Send every log line of this process to stderr, with the name of the node."""
 
     def name_node(_logger: Any, _method: str, event: EventDict) -> EventDict:
@@ -34,7 +36,9 @@ def setup(level: str, form: Format, node_id: str) -> None:
     common: list[Processor] = [structlog.stdlib.add_log_level, stamp, name_node]
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(foreign_pre_chain=common, processors=_last_steps(resolved(form)))
+        structlog.stdlib.ProcessorFormatter(
+            foreign_pre_chain=common, processors=_final_processors(resolve_format(log_format))
+        )
     )
     root = logging.getLogger()
     root.handlers[:] = [handler]
@@ -48,32 +52,36 @@ def setup(level: str, form: Format, node_id: str) -> None:
     )
 
 
-def resolved(form: Format) -> Literal["json", "logfmt", "human"]:
-    if form == "auto":
+def resolve_format(log_format: Format) -> Literal["json", "logfmt", "human"]:
+    if log_format == "auto":
         return "human" if sys.stderr.isatty() else "json"
-    return form
+    return log_format
 
 
-def _last_steps(form: Literal["json", "logfmt", "human"]) -> list[Processor]:
+def _final_processors(log_format: Literal["json", "logfmt", "human"]) -> list[Processor]:
     strip = structlog.stdlib.ProcessorFormatter.remove_processors_meta
-    if form == "human":
+    if log_format == "human":
         plain = structlog.dev.plain_traceback
         colors = terminals.is_colored(sys.stderr)
         renderer = structlog.dev.ConsoleRenderer(timestamp_key="time", colors=colors, exception_formatter=plain)
-        return [strip, _shown, renderer]
-    lines = [structlog.processors.JSONRenderer()] if form == "json" else [_shown, structlog.processors.LogfmtRenderer()]
-    return [strip, structlog.processors.format_exc_info, _in_order, *lines]
+        return [strip, _escape_unsafe, renderer]
+    lines = (
+        [structlog.processors.JSONRenderer()]
+        if log_format == "json"
+        else [_escape_unsafe, structlog.processors.LogfmtRenderer()]
+    )
+    return [strip, structlog.processors.format_exc_info, _order_fields, *lines]
 
 
-def _shown(_logger: Any, _method: str, event: EventDict) -> EventDict:
+def _escape_unsafe(_logger: Any, _method: str, event: EventDict) -> EventDict:
     """Escape hidden characters in every value."""
     for key, value in event.items():
-        if isinstance(value, str) and _HIDDEN.search(value):
-            event[key] = _HIDDEN.sub(lambda found: found[0].encode("unicode_escape").decode(), value)
+        if isinstance(value, str) and _UNSAFE_CHARACTERS.search(value):
+            event[key] = _UNSAFE_CHARACTERS.sub(lambda matched: matched[0].encode("unicode_escape").decode(), value)
     return event
 
 
-def _in_order(_logger: Any, _method: str, event: EventDict) -> EventDict:
+def _order_fields(_logger: Any, _method: str, event: EventDict) -> EventDict:
     """Put the fields that every line has first."""
     first = {key: event.pop(key) for key in ("time", "level", "node", "event") if key in event}
     return {**first, **event}

@@ -14,21 +14,30 @@ from typing import Any
 import structlog
 import uvloop
 
-from raftq.node import addresses, doctor, exposure, folders, identity, listening, logs, security
-from raftq.node.composition import Node
+from raftq.node import (
+    addresses,
+    data_folders,
+    identity,
+    listen_sockets,
+    logs,
+    network_exposure,
+    security,
+    startup_checks,
+)
 from raftq.node.config import Config
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.lifecycle import Node
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.raft.follower import Diverged
 from raftq.replication.replica import Fenced
 from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
-from raftq.storage.failures import StorageError
+from raftq.storage.errors import StorageError
 
 #: Time for which a thread may keep the GIL. Python's default of 5 ms is ten times a whole cycle. With 0.1 ms instead of
 #: 0.5 ms, the writer finishes commits sooner: 1.2 times as many batches under load.
 SWITCH_SECONDS = 0.0001
-_TURN_AWAY_SECONDS = 2.0
+_STOP_API_SECONDS = 2.0
 
 _log = structlog.get_logger("raftq.node")
 
@@ -41,43 +50,45 @@ def run(config: Config, *, until_stdin_closes: bool) -> int:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_serve(config, until_stdin_closes=until_stdin_closes))
     except Exception as error:
-        return _ended(config, error)
+        return _report_failure(config, error)
     _log.info("stopped")
     return Exit.STOPPED
 
 
 async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
-    stop = _stop_wanted(watch_stdin=until_stdin_closes)
-    files_max = doctor.raise_file_limit()
-    if (refusal := exposure.refusal(config)) is not None:
+    stop = _watch_stop_requests(watch_stdin=until_stdin_closes)
+    files_max = startup_checks.raise_file_limit()
+    if (refusal := network_exposure.refusal_reason(config)) is not None:
         raise Fatal(Exit.CONFIG, refusal)
-    guarded = security.load(config)
-    bound = listening.bind(config.api_listen, "api_listen")
-    config = listening.settled(config, bound)
-    folders.refuse_cluster(config.data)
+    node_security = security.load(config)
+    api_socket = listen_sockets.bind(config.api_listen, "api_listen")
+    config = listen_sockets.with_bound_port(config, api_socket)
+    data_folders.refuse_cluster_folder(config.data)
     environment = Environment(
-        config.data, accept=lambda named: identity.checked(named, config.data, config.cluster_id, config.node_id)
+        config.data, accept=lambda named: identity.check_owner(named, config.data, config.cluster_id, config.node_id)
     )
     _check_first_members(config, environment)
-    incomplete = doctor.incomplete_record(environment)
-    me = identity.begin(environment, config.cluster_id, config.node_id)
-    node = Node(config, environment, me, guarded)
-    await node.start(bound)
-    _log.info("started", api=config.public_url, peers=config.peer_listen, data=str(config.data), start=me.boot)
+    incomplete = startup_checks.incomplete_record_warning(environment)
+    own_identity = identity.record_start(environment, config.cluster_id, config.node_id)
+    node = Node(config, environment, own_identity, node_security)
+    await node.start(api_socket)
+    _log.info(
+        "started", api=config.public_url, peers=config.peer_listen, data=str(config.data), start=own_identity.boot
+    )
     if not node.replica.status().peers:  # it has `join` and an empty folder
-        at = f"{config.node_id} --peer-address {config.public_peer_address}"
-        _log.info(f"waiting until a node of the cluster adds this one: raftq cluster add {at}")
-    for warning in [*filter(None, [incomplete]), *doctor.warnings(config, environment, files_max)]:
+        add_arguments = f"{config.node_id} --peer-address {config.public_peer_address}"
+        _log.info(f"waiting until a node of the cluster adds this one: raftq cluster add {add_arguments}")
+    for warning in [*filter(None, [incomplete]), *startup_checks.warnings(config, environment, files_max)]:
         _log.warning(warning)
-    for warning in exposure.warnings(config):
+    for warning in network_exposure.warnings(config):
         _log.warning(warning)
-    for side in guarded.sides:
-        side.look()
-    _settle_memory()
-    ends: list[asyncio.Future[Any]] = [stop, node.failed]
-    await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+    for certificates in node_security.certificate_sets:
+        certificates.poll()
+    _tune_memory()
+    stop_or_failure: list[asyncio.Future[Any]] = [stop, node.failed]
+    await asyncio.wait(stop_or_failure, return_when=asyncio.FIRST_COMPLETED)
     if node.failed.done():
-        raise await _cause(node, node.failed.result())
+        raise await _root_cause(node, node.failed.result())
     _log.info("stopping", reason=stop.result())
     await node.stop()
     if node.failed.done():
@@ -89,20 +100,20 @@ def _check_first_members(config: Config, environment: Environment) -> None:
 
     If the folder has data, the log decides who is a member, and the setting is not checked.
     """
-    is_first = not config.join and identity.stored(environment) is None
-    if is_first and (wrong := addresses.alike(config.members)):
-        raise Fatal(Exit.CONFIG, wrong)
+    is_first = not config.join and identity.load(environment) is None
+    if is_first and (duplicate := addresses.find_duplicate_member(config.members)):
+        raise Fatal(Exit.CONFIG, duplicate)
 
 
-async def _cause(node: Node, error: BaseException) -> BaseException:
+async def _root_cause(node: Node, error: BaseException) -> BaseException:
     """Return the cause of a failure, after clients have had a moment to get their answers.
 
     A damaged key can hide a record, which looks like a broken invariant. So read the tables, and report the damage
     instead.
     """
     with suppress(Exception):
-        async with asyncio.timeout(_TURN_AWAY_SECONDS):
-            await node.turn_away()
+        async with asyncio.timeout(_STOP_API_SECONDS):
+            await node.stop_api()
     if isinstance(error, AssertionError):
         try:
             digest(node.environment)
@@ -111,7 +122,7 @@ async def _cause(node: Node, error: BaseException) -> BaseException:
     return error
 
 
-def _settle_memory() -> None:
+def _tune_memory() -> None:
     """Give back the memory that the start used and freed, about 1 MiB. Exclude all objects of the start from garbage
     collection, and collect rarely.
 
@@ -126,24 +137,24 @@ def _settle_memory() -> None:
     gc.set_threshold(20_000, 5, 500)
 
 
-def _stop_wanted(*, watch_stdin: bool) -> asyncio.Future[str]:
+def _watch_stop_requests(*, watch_stdin: bool) -> asyncio.Future[str]:
     """Return a future that gets the reason when the process is told to stop.
 
     A second signal ends the process at once. Raises Fatal if standard input cannot be watched.
     """
     loop = asyncio.get_running_loop()
-    wanted: asyncio.Future[str] = loop.create_future()
+    stop_requested: asyncio.Future[str] = loop.create_future()
 
     def on_signal(number: signal.Signals) -> None:
-        if wanted.done():
+        if stop_requested.done():
             os._exit(128 + number)
-        wanted.set_result(number.name)
+        stop_requested.set_result(number.name)
 
     def on_stdin() -> None:
         if not os.read(0, 4096):
             loop.remove_reader(0)
-            if not wanted.done():
-                wanted.set_result("standard input closed")
+            if not stop_requested.done():
+                stop_requested.set_result("standard input closed")
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, on_signal, number)
@@ -153,36 +164,36 @@ def _stop_wanted(*, watch_stdin: bool) -> asyncio.Future[str]:
         except PermissionError as error:
             line = "standard input is a file or /dev/null, which no parent closes: leave out --until-stdin-closes"
             raise Fatal(Exit.CONFIG, line) from error
-    return wanted
+    return stop_requested
 
 
-def _ended(config: Config, error: Exception) -> Exit:
+def _report_failure(config: Config, error: Exception) -> Exit:
     """Log what made the node fail, and return the exit code."""
-    if _lacked_memory(error):
+    if _is_out_of_memory(error):
         line = "the system gave this node no memory: give it more, or lower held_bytes_max, and start it again"
         error = Fatal(Exit.NO_MEMORY, line)
-    code = _exit_of(error)
+    code = _exit_code_for(error)
     if code is Exit.UNEXPECTED:
         _log.critical("unexpected error: please report it", exit_code=int(code), exc_info=error)
     else:
-        _log.critical(_line(config, error), exit_code=int(code))
+        _log.critical(_error_line(config, error), exit_code=int(code))
     return code
 
 
-def _lacked_memory(error: BaseException | None) -> bool:
+def _is_out_of_memory(error: BaseException | None) -> bool:
     """Return whether the error followed from a MemoryError."""
     while error is not None and not isinstance(error, MemoryError):
         error = error.__cause__ or error.__context__
     return error is not None
 
 
-def _line(config: Config, error: Exception) -> str:
+def _error_line(config: Config, error: Exception) -> str:
     """Return the error in one line. For an error of the data, the line names the folder."""
     line, folder = str(error), str(config.data)
     return line if isinstance(error, Fatal) or folder in line else f"{folder}: {line}"
 
 
-def _exit_of(error: Exception) -> Exit:
+def _exit_code_for(error: Exception) -> Exit:
     match error:
         case Fatal():
             return error.code
@@ -193,6 +204,6 @@ def _exit_of(error: Exception) -> Exit:
         case Diverged():
             return Exit.DIVERGED
         case StorageError():
-            return folders.exit_of(error)
+            return data_folders.exit_code_for(error)
         case _:
             return Exit.UNEXPECTED

@@ -12,27 +12,27 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq.node import folders, identity
-from raftq.node.exits import Exit, Fatal
+from raftq.node import data_folders, identity
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.identity import Identity
-from raftq.node.restoring import incarnation, is_incarnation
+from raftq.node.restore import incarnation_entry, is_incarnation_entry
 from raftq.replication import entries
 from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
-from raftq.replication.raft.stored_values import FENCED, MEMBERSHIP, ROSTER, clocks_of
+from raftq.replication.raft.metadata_keys import FENCED, MEMBERSHIP, ROSTER, decode_clocks
+from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.database import from_u64, u64
-from raftq.storage.failures import EnvironmentDamaged
-from raftq.storage.folder_reader import FolderReader
-from raftq.storage.format1 import OldLog
+from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.format1_migration import Format1Log
 from raftq.storage.log_reader import LogReader
 
 #: Maximum size and number of entries that are read at once.
-_BYTES, _COUNT = 1 << 22, 1 << 12
+_READ_BYTES, _READ_ENTRIES = 1 << 22, 1 << 12
 
 
-class Found(NamedTuple):
+class FolderSummary(NamedTuple):
     """The content of a data folder."""
 
     folder: Path
@@ -56,59 +56,59 @@ class Found(NamedTuple):
     torn: tuple[Path, int] | None
 
     @property
-    def place(self) -> tuple[int, int]:
+    def last_log_position(self) -> tuple[int, int]:
         """The folder with the highest place has everything that is committed in any of them."""
         return self.last_term, self.last_index
 
     @property
-    def objection(self) -> str:
+    def unusable_reason(self) -> str:
         """Why the folder should not be chosen, or "". An empty one has only the first entry, which has term 0."""
         return self.fenced or ("damaged" if self.damage else "" if self.last_term else "empty")
 
 
-def look(folder: Path) -> Found:
+def inspect_folder(folder: Path) -> FolderSummary:
     """Read the folder of a node that does not run, and change nothing. Raises Fatal."""
-    with folders.read(folder) as reader:
-        return _look(reader)
+    with data_folders.open_read_only(folder) as reader:
+        return _summarize(reader)
 
 
-def recover(folder: Path, cluster_id: str, peer_address: str | None, wall_ms: int) -> Found:
+def recover(folder: Path, cluster_id: str, peer_address: str | None, wall_ms: int) -> FolderSummary:
     """Recover the folder. Return what was in it before. Raises Fatal; then nothing is changed."""
-    found = look(folder)
-    if found.damage:
-        raise Fatal(Exit.DAMAGED, found.damage)
-    if cluster_id == found.identity.cluster_id and not found.identity.boot:
+    summary = inspect_folder(folder)
+    if summary.damage:
+        raise Fatal(Exit.DAMAGED, summary.damage)
+    if cluster_id == summary.identity.cluster_id and not summary.identity.boot:
         raise Fatal(Exit.USAGE, f"{folder} was already recovered or restored as {cluster_id}: start its node")
-    if cluster_id == found.identity.cluster_id:
+    if cluster_id == summary.identity.cluster_id:
         raise Fatal(Exit.USAGE, f"the cluster needs another id than {cluster_id}, which the lost nodes have")
-    owner = identity.new(cluster_id, found.identity.node_id)
-    address = peer_address or _peer_address(found)
-    alone = Configuration({owner.node_id: Member(address, uuid=owner.node_uuid)})
-    term = max(found.term, found.last_term) + 1
-    with folders.opened(folder) as environment:
+    owner = identity.new(cluster_id, summary.identity.node_id)
+    address = peer_address or _peer_address(summary)
+    single_node = Configuration({owner.node_id: Member(address, uuid=owner.node_uuid)})
+    term = max(summary.term, summary.last_term) + 1
+    with data_folders.open_environment(folder) as environment:
         environment.append(
-            {identity.META: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", FENCED: b""},
-            [(term, CONFIGURATION + alone.encode()), (term, incarnation(found.clocks, wall_ms))],
+            {identity.IDENTITY_KEY: identity.encode(owner), "term": u64(term), "vote": b"", ROSTER: b"", FENCED: b""},
+            [(term, CONFIGURATION + single_node.encode()), (term, incarnation_entry(summary.clocks, wall_ms))],
         )
-    return found
+    return summary
 
 
-def _peer_address(found: Found) -> str:
-    own = found.configuration.members.get(found.identity.node_id) if found.configuration else None
+def _peer_address(summary: FolderSummary) -> str:
+    own = summary.configuration.members.get(summary.identity.node_id) if summary.configuration else None
     if own is None:
-        raise Fatal(Exit.USAGE, f"{found.folder} does not contain the node's peer address: give --peer-address")
+        raise Fatal(Exit.USAGE, f"{summary.folder} does not contain the node's peer address: give --peer-address")
     return own.peer_address
 
 
-def _look(reader: FolderReader) -> Found:
-    owner, log, damage = identity.stored(reader), reader.log, reader.log.damage
+def _summarize(reader: FolderReader) -> FolderSummary:
+    owner, log, damage = identity.load(reader), reader.log, reader.log.damage
     if damage is not None and (owner is None or log.last < log.first):
         raise damage
     if owner is None or not log.last:
         raise Fatal(Exit.USAGE, f"{reader.folder} is empty: its node has never been in a cluster")
     stored = reader.value(MEMBERSHIP)
-    configuration = membership.base_of(stored)[1] if stored else None
-    clocks = clocks_of(reader.value("clocks"))
+    configuration = membership.decode_base(stored)[1] if stored else None
+    clocks = decode_clocks(reader.value("clocks"))
     changed_ms = clocks.wall_ms
     last_term = log.entries(log.last, 0, 1)[0][2]
     try:
@@ -117,11 +117,11 @@ def _look(reader: FolderReader) -> Found:
                 configuration = membership.decode(memoryview(command)[1:])
             elif command[:1] == REGULAR:
                 clocks = entries.clocks(command, 1)
-                if not is_incarnation(command):
+                if not is_incarnation_entry(command):
                     changed_ms = clocks.wall_ms
     except EnvironmentDamaged as error:
         damage = damage or error
-    return Found(
+    return FolderSummary(
         folder=reader.folder,
         identity=owner,
         term=max(from_u64(log.named.get("term") or u64(0)), last_term),
@@ -137,8 +137,8 @@ def _look(reader: FolderReader) -> Found:
     )
 
 
-def _commands(log: LogReader | OldLog, index: int) -> Iterator[bytes]:
+def _commands(log: LogReader | Format1Log, index: int) -> Iterator[bytes]:
     while index <= log.last:
-        found = log.entries(index, _BYTES, _COUNT)
-        yield from (command for command, _, _ in found)
-        index += len(found)
+        chunk = log.entries(index, _READ_BYTES, _READ_ENTRIES)
+        yield from (command for command, _, _ in chunk)
+        index += len(chunk)

@@ -10,13 +10,13 @@ import secrets
 import stat
 from pathlib import Path
 
-from raftq import files
+from raftq import text_files
 
 SECRET_BYTES_MIN = 32
 SECRET_BYTES_MAX = 4096
 
 
-class Unusable(Exception):
+class UnusableFile(Exception):
     """The file cannot be used.
 
     The message says which file, why, and what to do. It never contains the file's content.
@@ -27,33 +27,35 @@ def read(path: Path, setting: str) -> bytes:
     """Return the content. Raises Unusable if the file cannot be read, or if others can read or change it."""
     try:
         with path.open("rb") as file:
-            if (line := exposed(path, os.fstat(file.fileno()))) is not None:
-                raise Unusable(f"{setting}: {line}")
+            if (line := permission_problem(path, os.fstat(file.fileno()))) is not None:
+                raise UnusableFile(f"{setting}: {line}")
             return file.read()
     except OSError as error:
-        raise Unusable(f"{setting}: cannot read {path}: {error.strerror}") from error
+        raise UnusableFile(f"{setting}: cannot read {path}: {error.strerror}") from error
 
 
-def exposed(path: Path, found: os.stat_result) -> str | None:
+def permission_problem(path: Path, file_stat: os.stat_result) -> str | None:
     """Return what is wrong if every user of this machine can read or change the file, or None."""
-    if not found.st_mode & (stat.S_IROTH | stat.S_IWOTH):
+    if not file_stat.st_mode & (stat.S_IROTH | stat.S_IWOTH):
         return None
     return f"every user of this machine can read or change {path}: chmod 600 {path}"
 
 
-def secret(path: Path, setting: str) -> bytes:
+def read_secret(path: Path, setting: str) -> bytes:
     """Return the secret without surrounding spaces and byte-order mark. Raises Unusable."""
-    found = _text(read(path, setting)).strip()
-    if not SECRET_BYTES_MIN <= len(found) <= SECRET_BYTES_MAX:
-        wanted = f"{SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
-        raise Unusable(f"{setting}: {path} holds {len(found)} bytes, and a secret has {wanted}: raftq secret new FILE")
-    return found
+    content = _strip_bom(read(path, setting)).strip()
+    if not SECRET_BYTES_MIN <= len(content) <= SECRET_BYTES_MAX:
+        allowed = f"{SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
+        raise UnusableFile(
+            f"{setting}: {path} holds {len(content)} bytes, and a secret has {allowed}: raftq secret new FILE"
+        )
+    return content
 
 
-def _text(data: bytes) -> bytes:
+def _strip_bom(data: bytes) -> bytes:
     """Return text without its byte-order mark. Random bytes may begin like one, and are not changed."""
     try:
-        text = files.decoded(data) if data.startswith(files.MARKS) else ""
+        text = text_files.decode(data) if data.startswith(text_files.BYTE_ORDER_MARKS) else ""
     except ValueError:
         text = ""
     return text.encode() if text.isascii() and len(text.strip()) >= SECRET_BYTES_MIN else data
@@ -64,13 +66,13 @@ def write(path: Path, data: bytes) -> None:
 
     Raises OSError, also if the file exists.
     """
-    beside = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
+    descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         with open(descriptor, "wb") as file:  # noqa: PTH123 - a descriptor, so that it never had another mode
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        os.link(beside, path)  # unlike a rename, this does not replace a file
+        os.link(temporary, path)  # unlike a rename, this does not replace a file
     finally:
-        beside.unlink()
+        temporary.unlink()

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from raftq.node import secret_file
 from raftq.node.config import Config
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.first_token import read
-from raftq.node.secret_file import Unusable
+from raftq.node.secret_file import UnusableFile
 from raftq.queues.commands import CreateToken
 from raftq.replication.network.security import PeerSecurity
 
@@ -29,27 +29,27 @@ class Security(NamedTuple):
     first_token: CreateToken | None
 
     @property
-    def sides(self) -> list[Certificates]:
-        return [side for side in (self.api, self.peers) if side is not None]
+    def certificate_sets(self) -> list[Certificates]:
+        return [certificates for certificates in (self.api, self.peers) if certificates is not None]
 
 
 def load(config: Config) -> Security:
     """Raises Fatal(CONFIG)."""
     try:
-        api, peers = _certificates(config)
+        api, peers = _load_certificates(config)
         peer = _peer_security(config.peer_secret_file, peers)
         return Security(api, peers, peer, read(Path(config.first_token_file)) if config.first_token_file else None)
-    except Unusable as error:
+    except UnusableFile as error:
         raise Fatal(Exit.CONFIG, str(error)) from error
 
 
-def _certificates(config: Config) -> tuple[Certificates | None, Certificates | None]:
+def _load_certificates(config: Config) -> tuple[Certificates | None, Certificates | None]:
     if not (config.api_tls_cert or config.peer_tls_cert):
         return None, None
-    from raftq.node.certificates import Certificates, Files  # importing it takes 0.1 seconds
+    from raftq.node.certificates import Certificates, TlsFiles  # importing it takes 0.1 seconds
 
-    api = Files("api", _path(config.api_tls_cert), _path(config.api_tls_key), None)
-    peer = Files("peer", _path(config.peer_tls_cert), _path(config.peer_tls_key), _path(config.peer_tls_ca))
+    api = TlsFiles("api", _path(config.api_tls_cert), _path(config.api_tls_key), None)
+    peer = TlsFiles("peer", _path(config.peer_tls_cert), _path(config.peer_tls_key), _path(config.peer_tls_ca))
     return (
         Certificates(api, mutual=False) if api.cert else None,
         Certificates(peer, mutual=True) if peer.cert else None,
@@ -62,7 +62,9 @@ def _peer_security(secret: str, peers: Certificates | None) -> PeerSecurity | No
         return None if peers is None else PeerSecurity(tls=peers)
     file, setting = Path(secret), "peer_secret_file"
     # The first release of raftq treated a byte-order mark as part of the secret.
-    return PeerSecurity(secret_file.secret(file, setting), peers, also=secret_file.read(file, setting).strip())
+    return PeerSecurity(
+        secret_file.read_secret(file, setting), peers, alternate=secret_file.read(file, setting).strip()
+    )
 
 
 def _path(file: str) -> Path | None:

@@ -9,46 +9,54 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from raftq.queues.batches import SPARSE_VERSION
-from raftq.queues.command import HANDLERS, TOO_EARLY, QueueCommand, RequestKey, any_of, children
-from raftq.queues.enqueue import Enqueue, Part
+from raftq.queues.blocks import COMPACTION_VERSION
+from raftq.queues.command_base import (
+    HANDLERS,
+    TOO_EARLY,
+    QueueCommand,
+    RequestKey,
+    tagged_subclasses,
+    union_of_subclasses,
+)
+from raftq.queues.definitions import DefineQueue, DeleteQueue
+from raftq.queues.enqueue import Enqueue, EnqueuePart
 from raftq.queues.expiry import Expire
-from raftq.queues.features import shares
+from raftq.queues.features import partition_routing
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.commands import PARTS_MAX, CloseBatch, CreateBatch, InBatch
-from raftq.queues.features.batches.then import Later
-from raftq.queues.features.id_skips import SkipIds
-from raftq.queues.features.incarnation import DigestTaken
-from raftq.queues.features.late_extensions import Delivered, ExtendLate
-from raftq.queues.features.limits.fair import NackBehind
-from raftq.queues.features.limits.fronts import AWS_VERSION, LeaseGroups, LeaseGroupsBy
-from raftq.queues.features.management import ManageMessages
-from raftq.queues.features.message_options import Chosen, EnqueueWith, MessageOption
-from raftq.queues.features.notes import DescribeQueue
-from raftq.queues.features.options import DescribeNewQueue, SetUpQueue
+from raftq.queues.features.batches.follow_ups import FollowUp
+from raftq.queues.features.bulk_actions import ManageMessages
+from raftq.queues.features.control_commands import DigestTaken
+from raftq.queues.features.groups.fair_queues import NackToTail
+from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroups, LeaseGroupsBy
+from raftq.queues.features.ids_after_restore import SkipIds
+from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendLate
+from raftq.queues.features.message_history import CancelMessageBy
+from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, MessageOption
+from raftq.queues.features.metadata import DefineQueueWithMetadata
 from raftq.queues.features.pauses import PauseQueue
 from raftq.queues.features.purges import DeleteMessage, PurgeQueue, PurgeQueueAndIds
+from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, DefineQueueWithOptions
 from raftq.queues.features.redrives import CancelRedrive, Redrive
 from raftq.queues.features.results import NO_ROOM, AckWithResults, CancelMessage, ExtendAndReport
 from raftq.queues.features.schedules.pauses import PauseSchedule, ResumeSchedule
 from raftq.queues.features.schedules.schedules import (
     TICK_ATTRIBUTES,
-    DefineEndingSchedule,
     DefineSchedule,
+    DefineScheduleWithRepeat,
     DeleteSchedule,
     Schedule,
     ScheduleKey,
     Tick,
 )
-from raftq.queues.features.stories import CancelMessageBy
-from raftq.queues.features.tokens import READ_VERSION, CreateToken, Grant, RevokeToken, Scope, version_of
-from raftq.queues.features.topics.lasting import SubscribeLasting
-from raftq.queues.features.topics.publishing import Publish, PublishStripped, PublishWith
+from raftq.queues.features.tokens import READ_VERSION, CreateToken, Grant, RevokeToken, Scope, required_version
+from raftq.queues.features.topics.durable_subscriptions import SubscribeDurable
+from raftq.queues.features.topics.publishing import Publish, PublishStripped, PublishWithOptions
 from raftq.queues.features.topics.topics import (
     DEAD_LETTERS,
     DefineTopic,
+    DefineTopicWithMetadata,
     DeleteTopic,
-    DescribeTopic,
     Subscribe,
     TopicKey,
     Unsubscribe,
@@ -71,7 +79,6 @@ from raftq.queues.leases import (
     Slots,
 )
 from raftq.queues.records import MAX_FAILURES, Backoff, QueueKey, QueueSettings
-from raftq.queues.settings import DefineQueue, DeleteQueue
 from raftq.replication.commands import Control, UnknownCommand
 
 #: A lease that names its worker.
@@ -79,7 +86,7 @@ WorkerLease = LeaseBy | LeaseGroupsBy
 Command = QueueCommand | Control
 
 #: The struct of every command.
-COMMANDS: Final[tuple[type[Any], ...]] = (*children(QueueCommand), *get_args(Control))
+COMMANDS: Final[tuple[type[Any], ...]] = (*tagged_subclasses(QueueCommand), *get_args(Control))
 TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind in COMMANDS}
 
 #: The highest machine version that this code knows. The command `SetVersion` switches all nodes to a version at the
@@ -87,7 +94,7 @@ TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind i
 #: must stay equal until the switch. A node that does not know the version stops.
 VERSION_MAX: Final = 11
 
-_decoder = msgspec.msgpack.Decoder[Command](any_of(QueueCommand) | Control)
+_decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Control)
 
 encode = msgspec.msgpack.Encoder().encode
 
@@ -101,7 +108,7 @@ def decode(data: bytes | memoryview) -> Command:
     return command
 
 
-def check(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
+def check_declarations(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
     """Raise TypeError if a command has no handler, or does not say what older clusters do instead, or if transactions
     lack it."""
     for kind in kinds:
@@ -109,11 +116,11 @@ def check(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
             raise TypeError(f"{kind.__name__} has no handler")
         if issubclass(kind, Settle) and not issubclass(kind, Extend) and kind not in get_args(Operation):
             raise TypeError(f"{kind.__name__} must be an Operation: import its module in features/transactions.py")
-        later = issubclass(kind, QueueCommand) and kind.since > 1
-        if later and not kind.needed_for and kind.__base__ is QueueCommand:
+        is_versioned = issubclass(kind, QueueCommand) and kind.since > 1
+        if is_versioned and not kind.feature_name and kind.__base__ is QueueCommand:
             raise TypeError(f"{kind.__name__} must say what it is needed for, or extend an older command")
-        if later and kind.since > VERSION_MAX:
+        if is_versioned and kind.since > VERSION_MAX:
             raise TypeError(f"{kind.__name__} needs machine version {kind.since}: raise VERSION_MAX")
 
 
-check()
+check_declarations()

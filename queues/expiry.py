@@ -1,7 +1,7 @@
 """The command expire: one bounded step of everything that is due. And retention: how long ready messages are kept.
 
 A step works in this order: expired leases; then by wall time delays, dedup ids, requests, retention, and what features
-have added to `ON_DUE` and `ON_ALONE`; then what only has to be forgotten; then the remains of deleted queues; then
+have added to `QUEUE_TIMER_HANDLERS` and `GLOBAL_TIMER_HANDLERS`; then what only has to be forgotten; then the remains of deleted queues; then
 sparse batches. Each message and each removed record uses up 1 of the step's limit, long records and rewritten batches
 more. The bytes of dead-lettered and discarded messages are limited too. So a step takes a bounded time, however much is
 due. The next step does the rest, and depends only on the tables.
@@ -17,17 +17,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from raftq.queues import dedup, keys, leases, records, requests, retries
-from raftq.queues.command import Effect, QueueCommand, Reply, applies, became_ready
-from raftq.queues.ready import Basket
-from raftq.queues.records import LeaseRecord, Piece, QueueRecord
+from raftq.queues import dedup, keys, leases, records, reply_cache, retries
+from raftq.queues.command_base import Effect, QueueCommand, Reply, handles, ready_effects
+from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord
 from raftq.queues.state import State
-from raftq.queues.timetable import Timetable
+from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Meta
 
 #: Reading this many bytes of a record uses up 1 of the step's limit; and this many for an expired lease.
-READ_BYTES = 2048
-LEASE_BYTES = 1024
+READ_BYTES_PER_UNIT = 2048
+LEASE_BYTES_PER_UNIT = 1024
 #: Reason of messages past retention. They are read even without a dead-letter queue, to find their age.
 RETENTION = "retention"
 #: A message that has expired during its delay uses up this much of the step's limit: it is dead-lettered on its own.
@@ -49,121 +49,125 @@ class Expired(Reply, tag=4):
     #: Messages whose delay ended.
     delays: int
     #: Removed records: dedup ids, requests, tokens, and the remains of deleted queues.
-    forgotten: int
+    records_removed: int
     more: bool
     #: Messages that were dead-lettered or discarded.
     dead: int = 0
 
 
-class Step:
+class ExpiryStep:
     """The work of one step so far, and the limits left."""
 
     def __init__(self, state: State, meta: Meta, limit: int) -> None:
         self.state = state
         self.meta = meta
-        self.left = limit
+        self.budget = limit
         #: Bytes left for messages that are dead-lettered or past retention.
-        self.bytes_left = retries.MOVED_BYTES_MAX
-        self.done = Expired(0, 0, 0, more=False)
+        self.bytes_budget = retries.MOVED_BYTES_MAX
+        self.result = Expired(0, 0, 0, more=False)
         #: The changed queues in order, and how many of their messages could be leased before.
-        self._before: dict[int, tuple[QueueRecord, int]] = {}
+        self._leasable_before: dict[int, tuple[QueueRecord, int]] = {}
 
     @property
-    def over(self) -> bool:
+    def is_exhausted(self) -> bool:
         """Return whether the step's limit is used up."""
-        return self.left <= 0 or self.bytes_left <= 0
+        return self.budget <= 0 or self.bytes_budget <= 0
 
     def before_change(self, queue: QueueRecord) -> None:
         """Call it before each change of a queue."""
         self.state.queues.mark_changed(queue)
-        self._before.setdefault(queue.number, (queue, queue.leasable))
+        self._leasable_before.setdefault(queue.number, (queue, queue.leasable))
 
-    def always_announce(self, queue: QueueRecord) -> None:
+    def always_notify(self, queue: QueueRecord) -> None:
         """Announce the queue's ready messages at the end, even if there are no more than before."""
-        self._before[queue.number] = queue, 0
+        self._leasable_before[queue.number] = queue, 0
 
     def effects(self) -> list[Effect]:
-        return [effect for queue, ready in self._before.values() for effect in became_ready(self.state, queue, ready)]
+        return [
+            effect
+            for queue, ready in self._leasable_before.values()
+            for effect in ready_effects(self.state, queue, ready)
+        ]
 
-    def dead_letter(self, queue: QueueRecord, dead: list[Piece], reason: str) -> None:
+    def dead_letter(self, queue: QueueRecord, dead: list[MessageRange], reason: str) -> None:
         """Dead-letter messages that are no longer leased or waiting."""
-        target = retries.target(self.state, self.meta, queue)
+        target = retries.dead_letter_queue(self.state, self.meta, queue)
         if target is not None:
             self.before_change(target)
         if target is not None or reason == RETENTION:
-            self.bytes_left -= sum(piece.bytes for piece in dead)
+            self.bytes_budget -= sum(message_range.bytes for message_range in dead)
         retries.dead_letter(self.state, self.meta, queue, dead, reason, target)
-        self.done.dead += sum(piece.count for piece in dead)
+        self.result.dead += sum(message_range.count for message_range in dead)
 
-    def remove(self, timetable: Timetable, ms: int, key: bytes) -> None:
+    def remove(self, timers: TimerIndex, ms: int, key: bytes) -> None:
         """Remove a record and its moment."""
-        timetable.remove(ms, key)
+        timers.remove(ms, key)
         self.state.txn.delete(key)
-        self.left -= 1
-        self.done.forgotten += 1
+        self.budget -= 1
+        self.result.records_removed += 1
 
 
 #: Does the work of a record that is due. Gets the record's key, and the queue whose number is in it.
-OnDue = Callable[[Step, QueueRecord, bytes], None]
+QueueTimerHandler = Callable[[ExpiryStep, QueueRecord, bytes], None]
 #: The same for a record whose key has no queue number.
-OnAlone = Callable[[Step, bytes], None]
+GlobalTimerHandler = Callable[[ExpiryStep, bytes], None]
 #: Returns when the record is due, or None, and the table that has this moment.
-MomentOf = Callable[[State, bytes], tuple[int | None, Timetable]]
+TimerLookup = Callable[[State, bytes], tuple[int | None, TimerIndex]]
 
 #: Work of each table on its records that are due. Others are removed then.
-ON_DUE: dict[bytes, OnDue] = {}
-ON_ALONE: dict[bytes, OnAlone] = {}
+QUEUE_TIMER_HANDLERS: dict[bytes, QueueTimerHandler] = {}
+GLOBAL_TIMER_HANDLERS: dict[bytes, GlobalTimerHandler] = {}
 #: Called with the key and the value of a record that a purged or deleted queue has left behind, when it is removed.
-ON_REMAINS: dict[bytes, Callable[[Step, bytes, bytes], None]] = {}
+CLEANUP_HANDLERS: dict[bytes, Callable[[ExpiryStep, bytes, bytes], None]] = {}
 #: The moments of records that a deleted queue has left behind. Other tables have none.
-MOMENTS: dict[bytes, MomentOf] = {
+TIMER_LOOKUPS: dict[bytes, TimerLookup] = {
     keys.LEASE: lambda state, value: (records.decode_lease(value).deadlines[0][0], state.deadlines),
-    keys.DUE: lambda state, value: (records.decode_due(value).due_ms, state.wall),
-    keys.DEDUP: lambda state, value: (dedup.decode_dedup(value).expires_ms, state.wall),
-    keys.REQUEST: lambda state, value: (requests.decode_request(value).expires_ms, state.wall),
+    keys.DELAYED: lambda state, value: (records.decode_delayed(value).due_ms, state.wall_timers),
+    keys.DEDUP: lambda state, value: (dedup.decode_dedup(value).expires_ms, state.wall_timers),
+    keys.REQUEST: lambda state, value: (reply_cache.decode_cached_reply(value).expires_ms, state.wall_timers),
 }
 
 
-@applies(Expire, weight=300)
+@handles(Expire, weight=300)
 def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Effect]]:
-    step = Step(state, meta, command.limit)
+    step = ExpiryStep(state, meta, command.limit)
     _expire_leases(step)
     _expire_wall_time(step)
-    for ms, key in state.kept.due(meta.wall_ms):
-        if step.left <= 0:
+    for ms, key in state.cleanup_timers.due(meta.wall_ms):
+        if step.budget <= 0:
             break
         if key[:1] == keys.REQUEST:
-            step.remove(state.kept, ms, key)
+            step.remove(state.cleanup_timers, ms, key)
         else:
-            ON_ALONE[key[:1]](step, key)
-    _remove_remains(step)
-    state.requests.removed()
-    state.batches.rewrite_sparse(meta.lease_ms, step.left)
+            GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
+    _clean_up_deleted_queues(step)
+    state.reply_cache.on_records_removed()
+    state.blocks.compact_sparse(meta.lease_ms, step.budget)
     lease_ms, wall_ms = next_due(state)
-    step.done.more = (lease_ms is not None and lease_ms <= meta.lease_ms) or (
+    step.result.more = (lease_ms is not None and lease_ms <= meta.lease_ms) or (
         wall_ms is not None and wall_ms <= meta.wall_ms
     )
-    return step.done, step.effects()
+    return step.result, step.effects()
 
 
 def next_due(state: State) -> tuple[int | None, int | None]:
     """Return the (lease time, wall time) of the next work. 0 means now."""
-    lease_ms, sparse_ms = state.deadlines.earliest(), state.sparse.earliest()
-    if sparse_ms is not None and (lease_ms is None or sparse_ms < lease_ms):
-        lease_ms = sparse_ms
-    if state.queues.removals.get() is not None:
+    lease_ms, compaction_ms = state.deadlines.earliest(), state.compaction_timers.earliest()
+    if compaction_ms is not None and (lease_ms is None or compaction_ms < lease_ms):
+        lease_ms = compaction_ms
+    if state.queues.pending_cleanup.get() is not None:
         return lease_ms, 0
-    wall_ms, kept_ms = state.wall.earliest(), state.kept.earliest()
-    return lease_ms, wall_ms if kept_ms is None or (wall_ms is not None and wall_ms < kept_ms) else kept_ms
+    wall_ms, cleanup_ms = state.wall_timers.earliest(), state.cleanup_timers.earliest()
+    return lease_ms, wall_ms if cleanup_ms is None or (wall_ms is not None and wall_ms < cleanup_ms) else cleanup_ms
 
 
-def _expire_leases(step: Step) -> None:
+def _expire_leases(step: ExpiryStep) -> None:
     state = step.state
     for ms, key in state.deadlines.due(step.meta.lease_ms):
-        if step.over:
+        if step.is_exhausted:
             return
         if key[:1] != keys.LEASE:
-            ON_ALONE[key[:1]](step, key)
+            GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
             continue
         queue = state.queues.by_number(keys.queue_of(key))
         value = state.txn.get(key)
@@ -172,102 +176,102 @@ def _expire_leases(step: Step) -> None:
             step.remove(state.deadlines, ms, key)
         else:
             _expire_lease(step, queue, key, records.decode_lease(value))
-            step.left -= len(value) // LEASE_BYTES
+            step.budget -= len(value) // LEASE_BYTES_PER_UNIT
 
 
-def _expire_lease(step: Step, queue: QueueRecord, key: bytes, lease: LeaseRecord) -> None:
+def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: LeaseRecord) -> None:
     """Return the expired messages, each with one more failure, in slot order and within the step's limit."""
     state, meta = step.state, step.meta
     groups = records.deadlines(lease)
-    passed = 0
+    expired_slots = 0
     for ms, bits in groups:
         if ms <= meta.lease_ms:
-            passed |= bits
-    slots = _lowest(passed & ~records.decode_bits(lease.settled), step.left)
+            expired_slots |= bits
+    slots = _lowest_bits(expired_slots & ~records.decode_bits(lease.settled), step.budget)
     count = slots.bit_count()
-    step.left -= max(count, 1)
+    step.budget -= max(count, 1)
     if slots:
         lease_id = keys.lease_of(key)
-        pieces = leases.take_back(state, queue, lease_id, lease, slots)
-        _return(step, queue, leases.returned(state, meta, queue, pieces, lease_id, "expired"))
+        ranges = leases.end_slots(state, queue, lease_id, lease, slots)
+        _requeue_expired(step, queue, leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "expired"))
         queue.expired += count
-        step.done.leases += count
-    if passed & ~records.decode_bits(lease.settled):
+        step.result.leases += count
+    if expired_slots & ~records.decode_bits(lease.settled):
         state.txn.put(key, records.encode(lease))
         return
-    later = [(ms, bits) for ms, bits in groups if ms > meta.lease_ms]
-    if later:
+    future_deadlines = [(ms, bits) for ms, bits in groups if ms > meta.lease_ms]
+    if future_deadlines:
         # Expired slots join the next deadline, as settled slots do.
-        later[0] = (later[0][0], later[0][1] | passed)
-        leases.put_deadlines(state, key, lease, later)
+        future_deadlines[0] = (future_deadlines[0][0], future_deadlines[0][1] | expired_slots)
+        leases.put_deadlines(state, key, lease, future_deadlines)
     else:
         state.deadlines.remove(lease.deadlines[0][0], key)
         state.txn.delete(key)
 
 
-def _return(step: Step, queue: QueueRecord, pieces: list[Piece]) -> None:
+def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageRange]) -> None:
     """Add a failure to each message, then make it ready or dead-letter it."""
     step.before_change(queue)
-    dies = retries.dies(queue)
-    dead: list[Piece] = []
-    for piece in pieces:
-        last = dies is not None and dies(piece)
-        piece.failures += 1
-        step.state.waiting.reasons.failed(queue.number, piece)
+    is_last_failure = retries.last_failure_test(queue)
+    dead: list[MessageRange] = []
+    for message_range in ranges:
+        last = is_last_failure is not None and is_last_failure(message_range)
+        message_range.failures += 1
+        step.state.waiting.reasons.on_failure(queue.number, message_range)
         if last:
-            dead.append(piece)
+            dead.append(message_range)
         else:
-            step.state.waiting.return_leased(queue, piece)
+            step.state.waiting.requeue(queue, message_range)
     if dead:
         step.dead_letter(queue, dead, "max_failures")
 
 
-def _lowest(bits: int, count: int) -> int:
+def _lowest_bits(bits: int, count: int) -> int:
     """Return the lowest `count` set bits."""
     if bits.bit_count() <= count:
         return bits
-    kept = 0
+    result = 0
     for _ in range(count):
         low = bits & -bits
-        kept |= low
+        result |= low
         bits ^= low
-    return kept
+    return result
 
 
-def _expire_wall_time(step: Step) -> None:
-    for ms, key in step.state.wall.due(step.meta.wall_ms):
-        if step.over:
+def _expire_wall_time(step: ExpiryStep) -> None:
+    for ms, key in step.state.wall_timers.due(step.meta.wall_ms):
+        if step.is_exhausted:
             return
-        on_due = ON_DUE.get(key[:1])
+        on_due = QUEUE_TIMER_HANDLERS.get(key[:1])
         queue = None if on_due is None else step.state.queues.by_number(keys.queue_of(key))
         if on_due is not None and queue is not None:
             on_due(step, queue, key)
-        elif key[:1] in ON_ALONE:
-            ON_ALONE[key[:1]](step, key)
+        elif key[:1] in GLOBAL_TIMER_HANDLERS:
+            GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
         else:
-            step.remove(step.state.wall, ms, key)
+            step.remove(step.state.wall_timers, ms, key)
 
 
-def _end_delay(step: Step, queue: QueueRecord, key: bytes) -> None:
+def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
     value = step.state.txn.get(key)
     assert value is not None, key
     step.before_change(queue)
-    waiting, due = step.state.waiting, records.decode_due(value)
-    overdue = waiting.overdue(queue, due.piece)
-    if overdue is not None and overdue.start == due.piece.first:
-        step.state.batches.close(queue.number)
-        expired = waiting.pull_delayed(queue, due.piece.priority, overdue.start, 1)
+    waiting, due = step.state.waiting, records.decode_delayed(value)
+    overdue = waiting.find_expired(queue, due.message_range)
+    if overdue is not None and overdue.start == due.message_range.first:
+        step.state.blocks.close(queue.number)
+        expired = waiting.remove_delayed(queue, due.message_range.priority, overdue.start, 1)
         assert expired is not None, key
         step.dead_letter(queue, [expired], RETENTION)
-        step.left -= OVERDUE_COST
+        step.budget -= OVERDUE_COST
         return
-    count_max = step.left if overdue is None else min(step.left, overdue.start - due.piece.first)
+    count_max = step.budget if overdue is None else min(step.budget, overdue.start - due.message_range.first)
     count = waiting.end_delay(queue, key, due, count_max)
-    step.left -= count
-    step.done.delays += count
+    step.budget -= count
+    step.result.delays += count
 
 
-def _discard_old(step: Step, queue: QueueRecord, _key: bytes) -> None:
+def _discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     """Dead-letter or discard messages past retention.
 
     A search always costs at least 1: its message may be leased or gone by now.
@@ -275,46 +279,46 @@ def _discard_old(step: Step, queue: QueueRecord, _key: bytes) -> None:
     state, retention_ms = step.state, queue.settings.retention_ms
     assert retention_ms is not None, queue
     step.before_change(queue)
-    state.batches.close(queue.number)
-    basket = Basket(step.left, step.bytes_left, enqueued_ms_max=step.meta.wall_ms - retention_ms)
-    state.waiting.ready.take(queue, basket)
-    count = sum(piece.count for piece in basket.pieces)
+    state.blocks.close(queue.number)
+    selection = LeaseSelection(step.budget, step.bytes_budget, enqueued_ms_max=step.meta.wall_ms - retention_ms)
+    state.waiting.ready.take(queue, selection)
+    count = sum(message_range.count for message_range in selection.ranges)
     queue.ready -= count
     if count:
-        step.dead_letter(queue, basket.pieces, RETENTION)
-    step.left -= max(count, 1)
+        step.dead_letter(queue, selection.ranges, RETENTION)
+    step.budget -= max(count, 1)
     state.waiting.reschedule_retention(queue)
 
 
-ON_DUE[keys.DUE] = _end_delay
-ON_DUE[keys.QUEUE] = _discard_old
+QUEUE_TIMER_HANDLERS[keys.DELAYED] = _end_delay
+QUEUE_TIMER_HANDLERS[keys.QUEUE] = _discard_old
 
 
-def _remove_remains(step: Step) -> None:
+def _clean_up_deleted_queues(step: ExpiryStep) -> None:
     """Remove the remains of deleted queues, and then the record that says that there are any."""
     state = step.state
-    state.holders.flush()  # else the end of the entry would write to a table that was emptied here
-    while step.left > 0 and (deleted := state.queues.removals.get()) is not None:
-        for key, value in _remains(state, deleted):
-            moment_of = MOMENTS.get(key[:1])
-            moment_ms, timetable = (None, state.wall) if moment_of is None else moment_of(state, value)
-            if moment_ms is None:
+    state.active_leases.flush()  # else the end of the entry would write to a table that was emptied here
+    while step.budget > 0 and (deleted := state.queues.pending_cleanup.get()) is not None:
+        for key, value in _leftover_records(state, deleted):
+            timer_lookup = TIMER_LOOKUPS.get(key[:1])
+            timer_ms, timers = (None, state.wall_timers) if timer_lookup is None else timer_lookup(state, value)
+            if timer_ms is None:
                 state.txn.delete(key)
-                step.left -= 1
-                step.done.forgotten += 1
+                step.budget -= 1
+                step.result.records_removed += 1
             else:
-                step.remove(timetable, moment_ms, key)
-            step.left -= len(value) // READ_BYTES
-            if key[:1] in ON_REMAINS:
-                ON_REMAINS[key[:1]](step, key, value)
-            if step.left <= 0:
+                step.remove(timers, timer_ms, key)
+            step.budget -= len(value) // READ_BYTES_PER_UNIT
+            if key[:1] in CLEANUP_HANDLERS:
+                CLEANUP_HANDLERS[key[:1]](step, key, value)
+            if step.budget <= 0:
                 return
         state.txn.delete(deleted)
-        state.queues.removals.removed(deleted)
+        state.queues.pending_cleanup.on_remove(deleted)
 
 
-def _remains(state: State, deleted: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _leftover_records(state: State, deleted: bytes) -> Iterator[tuple[bytes, bytes]]:
     queue = keys.queue_of(deleted)
     keeps_ids = state.txn.get(deleted) == records.KEEP_IDS
-    for table in keys.of_queues(with_ids=not keeps_ids):
-        yield from state.txn.scan(keys.of_queue(table, queue), keys.of_queue(table, queue + 1))
+    for table in keys.per_queue_tables(with_ids=not keeps_ids):
+        yield from state.txn.scan(keys.queue_prefix(table, queue), keys.queue_prefix(table, queue + 1))

@@ -13,5 +13,5 @@ class InvariantBroken(Exception):
     """The tables of the state machine contradict each other. The node must end; its data is kept for inspection."""
 
 
-def broken(what: str) -> NoReturn:
+def raise_invariant_broken(what: str) -> NoReturn:
     raise InvariantBroken(f"state machine: {what}")

@@ -22,29 +22,35 @@ NUMBER_MAX = (1 << 64) - 1
 
 
 class _Table(NamedTuple):
-    removed: int | None
-    of_ids: bool
+    cleanup_order: int | None
+    survives_purge: bool
 
 
 _TABLES: dict[bytes, _Table] = {}
 
 
-def table(letter: bytes, *, removed: int | None = None, of_ids: bool = False) -> bytes:
+def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bool = False) -> bytes:
     """Declare a table, and return the first byte of its keys.
 
     removed: the keys begin with the number of a queue. Steps of `expiry` remove what a deleted queue leaves behind in
     the order of these positions, which must be the same on all nodes. of_ids: it is the queue's first number, which a
     purge does not change."""
-    if letter in _TABLES or (removed is not None and removed in {other.removed for other in _TABLES.values()}):
-        raise TypeError(f"two tables have the letter {letter!r} or the position {removed}")
-    _TABLES[letter] = _Table(removed, of_ids)
-    return letter
+    if prefix in _TABLES or (
+        cleanup_order is not None and cleanup_order in {other.cleanup_order for other in _TABLES.values()}
+    ):
+        raise TypeError(f"two tables have the letter {prefix!r} or the position {cleanup_order}")
+    _TABLES[prefix] = _Table(cleanup_order, survives_purge)
+    return prefix
 
 
-def of_queues(*, with_ids: bool = True) -> list[bytes]:
+def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
     """Return the tables whose keys begin with the number of a queue."""
-    found = [(one.removed, letter) for letter, one in _TABLES.items() if one.removed and (with_ids or not one.of_ids)]
-    return [letter for _, letter in sorted(found)]
+    found = [
+        (item.cleanup_order, prefix)
+        for prefix, item in _TABLES.items()
+        if item.cleanup_order and (with_ids or not item.survives_purge)
+    ]
+    return [prefix for _, prefix in sorted(found)]
 
 
 #: (empty) -> Cluster: counters and clocks of the whole state machine
@@ -56,54 +62,54 @@ QUEUE = table(b"q")
 #: queue -> (empty): a deleted or purged queue, whose remains are being removed
 DELETED = table(b"z")
 #: queue priority first -> batch: messages in line, which the head reads
-BATCH = table(b"b", removed=1)
+BLOCK = table(b"b", cleanup_order=1)
 #: queue priority first -> batch: messages aside, which the head never reads, such as delayed ones
-ASIDE = table(b"c", removed=2)
+SIDE_BLOCK = table(b"c", cleanup_order=2)
 #: queue priority first -> bitmap: messages of the batch that are gone
-GONE = table(b"g", removed=3)
-GONE_END = b"h"
+REMOVED = table(b"g", cleanup_order=3)
+REMOVED_END = b"h"
 #: queue priority first -> Piece: ready messages that were leased before
-RETURNED = table(b"r", removed=4)
+RETURNED = table(b"r", cleanup_order=4)
 #: queue priority first -> Due: delayed messages
-DUE = table(b"u", removed=5)
+DELAYED = table(b"u", cleanup_order=5)
 #: queue priority number -> text: why a message failed last, if its nack said so
-REASON = table(b"R", removed=19)
+REASON = table(b"R", cleanup_order=19)
 #: wall_ms record key -> (empty): wall time at which to forget how messages ended, or several requests
-KEPT = table(b"K")
+CLEANUP_TIMER = table(b"K")
 #: queue lease -> LeaseRecord, or WorkerLeaseRecord
-LEASE = table(b"l", removed=6)
+LEASE = table(b"l", cleanup_order=6)
 #: queue lease // 256 -> bitmap: leases of known workers that hold messages
-HOLDING = table(b"L", removed=7)
+ACTIVE_LEASE = table(b"L", cleanup_order=7)
 #: queue dedup id -> DedupRecord
-DEDUP = table(b"i", removed=8, of_ids=True)
+DEDUP = table(b"i", cleanup_order=8, survives_purge=True)
 #: queue -> number: dedup ids of messages with lower numbers are forgotten
-FORGOTTEN = table(b"I", removed=9, of_ids=True)
+DEDUP_FLOOR = table(b"I", cleanup_order=9, survives_purge=True)
 #: queue command request id -> RequestRecord; or QUEUE_MAX index number -> SharedRecord
-REQUEST = table(b"x", removed=10, of_ids=True)
+REQUEST = table(b"x", cleanup_order=10, survives_purge=True)
 #: lease_ms record key -> (empty): lease time at which a lease expires, or no longer counts for a rate limit
 DEADLINE = table(b"d")
 #: wall_ms record key -> (empty): wall time at which a delay, dedup id or request expires, a token is removed, a redrive
 #: continues, a queue (key in q) is searched for messages past retention, or a changed group limit (key j queue) is
 #: applied to more groups
-WALL = table(b"w")
+WALL_TIMER = table(b"w")
 #: lease_ms key in g -> (empty): lease time at which to rewrite a sparse batch; or a key in g from which on to check all
 #: bitmaps
-SPARSE = table(b"s")
+COMPACTION_TIMER = table(b"s")
 
 #: The latest moment that a key can hold. One bit less than 64, so that the moment after it fits too.
 MS_MAX = (1 << 63) - 1
 
-_OF_QUEUE = struct.Struct(">cI")
+_QUEUE_PREFIX = struct.Struct(">cI")
 #: Length of a key made by `of_queue`.
-OF_QUEUE_BYTES = _OF_QUEUE.size
-_PLACE = struct.Struct(">cIBQ")
+QUEUE_PREFIX_BYTES = _QUEUE_PREFIX.size
+_POSITION = struct.Struct(">cIBQ")
 #: Length of a key made by `place`.
-PLACE_BYTES = _PLACE.size
+POSITION_KEY_BYTES = _POSITION.size
 _LEASE = struct.Struct(">cIQ")
-_MOMENT = struct.Struct(">cQ")
+_TIMER = struct.Struct(">cQ")
 _REQUESTS = struct.Struct(">cIQQ")
 _U32 = struct.Struct(">I")
-_pack_place = _PLACE.pack
+_pack_position = _POSITION.pack
 
 
 def name(key: str) -> bytes:
@@ -112,7 +118,7 @@ def name(key: str) -> bytes:
 
 #: Returns the key of a queue's record, from the table and the queue number; or the start of its records, which end at
 #: queue number + 1.
-of_queue: Callable[[bytes, int], bytes] = _OF_QUEUE.pack
+queue_prefix: Callable[[bytes, int], bytes] = _QUEUE_PREFIX.pack
 
 
 def queue_of(key: bytes) -> int:
@@ -120,19 +126,19 @@ def queue_of(key: bytes) -> int:
     return int(_U32.unpack_from(key, 1)[0])
 
 
-def place(table: bytes, queue: int, priority: int, number: int) -> bytes:
-    return _pack_place(table, queue, PRIORITY_MAX - priority, number)
+def position_key(table: bytes, queue: int, priority: int, number: int) -> bytes:
+    return _pack_position(table, queue, PRIORITY_MAX - priority, number)
 
 
-def place_of(key: bytes) -> tuple[int, int]:
+def position_of(key: bytes) -> tuple[int, int]:
     """Return (priority, number) of a key made by `place`."""
-    _, _, inverted, number = _PLACE.unpack(key)
+    _, _, inverted, number = _POSITION.unpack(key)
     return PRIORITY_MAX - inverted, number
 
 
-def line(table: bytes, queue: int, priority: int) -> tuple[bytes, bytes]:
+def priority_bounds(table: bytes, queue: int, priority: int) -> tuple[bytes, bytes]:
     """Return the bounds of all places of one priority. The upper bound is exclusive."""
-    low = place(table, queue, priority, 0)
+    low = position_key(table, queue, priority, 0)
     return low, low[:-8] + b"\xff" * 9
 
 
@@ -140,9 +146,9 @@ def line(table: bytes, queue: int, priority: int) -> tuple[bytes, bytes]:
 lease: Callable[[int, int], bytes] = partial(_LEASE.pack, LEASE)
 
 
-def holding(queue: int, part: int) -> bytes:
+def active_lease(queue: int, part: int) -> bytes:
     """Return the key of the bitmap for the lease ids from `part * 256` on."""
-    return _LEASE.pack(HOLDING, queue, part)
+    return _LEASE.pack(ACTIVE_LEASE, queue, part)
 
 
 def lease_of(key: bytes) -> int:
@@ -151,32 +157,32 @@ def lease_of(key: bytes) -> int:
 
 
 def dedup(queue: int, dedup_id: str) -> bytes:
-    return of_queue(DEDUP, queue) + dedup_id.encode()
+    return queue_prefix(DEDUP, queue) + dedup_id.encode()
 
 
 def request(queue: int, command: int, request_id: str) -> bytes:
-    return of_queue(REQUEST, queue) + bytes((command,)) + request_id.encode()
+    return queue_prefix(REQUEST, queue) + bytes((command,)) + request_id.encode()
 
 
-def requests(index: int, number: int) -> bytes:
+def shared_replies(index: int, number: int) -> bytes:
     """Return the key of a record that requests of the entry `index` share. number: of the record in this entry."""
     return _REQUESTS.pack(REQUEST, QUEUE_MAX, index, number)
 
 
-def line_of(place: bytes) -> tuple[int, int]:
+def queue_and_priority_of(key: bytes) -> tuple[int, int]:
     """Return (queue, priority) of a key made by `place`."""
-    _, queue, inverted, _ = _PLACE.unpack(place)
+    _, queue, inverted, _ = _POSITION.unpack(key)
     return queue, PRIORITY_MAX - inverted
 
 
-def moment(table: bytes, ms: int, record: bytes = b"") -> bytes:
+def timer_key(table: bytes, ms: int, record: bytes = b"") -> bytes:
     """Return the key in DEADLINE, WALL, KEPT, SPARSE or TICK for the record at key `record`, due at `ms`."""
-    return _MOMENT.pack(table, ms) + record
+    return _TIMER.pack(table, ms) + record
 
 
-def moment_of(key: bytes) -> tuple[int, bytes]:
+def parse_timer_key(key: bytes) -> tuple[int, bytes]:
     """Return (ms, record key) of a key made by `moment`."""
-    return int(_MOMENT.unpack_from(key)[1]), key[_MOMENT.size :]
+    return int(_TIMER.unpack_from(key)[1]), key[_TIMER.size :]
 
 
 def after(now_ms: int, ms: int) -> int:
@@ -184,6 +190,6 @@ def after(now_ms: int, ms: int) -> int:
     return min(now_ms + max(ms, 0), MS_MAX)
 
 
-def earlier(one: bytes | None, other: bytes | None) -> bytes | None:
+def earlier(first: bytes | None, second: bytes | None) -> bytes | None:
     """Return the key with the earlier place. Both are made by `place`, in any tables of one queue, or None."""
-    return other if one is None or (other is not None and other[1:] < one[1:]) else one
+    return second if first is None or (second is not None and second[1:] < first[1:]) else first

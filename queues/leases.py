@@ -13,11 +13,28 @@ from collections.abc import Callable
 import msgspec
 
 from raftq.queues import keys, records, retries
-from raftq.queues.batches import Batch
-from raftq.queues.command import Effect, QueueCommand, Refused, Reply, RequestKey, applies, became_ready, unknown_queue
-from raftq.queues.moments import Outcome
-from raftq.queues.ready import Basket
-from raftq.queues.records import LeaseRecord, Piece, QueueKey, QueueRecord, WorkerLeaseRecord, decode_bits, encode_bits
+from raftq.queues.blocks import Block
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    RequestKey,
+    handles,
+    ready_effects,
+    unknown_queue,
+)
+from raftq.queues.hooks import AttemptOutcome
+from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.records import (
+    LeaseRecord,
+    MessageRange,
+    QueueKey,
+    QueueRecord,
+    WorkerLeaseRecord,
+    decode_bits,
+    encode_bits,
+)
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -51,14 +68,14 @@ class Lease(QueueCommand, tag=2):
     #: Lease only messages with one of these group keys. Refused (`invalid`) if the queue has no `max_leased_per_group`.
     groups: list[str] | None = None
     #: Lease nothing new: only return the first reply to this request, if there is one.
-    only_again: bool = False
+    replay_only: bool = False
 
 
 class LeaseBy(Lease, tag=35):
     """A lease that keeps the name of its worker, and when it began, as long as it holds messages."""
 
     since = 8
-    repeats = Lease
+    retry_of = Lease
     #: At most `WORKER_BYTES_MAX`.
     worker: str = ""
 
@@ -94,7 +111,7 @@ class NackWithReason(Nack, tag=37):
     """A nack that says why the work failed. The messages keep the text until they fail again."""
 
     since = 8
-    repeats = Nack
+    retry_of = Nack
     #: Not empty, and at most `REASON_BYTES_MAX`.
     reason: str = ""
 
@@ -109,7 +126,7 @@ class ReleaseLater(Release, tag=43):
     """Make the messages ready after `delay_ms`, without counting a failure."""
 
     since = 10
-    needed_for = "Releases with a delay"
+    feature_name = "Releases with a delay"
     delay_ms: int = 0
 
 
@@ -128,7 +145,7 @@ class Extend(Settle, tag=6):
     request: RequestKey | None = None
 
 
-class Range(msgspec.Struct, array_like=True, gc=False):
+class LeasedRange(msgspec.Struct, array_like=True, gc=False):
     """Messages `first` to `first + count - 1` of one queue and priority, with equal counters."""
 
     priority: int
@@ -147,7 +164,7 @@ class Leased(Reply, tag=2):
 
     queue_number: int
     lease_id: int
-    ranges: list[Range]
+    ranges: list[LeasedRange]
     #: Wall time at which the lease expires. An estimate, because leases expire by lease time.
     deadline_ms: int
     repeated: bool = False
@@ -170,17 +187,17 @@ class Settled(Reply, tag=3):
 def weight(state: State, command: Lease) -> int:
     if command.max == 1:  # in any queue
         return 1
-    name = state.names.get(command.queue)
+    name = state.partitioned.get(command.queue)
     queues = [state.queues.peek(key) for key in ([command.queue] if name is None else name.queues)]
     ready = sum([leasable(state, queue) for queue in queues if queue is not None]) if command.max >= 4 else command.max
     count = min(command.max, ready)
-    return 1 + count // 4 + int(count * _work_on_each(state, command.queue))
+    return 1 + count // 4 + int(count * _weight_per_message(state, command.queue))
 
 
-def _work_on_each(state: State, key: str) -> float:
+def _weight_per_message(state: State, key: str) -> float:
     """In a queue that limits groups, each message may change which other ones can be leased."""
-    queue = state.queues.get(state.queue_of(key))
-    return 0.0 if queue is None else state.moments.work_on_each(queue)
+    queue = state.queues.get(state.first_queue_key(key))
+    return 0.0 if queue is None else state.hooks.weight_per_message(queue)
 
 
 def leasable(state: State, queue: QueueRecord, kind: type[Lease] = Lease) -> int:
@@ -188,12 +205,12 @@ def leasable(state: State, queue: QueueRecord, kind: type[Lease] = Lease) -> int
     if queue.settings.paused:
         return 0
     count = queue.leasable
-    for feature in state.moments.of[queue.number]:
-        count = feature.leasable(queue, count, kind)
+    for feature in state.hooks.by_queue[queue.number]:
+        count = feature.leasable_count(queue, count, kind)
     return count
 
 
-@applies(Lease, LeaseBy, weight=weight)
+@handles(Lease, LeaseBy, weight=weight)
 def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
@@ -201,210 +218,229 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return Refused("invalid", f"groups: {WITHOUT_GROUPS}"), []
     kind = type(command)
-    if not leasable(state, queue, kind) or command.max <= 0 or command.only_again:
+    if not leasable(state, queue, kind) or command.max <= 0 or command.replay_only:
         return Leased(queue.number, 0, [], 0), []
-    most, features = command.max, state.moments.of[queue.number]
+    maximum, features = command.max, state.hooks.by_queue[queue.number]
     for feature in features:
-        most = feature.leasable(queue, most)
-    basket = Basket(most, command.max_bytes, kind)
+        maximum = feature.leasable_count(queue, maximum)
+    selection = LeaseSelection(maximum, command.max_bytes, kind)
     if command.groups is None:
-        state.waiting.ready.take(queue, basket)
+        state.waiting.ready.take(queue, selection)
     else:
-        state.waiting.ready.take_of_groups(queue, command.groups, basket)
+        state.waiting.ready.take_from_groups(queue, command.groups, selection)
     state.queues.mark_changed(queue)
-    pieces, count = basket.pieces, 0
-    if not pieces:
+    ranges, count = selection.ranges, 0
+    if not ranges:
         return Leased(queue.number, 0, [], 0), []
-    for piece in pieces:
-        piece.deliveries += 1
-        count += piece.count
+    for message_range in ranges:
+        message_range.deliveries += 1
+        count += message_range.count
     for feature in features:
-        feature.leased(queue, count)
+        feature.on_lease(queue, count)
     queue.ready -= count
     queue.delivered += count
     state.cluster.last_lease += 1
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
     if command.settle:
-        _settle_at_once(state, meta, queue, basket, count)
+        _auto_ack(state, meta, queue, selection, count)
     else:
-        _hold(state, meta, queue, basket, count, lease_ms, getattr(command, "worker", None))
+        _store_lease(state, meta, queue, selection, count, lease_ms, getattr(command, "worker", None))
     deadline_ms = keys.after(meta.wall_ms, lease_ms)
-    return Leased(queue.number, state.cluster.last_lease, ranges(pieces), deadline_ms), []
+    return Leased(queue.number, state.cluster.last_lease, merge_ranges(ranges), deadline_ms), []
 
 
-def _hold(
-    state: State, meta: Meta, queue: QueueRecord, basket: Basket, count: int, lease_ms: int, worker: str | None
+def _store_lease(
+    state: State,
+    meta: Meta,
+    queue: QueueRecord,
+    selection: LeaseSelection,
+    count: int,
+    lease_ms: int,
+    worker: str | None,
 ) -> None:
     lease_id, deadline_ms = state.cluster.last_lease, keys.after(meta.lease_ms, lease_ms)
     key = keys.lease(queue.number, lease_id)
     if worker is None:
-        lease = LeaseRecord(count, basket.pieces, [(deadline_ms, b"")])
+        lease = LeaseRecord(count, selection.ranges, [(deadline_ms, b"")])
     else:
         now_ms = meta.wall_ms
-        lease = WorkerLeaseRecord(count, basket.pieces, [(deadline_ms, b"")], b"", b"", worker, now_ms, now_ms)
-        state.holders.begun.append((queue.number, lease_id))
+        lease = WorkerLeaseRecord(count, selection.ranges, [(deadline_ms, b"")], b"", b"", worker, now_ms, now_ms)
+        state.active_leases.begun.append((queue.number, lease_id))
     state.txn.put(key, records.encode(lease))
     state.deadlines.add(deadline_ms, key)
     queue.leased += count
-    state.leased = (lease_id, basket.pieces, basket.batches, None)
+    state.last_lease = (lease_id, selection.ranges, selection.blocks, None)
 
 
-def _settle_at_once(state: State, meta: Meta, queue: QueueRecord, basket: Basket, count: int) -> None:
+def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection, count: int) -> None:
     """Ack the messages without a lease. Their batches and reasons are kept until the deliveries of this command are
     read."""
-    pieces = basket.pieces
-    batches: list[Batch | None] = [state.batches.batch_of(queue.number, piece) for piece in pieces]
-    reasons = [state.waiting.reasons.find_all(queue.number, piece) if piece.failures else {} for piece in pieces]
-    state.leased = (state.cluster.last_lease, pieces, batches, reasons)
-    for feature in state.moments.of[queue.number]:
-        feature.unleased(queue, pieces)
-        feature.acked(meta, queue, pieces, state.cluster.last_lease, (1 << count) - 1)
-    state.waiting.free(queue, *pieces)
+    ranges = selection.ranges
+    blocks: list[Block | None] = [state.blocks.block_of(queue.number, message_range) for message_range in ranges]
+    reasons = [
+        state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
+        for message_range in ranges
+    ]
+    state.last_lease = (state.cluster.last_lease, ranges, blocks, reasons)
+    for feature in state.hooks.by_queue[queue.number]:
+        feature.on_lease_end(queue, ranges)
+        feature.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)
+    state.waiting.free(queue, *ranges)
     queue.acked += count
 
 
-def ranges(pieces: list[Piece]) -> list[Range]:
+def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
     """Return the pieces as ranges for the client, without the borders between batches."""
-    merged: list[Range] = []
-    for piece in pieces:
+    merged: list[LeasedRange] = []
+    for message_range in ranges:
         last = merged[-1] if merged else None
         if (
             last is not None
-            and last.first + last.count == piece.first
-            and last.priority == piece.priority
-            and last.deliveries == piece.deliveries
-            and last.failures == piece.failures
+            and last.first + last.count == message_range.first
+            and last.priority == message_range.priority
+            and last.deliveries == message_range.deliveries
+            and last.failures == message_range.failures
         ):
-            last.count += piece.count
+            last.count += message_range.count
         else:
-            merged.append(Range(piece.priority, piece.first, piece.count, piece.deliveries, piece.failures))
+            merged.append(
+                LeasedRange(
+                    message_range.priority,
+                    message_range.first,
+                    message_range.count,
+                    message_range.deliveries,
+                    message_range.failures,
+                )
+            )
     return merged
 
 
 # Ack, nack, release and reject
 
 #: Applies the command to messages whose lease has ended, given its id and their slots (a bitmap).
-OnHeld = Callable[[QueueRecord, list[Piece], int, int], None]
+SettleAction = Callable[[QueueRecord, list[MessageRange], int, int], None]
 
 
-def weight_of_settling(state: State, command: Settle) -> int:
+def settle_weight(state: State, command: Settle) -> int:
     if len(command.leases) == 1 and len(command.leases[0].slots) == 1:  # in any queue
         return 2
-    slots = _count(command.leases)
-    each = slots // 4 if isinstance(command, Ack) else slots // 2 if isinstance(command, Release) else slots
-    return 1 + len(command.leases) + each + int(slots * _work_on_each(state, command.queue))
+    slots = _count_slots(command.leases)
+    slot_weight = slots // 4 if isinstance(command, Ack) else slots // 2 if isinstance(command, Release) else slots
+    return 1 + len(command.leases) + slot_weight + int(slots * _weight_per_message(state, command.queue))
 
 
-def _count(leases: list[Slots]) -> int:
-    return sum([len(named.slots) for named in leases])
+def _count_slots(leases: list[Slots]) -> int:
+    return sum([len(receipts.slots) for receipts in leases])
 
 
-@applies(Ack, weight=weight_of_settling)
+@handles(Ack, weight=settle_weight)
 def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list[Effect]]:
-    def on_held(queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        for feature in state.moments.of[queue.number]:
-            feature.acked(meta, queue, pieces, lease_id, slots)
-        state.waiting.free(queue, *pieces)
+    def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        for feature in state.hooks.by_queue[queue.number]:
+            feature.on_ack(meta, queue, ranges, lease_id, slots)
+        state.waiting.free(queue, *ranges)
         queue.acked += slots.bit_count()
 
-    return _settle(state, command, on_held, acks=True)
+    return _settle(state, command, action, acks=True)
 
 
-@applies(Nack, NackWithReason, weight=weight_of_settling)
+@handles(Nack, NackWithReason, weight=settle_weight)
 def nack(state: State, meta: Meta, command: Nack) -> tuple[Settled | Refused, list[Effect]]:
-    dead: list[Piece] = []
+    dead: list[MessageRange] = []
     reason = command.reason if isinstance(command, NackWithReason) else ""
 
-    def on_held(queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        dies = retries.dies(queue)
-        for piece in returned(state, meta, queue, pieces, lease_id, "failed", reason):
-            last = dies is not None and dies(piece)
-            piece.failures += 1
-            state.waiting.reasons.failed(queue.number, piece, reason)
+    def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        is_last_failure = retries.last_failure_test(queue)
+        for message_range in run_requeue_hooks(state, meta, queue, ranges, lease_id, "failed", reason):
+            last = is_last_failure is not None and is_last_failure(message_range)
+            message_range.failures += 1
+            state.waiting.reasons.on_failure(queue.number, message_range, reason)
             if last:
-                dead.append(piece)
+                dead.append(message_range)
                 continue
-            _give_back(state, meta, queue, piece, retries.delay_ms(queue, command.delay_ms, piece.failures))
+            _requeue(
+                state, meta, queue, message_range, retries.delay_ms(queue, command.delay_ms, message_range.failures)
+            )
         queue.nacked += slots.bit_count()
 
-    refusal = _too_large(state, command)
+    refusal = _refuse_if_too_large(state, command)
     if refusal is not None:
         return refusal, []
-    reply, effects = _settle(state, command, on_held)
+    reply, effects = _settle(state, command, action)
     return reply, effects + _dead_letter(state, meta, command, dead, "max_failures")
 
 
-@applies(Reject, weight=weight_of_settling)
+@handles(Reject, weight=settle_weight)
 def reject(state: State, meta: Meta, command: Reject) -> tuple[Settled | Refused, list[Effect]]:
-    dead: list[Piece] = []
+    dead: list[MessageRange] = []
 
-    def on_held(queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        dead.extend(returned(state, meta, queue, pieces, lease_id, "rejected", command.reason))
+    def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        dead.extend(run_requeue_hooks(state, meta, queue, ranges, lease_id, "rejected", command.reason))
         queue.rejected += slots.bit_count()
 
     if len(command.reason.encode()) > REASON_BYTES_MAX:
         return Refused("invalid", f"reason: give at most {REASON_BYTES_MAX:,} bytes"), []
-    refusal = _too_large(state, command)
+    refusal = _refuse_if_too_large(state, command)
     if refusal is not None:
         return refusal, []
-    reply, effects = _settle(state, command, on_held)
+    reply, effects = _settle(state, command, action)
     reason = f"rejected: {command.reason}" if command.reason else "rejected"
     return reply, effects + _dead_letter(state, meta, command, dead, reason)
 
 
-@applies(Release, ReleaseLater, weight=weight_of_settling)
+@handles(Release, ReleaseLater, weight=settle_weight)
 def release(state: State, meta: Meta, command: Release) -> tuple[Settled | Refused, list[Effect]]:
     delay_ms = command.delay_ms if isinstance(command, ReleaseLater) else 0
 
-    def on_held(queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        for piece in returned(state, meta, queue, pieces, lease_id, "released"):
-            _give_back(state, meta, queue, piece, delay_ms)
+    def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        for message_range in run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"):
+            _requeue(state, meta, queue, message_range, delay_ms)
         queue.released += slots.bit_count()
 
-    return _settle(state, command, on_held)
+    return _settle(state, command, action)
 
 
-def _give_back(state: State, meta: Meta, queue: QueueRecord, piece: Piece, delay_ms: int) -> None:
+def _requeue(state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, delay_ms: int) -> None:
     """Make messages ready whose lease has ended, after the delay."""
     due_ms = keys.after(meta.wall_ms, delay_ms)
     if due_ms > meta.wall_ms:
-        state.waiting.delay(queue, piece, due_ms)
+        state.waiting.delay(queue, message_range, due_ms)
     else:
-        state.waiting.return_leased(queue, piece)
+        state.waiting.requeue(queue, message_range)
 
 
-def returned(
+def run_requeue_hooks(
     state: State,
     meta: Meta,
     queue: QueueRecord,
-    pieces: list[Piece],
+    ranges: list[MessageRange],
     lease_id: int,
-    outcome: Outcome,
+    outcome: AttemptOutcome,
     reason: str = "",
-) -> list[Piece]:
+) -> list[MessageRange]:
     """Return the messages that become ready again after their lease. Features may have removed others.
 
     reason: why the work on them failed or was rejected, or ""."""
-    for feature in state.moments.features:
-        feature.tried(meta, queue, pieces, lease_id, outcome, reason)
+    for feature in state.hooks.features:
+        feature.on_attempt_end(meta, queue, ranges, lease_id, outcome, reason)
     failure = reason if outcome in ("failed", "expired") else None
-    for feature in state.moments.of[queue.number]:
-        pieces = feature.returned(meta, queue, pieces, failure)
-    return pieces
+    for feature in state.hooks.by_queue[queue.number]:
+        ranges = feature.before_requeue(meta, queue, ranges, failure)
+    return ranges
 
 
-def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[Piece], reason: str) -> list[Effect]:
+def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[MessageRange], reason: str) -> list[Effect]:
     """Dead-letter the messages that the command has ended the lease of."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None or not dead:
         return []
-    target = retries.target(state, meta, queue)
+    target = retries.dead_letter_queue(state, meta, queue)
     ready = 0 if target is None else target.leasable
     retries.dead_letter(state, meta, queue, dead, reason, target)
-    return [] if target is None else became_ready(state, target, ready)
+    return [] if target is None else ready_effects(state, target, ready)
 
 
-def _too_large(state: State, command: Nack | Reject) -> Refused | None:
+def _refuse_if_too_large(state: State, command: Nack | Reject) -> Refused | None:
     """Return a refusal if the command would dead-letter too many bytes. Rarely needs to read leases."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None or queue.bytes <= retries.MOVED_BYTES_MAX:
@@ -417,51 +453,53 @@ def dead_bytes(state: State, queue: QueueRecord, command: Nack | Reject) -> int:
     """Return the size of the messages that the command would dead-letter."""
     if queue.settings.dead_letter_queue is None:
         return 0
-    dies = retries.dies(queue) if isinstance(command, Nack) else None
+    is_last_failure = retries.last_failure_test(queue) if isinstance(command, Nack) else None
     held: dict[int, tuple[LeaseRecord, int]] = {}
-    for named in command.leases:
-        lease = find(state, queue, command.queue_number, named.lease_id)
+    for receipts in command.leases:
+        lease = find(state, queue, command.queue_number, receipts.lease_id)
         if lease is not None:
-            bits = bits_of(named.slots, lease.count) & ~decode_bits(lease.settled)
-            held[named.lease_id] = lease, bits | held.get(named.lease_id, (lease, 0))[1]
+            bits = bits_of(receipts.slots, lease.count) & ~decode_bits(lease.settled)
+            held[receipts.lease_id] = lease, bits | held.get(receipts.lease_id, (lease, 0))[1]
     size = 0
     for lease, bits in held.values():
-        pieces = held_pieces(state, queue.number, lease, bits)
-        size += sum(piece.bytes for piece in pieces if dies is None or dies(piece))
+        ranges = ranges_of_slots(state, queue.number, lease, bits)
+        size += sum(
+            message_range.bytes for message_range in ranges if is_last_failure is None or is_last_failure(message_range)
+        )
     return size
 
 
 def _settle(
-    state: State, command: Settle, on_held: OnHeld, *, acks: bool = False
+    state: State, command: Settle, action: SettleAction, *, acks: bool = False
 ) -> tuple[Settled | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
     ready = queue.leasable
-    results = [_settle_slots(state, queue, command.queue_number, named, on_held, acks) for named in command.leases]
+    results = [_settle_slots(state, queue, command.queue_number, receipts, action, acks) for receipts in command.leases]
     state.queues.mark_changed(queue)
-    return Settled(results), became_ready(state, queue, ready)
+    return Settled(results), ready_effects(state, queue, ready)
 
 
 def _settle_slots(
-    state: State, queue: QueueRecord, queue_number: int, named: Slots, on_held: OnHeld, acks: bool
+    state: State, queue: QueueRecord, queue_number: int, receipts: Slots, action: SettleAction, acks: bool
 ) -> bytes:
     """Return one result byte for each slot. A slot that is named twice gets the same result twice.
 
     acks: a slot that this lease has acked before gets DONE."""
-    lease = find(state, queue, queue_number, named.lease_id)
+    lease = find(state, queue, queue_number, receipts.lease_id)
     if lease is None:
-        return _GONE * len(named.slots)
-    slots = bits_of(named.slots, lease.count)
+        return _GONE * len(receipts.slots)
+    slots = bits_of(receipts.slots, lease.count)
     held = slots & ~decode_bits(lease.settled)
     done = held | decode_bits(lease.acked) if acks else held
     if held:
         if acks:
             lease.acked = encode_bits(done)
-        on_held(queue, take_back(state, queue, named.lease_id, lease, held), named.lease_id, held)
+        action(queue, end_slots(state, queue, receipts.lease_id, lease, held), receipts.lease_id, held)
         if not state.open_leases:
-            state.txn.put(keys.lease(queue.number, named.lease_id), records.encode(lease))
-    return _results(named.slots, lease.count, slots, done)
+            state.txn.put(keys.lease(queue.number, receipts.lease_id), records.encode(lease))
+    return _results(receipts.slots, lease.count, slots, done)
 
 
 def find(state: State, queue: QueueRecord, queue_number: int, lease_id: int) -> LeaseRecord | None:
@@ -492,72 +530,78 @@ def _results(slots: list[int], count: int, known: int, done: int) -> bytes:
     return bytes([DONE if 0 <= slot < count and done >> slot & 1 else GONE for slot in slots])
 
 
-def held_pieces(state: State, queue_number: int, lease: LeaseRecord, slots: int) -> list[Piece]:
+def ranges_of_slots(state: State, queue_number: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
     """Return the messages of these slots, which the lease must hold. Consecutive slots share a piece."""
-    if lease.count > 1 and len(lease.pieces) == lease.count:  # each slot has a piece of its own
-        return [piece for start, count in records.runs(slots) for piece in lease.pieces[start : start + count]]
-    pieces: list[Piece] = []
+    if lease.count > 1 and len(lease.ranges) == lease.count:  # each slot has a piece of its own
+        return [
+            message_range
+            for start, count in records.bit_runs(slots)
+            for message_range in lease.ranges[start : start + count]
+        ]
+    ranges: list[MessageRange] = []
     before = 0
-    for piece in lease.pieces:
-        found = slots >> before & ((1 << piece.count) - 1)
-        before += piece.count
+    for message_range in lease.ranges:
+        found = slots >> before & ((1 << message_range.count) - 1)
+        before += message_range.count
         if found:
-            for start, count in records.runs(found):
-                pieces.append(state.batches.cut(queue_number, piece, start, count))
+            for start, count in records.bit_runs(found):
+                ranges.append(state.blocks.subrange(queue_number, message_range, start, count))
             slots >>= before
             before = 0
             if not slots:
                 break
-    return pieces
+    return ranges
 
 
-def take_back(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecord, slots: int) -> list[Piece]:
+def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
     """End the lease of these slots, and return their messages. The caller must free them or make them wait."""
-    every = (1 << lease.count) - 1
-    pieces = lease.pieces if slots == every else held_pieces(state, queue.number, lease, slots)
-    for feature in state.moments.of[queue.number]:
-        feature.unleased(queue, pieces)
+    all_slots = (1 << lease.count) - 1
+    ranges = lease.ranges if slots == all_slots else ranges_of_slots(state, queue.number, lease, slots)
+    for feature in state.hooks.by_queue[queue.number]:
+        feature.on_lease_end(queue, ranges)
     queue.leased -= slots.bit_count()
     settled = decode_bits(lease.settled) | slots
     lease.settled = encode_bits(settled)
-    if settled == every:
-        lease.pieces = []
-        end(state, queue.number, lease_id, lease)
-    return pieces
+    if settled == all_slots:
+        lease.ranges = []
+        deactivate(state, queue.number, lease_id, lease)
+    return ranges
 
 
-def end(state: State, queue_number: int, lease_id: int, lease: LeaseRecord) -> None:
+def deactivate(state: State, queue_number: int, lease_id: int, lease: LeaseRecord) -> None:
     """Forget the worker of a lease that holds no message any more."""
     if type(lease) is WorkerLeaseRecord:
         lease.worker = ""
-        state.holders.ended.append((queue_number, lease_id))
+        state.active_leases.ended.append((queue_number, lease_id))
 
 
 # Extend
 
 
-def weight_of_extending(_state: State, command: Extend, at_once: int = 50) -> int:
-    return 1 + len(command.leases) + _count(command.leases) // at_once
+def extend_weight(_state: State, command: Extend, slots_per_unit: int = 50) -> int:
+    return 1 + len(command.leases) + _count_slots(command.leases) // slots_per_unit
 
 
-@applies(Extend, weight=weight_of_extending)
+@handles(Extend, weight=extend_weight)
 def extend(state: State, meta: Meta, command: Extend) -> tuple[Settled | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
     deadline_ms = keys.after(meta.lease_ms, lease_ms)
-    results = [_extend_slots(state, meta, queue, command.queue_number, named, deadline_ms) for named in command.leases]
+    results = [
+        _extend_slots(state, meta, queue, command.queue_number, receipts, deadline_ms) for receipts in command.leases
+    ]
     return Settled(results, keys.after(meta.wall_ms, lease_ms)), []
 
 
 def _extend_slots(
-    state: State, meta: Meta, queue: QueueRecord, queue_number: int, named: Slots, deadline_ms: int
+    state: State, meta: Meta, queue: QueueRecord, queue_number: int, receipts: Slots, deadline_ms: int
 ) -> bytes:
-    lease = find(state, queue, queue_number, named.lease_id)
+    lease = find(state, queue, queue_number, receipts.lease_id)
     if lease is None:
-        return _GONE * len(named.slots)
-    slots = bits_of(named.slots, lease.count)
+        return _GONE * len(receipts.slots)
+    slots = bits_of(receipts.slots, lease.count)
     settled = decode_bits(lease.settled)
     held = slots & ~settled
     if held:
@@ -568,17 +612,17 @@ def _extend_slots(
             moved &= ~bits
         if type(lease) is WorkerLeaseRecord:
             lease.seen_ms = meta.wall_ms
-        put_deadlines(state, keys.lease(queue.number, named.lease_id), lease, [*groups, (deadline_ms, moved)])
-    return _results(named.slots, lease.count, slots, held)
+        put_deadlines(state, keys.lease(queue.number, receipts.lease_id), lease, [*groups, (deadline_ms, moved)])
+    return _results(receipts.slots, lease.count, slots, held)
 
 
 def put_deadlines(state: State, key: bytes, lease: LeaseRecord, groups: list[tuple[int, int]]) -> None:
     """Store the lease with these deadlines."""
-    kept = sorted((ms, encode_bits(bits)) for ms, bits in groups if bits)
-    if len(kept) == 1:
-        kept = [(kept[0][0], b"")]
-    if kept[0][0] != lease.deadlines[0][0]:
+    deadlines = sorted((ms, encode_bits(bits)) for ms, bits in groups if bits)
+    if len(deadlines) == 1:
+        deadlines = [(deadlines[0][0], b"")]
+    if deadlines[0][0] != lease.deadlines[0][0]:
         state.deadlines.remove(lease.deadlines[0][0], key)
-        state.deadlines.add(kept[0][0], key)
-    lease.deadlines = kept
+        state.deadlines.add(deadlines[0][0], key)
+    lease.deadlines = deadlines
     state.txn.put(key, records.encode(lease))

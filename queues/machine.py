@@ -12,41 +12,41 @@ from __future__ import annotations
 from typing import Final
 
 from raftq.queues import dedup, expiry, reads
-from raftq.queues.command import HANDLERS, ROWS, Effect, QueueReady, Reply, unknown_version
+from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.features import partitions
 from raftq.queues.features.batches.batches import Batches
-from raftq.queues.features.expirations import Expirations
-from raftq.queues.features.held_ids import HeldIds
-from raftq.queues.features.id_skips import IdSkips
-from raftq.queues.features.limits.fair import Fair
-from raftq.queues.features.limits.groups import Groups
-from raftq.queues.features.limits.rates import Rates
-from raftq.queues.features.notes import QueueNotes
-from raftq.queues.features.options import Options
+from raftq.queues.features.groups.fair_queues import FairQueues
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.ids_after_restore import IdSkips
+from raftq.queues.features.message_history import MessageHistory
+from raftq.queues.features.message_ttl import MessageTtls
+from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.pauses import Pauses
+from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import ReplaceKeys
-from raftq.queues.features.results import Ended, Results
+from raftq.queues.features.results import CompletedRange, Results
 from raftq.queues.features.schedules.schedules import ScheduleRecord, Schedules
-from raftq.queues.features.stories import Stories
 from raftq.queues.features.tokens import Tokens
 from raftq.queues.features.topics.topics import Topics
-from raftq.queues.invariants import InvariantBroken, broken
+from raftq.queues.features.unique_jobs import UniqueJobs
+from raftq.queues.hooks import Feature
+from raftq.queues.invariants import InvariantBroken, raise_invariant_broken
 from raftq.queues.leases import Leased
-from raftq.queues.moments import Feature
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
-from raftq.queues.views import Delivery, View
+from raftq.queues.views.view import Delivery, View
 from raftq.replication.state_machine import Meta, Tables
 
 __all__ = ["InvariantBroken", "Machine"]
 
 #: All features, in the order in which they act. Groups say what can be leased before rates limit it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
-    *(Stories, Results, Batches, Expirations, HeldIds, ReplaceKeys, Groups, Rates),
-    Fair,
-    *(Options, QueueNotes, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
+    *(MessageHistory, Results, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
+    FairQueues,
+    *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
 )
 
 
@@ -56,9 +56,9 @@ class Machine:
         self._state = State(txn, version_max, FEATURES)
         if self.version > version_max:
             raise unknown_version(self.version, version_max)
-        self._moments = self._state.moments
-        self._schedules, self._results = self._state.of(Schedules), self._state.of(Results)
-        self._id_skips = self._state.of(IdSkips)
+        self._hooks = self._state.hooks
+        self._schedules, self._results = self._state.component(Schedules), self._state.component(Results)
+        self._id_skips = self._state.component(IdSkips)
         self._view = View(self._state)
         #: Index of the entry being applied.
         self._entry: int | None = None
@@ -76,40 +76,42 @@ class Machine:
         state = self._state
         if meta.index != self._entry:
             self._begin(meta)
-        handler = (partitions.handler(state, command) if state.names else None) or HANDLERS[type(command)]
+        handler = (partitions.handler(state, command) if state.partitioned else None) or HANDLERS[type(command)]
         request, key = getattr(command, "request", None), None
         if request is not None and (key := dedup.request_key(state, command)) is not None:
-            first = state.requests.find(key)
-            if first is not None and first.expires_ms > meta.wall_ms:
-                return dedup.repeated(first), []
+            cached = state.reply_cache.find(key)
+            if cached is not None and cached.expires_ms > meta.wall_ms:
+                return dedup.replay_reply(cached), []
         reply, effects = handler(state, meta, command)
-        if self._moments.unsettled:
-            self._moments.settle()
+        if self._hooks.pending_flush:
+            self._hooks.flush()
         if request is not None and reply.has_effect():
             key = key or dedup.request_key(state, command)  # the command may have created the queue
             if key is not None:
-                state.requests.keep(key, request.keep_ms, reply)
-        return reply, self._announced(meta, effects) if self._moments.unannounced else effects
+                state.reply_cache.put(key, request.keep_ms, reply)
+        return reply, self._run_after_command_hooks(meta, effects) if self._hooks.pending_after_command else effects
 
-    def _announced(self, meta: Meta, effects: list[Effect]) -> list[Effect]:
+    def _run_after_command_hooks(self, meta: Meta, effects: list[Effect]) -> list[Effect]:
         """Add the effects of what features have made ready."""
         queues: list[QueueRecord] = []
-        while self._moments.unannounced:  # one feature may give work to another
-            queues += self._moments.unannounced.pop().announce(meta)
+        while self._hooks.pending_after_command:  # one feature may give work to another
+            queues += self._hooks.pending_after_command.pop().after_command(meta)
         found = {effect.queue: effect for effect in effects}
         for queue in queues:
-            features, ready = self._moments.of[queue.number], queue.leasable
-            if not queue.settings.paused and all(feature.leasable(queue, 1) for feature in features):
+            features, ready = self._hooks.by_queue[queue.number], queue.leasable
+            if not queue.settings.paused and all(feature.leasable_count(queue, 1) for feature in features):
                 for feature in features:
-                    ready = feature.leasable(queue, ready)
+                    ready = feature.leasable_count(queue, ready)
                 found[queue.key] = QueueReady(queue.key, ready)
         return list(found.values())
 
     def _begin(self, meta: Meta) -> None:
-        self._state.leased = (0, [], [], None)
+        self._state.last_lease = (0, [], [], None)
         cluster = self._state.cluster
         if self._entry is not None or meta.index <= cluster.index:
-            broken(f"entry {meta.index} after {cluster.index}, which is {'ended' if self._entry is None else 'open'}")
+            raise_invariant_broken(
+                f"entry {meta.index} after {cluster.index}, which is {'ended' if self._entry is None else 'open'}"
+            )
         self._entry = cluster.index = meta.index
         cluster.lease_ms = meta.lease_ms
         cluster.wall_ms = meta.wall_ms
@@ -121,15 +123,15 @@ class Machine:
         if self._entry is None:
             return
         if self._entry != meta.index:
-            broken(f"entry {meta.index} ends while {self._entry} is open")
+            raise_invariant_broken(f"entry {meta.index} ends while {self._entry} is open")
         self._entry = None
         self._state.flush()
-        self._view.renew()
+        self._view.refresh()
 
-    def take_ended(self) -> list[Ended]:
+    def take_completed(self) -> list[CompletedRange]:
         """Return the messages that have ended since the last call, and whose end is kept."""
-        ended, self._results.ended = self._results.ended, []
-        return ended
+        completed, self._results.completed = self._results.completed, []
+        return completed
 
     def next_due(self) -> tuple[int | None, int | None]:
         """Return when `Expire` has work: the earliest deadline in lease time, and the earliest moment in wall time.
@@ -151,28 +153,32 @@ class Machine:
 
         None stands for a slot that the lease no longer holds, which happens only in a repeated reply.
         """
-        found = self._delivered(leased)
-        for feature in self._moments.of[leased.queue_number]:
-            feature.delivered(leased, found)
+        found = self._read_deliveries(leased)
+        for feature in self._hooks.by_queue[leased.queue_number]:
+            feature.before_delivery(leased, found)
         return found
 
-    def _delivered(self, leased: Leased) -> list[Delivery | None]:
+    def _read_deliveries(self, leased: Leased) -> list[Delivery | None]:
         state = self._state
-        lease_id, pieces, batches, reasons = state.leased
+        lease_id, ranges, blocks, reasons = state.last_lease
         if leased.repeated or leased.lease_id != lease_id:
-            return reads.still_held(state, leased)
+            return reads.deliveries_still_leased(state, leased)
         found: list[Delivery | None] = []
-        for at, (piece, batch) in enumerate(zip(pieces, batches, strict=True)):
-            noted: dict[int, str] = {}
-            if piece.failures:
-                noted = state.waiting.reasons.find_all(leased.queue_number, piece) if reasons is None else reasons[at]
-            batch = batch or state.batches.batch_of(leased.queue_number, piece)
-            found += reads.delivered(piece, batch, noted)
+        for offset, (message_range, block) in enumerate(zip(ranges, blocks, strict=True)):
+            stored_reasons: dict[int, str] = {}
+            if message_range.failures:
+                stored_reasons = (
+                    state.waiting.reasons.find_all(leased.queue_number, message_range)
+                    if reasons is None
+                    else reasons[offset]
+                )
+            block = block or state.blocks.block_of(leased.queue_number, message_range)
+            found += reads.deliveries_of_range(message_range, block, stored_reasons)
         return found
 
     def weight_of(self, command: Command) -> int:
         """Return the estimated work of applying the command after the entries so far."""
-        weight = ROWS[type(command)].weight
+        weight = HANDLER_SPECS[type(command)].weight
         return weight if isinstance(weight, int) else weight(self._state, command)
 
     def view(self) -> View:

@@ -15,25 +15,33 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import astuple
 
-from raftq.queues import dedup, keys, packing, records
-from raftq.queues.batches import Batch
-from raftq.queues.command import QueueCommand
+from raftq.queues import dedup, keys, message_format, records
+from raftq.queues.active_leases import ActiveLease, LeasedMessageInfo
+from raftq.queues.blocks import Block
+from raftq.queues.command_base import QueueCommand
+from raftq.queues.counters import COUNTS, TOTALS, counter_values
 from raftq.queues.enqueue import Enqueue
-from raftq.queues.holders import HeldMessage, Holder
 from raftq.queues.leases import Leased
-from raftq.queues.records import Head, LeaseRecord, Piece, Place, QueueRecord, QueueSettings, WorkerLeaseRecord
+from raftq.queues.records import (
+    Head,
+    LeaseRecord,
+    MessagePosition,
+    MessageRange,
+    QueueRecord,
+    QueueSettings,
+    WorkerLeaseRecord,
+)
 from raftq.queues.state import State
-from raftq.queues.tallies import COUNTS, TOTALS, counted
 
 #: Maximum number of leases that one call reads, and of their bytes. Most of them may be settled.
-LEASES_SEEN_MAX = 500
+LEASES_SCANNED_MAX = 500
 LEASES_BYTES_MAX = 128 * 1024
 #: A page ends early when its messages have this size.
 PAGE_BYTES_MAX = 256 * 1024
 #: A page of queues ends early when it has read this much to learn the age of messages.
 _AGES_BYTES_MAX = 8 * 1024 * 1024
 #: Up to this many consecutive messages are looked up one by one: a scan may have to read a whole batch to start.
-_LOOKED_UP_MAX = 32
+_POINT_LOOKUPS_MAX = 32
 
 MessageState = Literal["ready", "delayed", "leased"]
 #: Cursor after the newest message, for pages of messages in any state.
@@ -41,7 +49,7 @@ END = "end"
 #: (priority, number)
 Position = tuple[int, int]
 
-_COUNTED = COUNTS + TOTALS
+_COUNTER_NAMES = COUNTS + TOTALS
 
 
 class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
@@ -63,7 +71,7 @@ class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
     drops_result: bool = False
 
 
-class Peeked(NamedTuple):
+class PeekedMessage(NamedTuple):
     priority: int
     number: int
     #: 0 for a leased message whose lease was not found.
@@ -83,12 +91,12 @@ class Peeked(NamedTuple):
     leased_at_ms: int | None = None
 
 
-class Held(NamedTuple):
+class LeasedMessage(NamedTuple):
     """A leased message, with the lease that holds it and its slot there."""
 
     lease_id: int
     slot: int
-    message: Peeked
+    message: PeekedMessage
 
 
 class QueueInfo(msgspec.Struct):
@@ -122,7 +130,7 @@ class QueueInfo(msgspec.Struct):
     options: Mapping[str, int] = {}
 
 
-class Tally(NamedTuple):
+class QueueCounters(NamedTuple):
     """The counts of one queue."""
 
     key: str
@@ -133,92 +141,109 @@ class Tally(NamedTuple):
     created_index: int
 
 
-def still_held(state: State, leased: Leased) -> list[Delivery | None]:
+def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | None]:
     """Return the messages of an earlier lease by slot, None for those that it no longer holds."""
-    found: list[Delivery | None] = [None] * sum(taken.count for taken in leased.ranges)
+    found: list[Delivery | None] = [None] * sum(leased_range.count for leased_range in leased.ranges)
     value = state.txn.get(keys.lease(leased.queue_number, leased.lease_id))
     # The lease of a queue that was purged since may still be among the remains.
     if value is not None and state.queues.by_number(leased.queue_number) is not None:
-        for slot, piece, number in records.held(records.decode_lease(value)):
-            found[slot] = _delivery(state, leased.queue_number, piece, number)
+        for slot, message_range, number in records.unsettled_slots(records.decode_lease(value)):
+            found[slot] = _delivery(state, leased.queue_number, message_range, number)
     return found
 
 
-def _slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, Piece] | None:
+def _find_slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, MessageRange] | None:
     """Return the slot that holds the message, and its piece."""
     first = 0
-    for piece in lease.pieces:
-        if piece.first <= number < piece.first + piece.count and piece.priority == priority:
-            slot = first + number - piece.first
-            return None if records.decode_bits(lease.settled) >> slot & 1 else (slot, piece)
-        first += piece.count
+    for message_range in lease.ranges:
+        if (
+            message_range.first <= number < message_range.first + message_range.count
+            and message_range.priority == priority
+        ):
+            slot = first + number - message_range.first
+            return None if records.decode_bits(lease.settled) >> slot & 1 else (slot, message_range)
+        first += message_range.count
     return None
 
 
-def delivered(piece: Piece, batch: Batch, reasons: Mapping[int, str]) -> list[Delivery]:
+def deliveries_of_range(message_range: MessageRange, block: Block, reasons: Mapping[int, str]) -> list[Delivery]:
     """Return the messages of a leased piece.
 
     reasons: number of a message -> why it failed last."""
-    data = batch.messages(piece.first - piece.batch, piece.count)
-    numbers = range(piece.first, piece.first + piece.count)
-    alike = repeat(piece.deliveries), repeat(piece.failures), repeat(batch.enqueued_at_ms)
+    data = block.messages(message_range.first - message_range.block, message_range.count)
+    numbers = range(message_range.first, message_range.first + message_range.count)
+    shared_fields = repeat(message_range.deliveries), repeat(message_range.failures), repeat(block.enqueued_at_ms)
     if not reasons:
-        return list(map(Delivery, repeat(piece.priority), numbers, *alike, data))
-    return list(map(Delivery, repeat(piece.priority), numbers, *alike, data, map(reasons.get, numbers)))
+        return list(map(Delivery, repeat(message_range.priority), numbers, *shared_fields, data))
+    return list(map(Delivery, repeat(message_range.priority), numbers, *shared_fields, data, map(reasons.get, numbers)))
 
 
-def _delivery(state: State, queue: int, piece: Piece, number: int, batch: Batch | None = None) -> Delivery:
-    batch = batch or state.batches.batch_of(queue, piece)
-    [data] = batch.messages(number - piece.batch, 1)
-    reason = state.waiting.reasons.find(queue, piece.priority, number) if piece.failures else None
-    return Delivery(piece.priority, number, piece.deliveries, piece.failures, batch.enqueued_at_ms, data, reason)
+def _delivery(
+    state: State, queue: int, message_range: MessageRange, number: int, block: Block | None = None
+) -> Delivery:
+    block = block or state.blocks.block_of(queue, message_range)
+    [data] = block.messages(number - message_range.block, 1)
+    reason = state.waiting.reasons.find(queue, message_range.priority, number) if message_range.failures else None
+    return Delivery(
+        message_range.priority,
+        number,
+        message_range.deliveries,
+        message_range.failures,
+        block.enqueued_at_ms,
+        data,
+        reason,
+    )
 
 
-def _found(delivery: Delivery, state: MessageState, due_ms: int | None = None) -> Peeked:
+def _to_peeked(delivery: Delivery, state: MessageState, due_ms: int | None = None) -> PeekedMessage:
     *fields, reason, _progress, _batch, _drops_result = astuple(delivery)
-    reason = packing.extension_of(delivery.data).last_reason(delivery.failures, reason)
-    return Peeked._make((*fields, state, due_ms, None, reason, None, None))
+    reason = message_format.extension_of(delivery.data).last_reason(delivery.failures, reason)
+    return PeekedMessage._make((*fields, state, due_ms, None, reason, None, None))
 
 
-class Source:
+class WaitingRange:
     """A piece of waiting messages. Its batch is read with the first message that is wanted."""
 
-    __slots__ = ("_batch", "_due_ms", "_queue", "_tables", "piece", "state")
+    __slots__ = ("_block", "_due_ms", "_queue", "_tables", "message_range", "state")
 
     def __init__(
-        self, tables: State, queue: QueueRecord, piece: Piece, state: MessageState, due_ms: int | None
+        self, tables: State, queue: QueueRecord, message_range: MessageRange, state: MessageState, due_ms: int | None
     ) -> None:
         self._tables, self._queue, self._due_ms = tables, queue.number, due_ms
-        self.piece, self.state = piece, state
-        self._batch: Batch | None = None
+        self.message_range, self.state = message_range, state
+        self._block: Block | None = None
 
     @property
-    def batch(self) -> Batch:
-        if self._batch is None:
-            self._batch = self._tables.batches.batch_of(self._queue, self.piece)
-        return self._batch
+    def block(self) -> Block:
+        if self._block is None:
+            self._block = self._tables.blocks.block_of(self._queue, self.message_range)
+        return self._block
 
 
-class Waiting(NamedTuple):
+class WaitingMessage(NamedTuple):
     """A ready or delayed message that is not read yet."""
 
     number: int
-    source: Source
+    source: WaitingRange
 
     @property
     def priority(self) -> int:
-        return self.source.piece.priority
+        return self.source.message_range.priority
 
     @property
     def size(self) -> int:
         """Its size as packed."""
-        piece = self.source.piece
-        return piece.bytes if piece.count == 1 else self.source.batch.size(self.number - piece.batch, 1)
+        message_range = self.source.message_range
+        return (
+            message_range.bytes
+            if message_range.count == 1
+            else self.source.block.size(self.number - message_range.block, 1)
+        )
 
-    def read(self) -> Peeked:
+    def read(self) -> PeekedMessage:
         source = self.source
-        delivery = _delivery(source._tables, source._queue, source.piece, self.number, source.batch)
-        return _found(delivery, source.state, source._due_ms)
+        delivery = _delivery(source._tables, source._queue, source.message_range, self.number, source.block)
+        return _to_peeked(delivery, source.state, source._due_ms)
 
 
 class Reads:
@@ -230,11 +255,11 @@ class Reads:
         self._state = state
 
     def queue(self, key: str) -> QueueInfo | None:
-        found = [self._info(queue, self._oldest_ready_ms(queue)) for queue in self._of(key)]
-        name = self._state.names.get(key)
+        found = [self._info(queue, self._oldest_ready_ms(queue)) for queue in self._queue_records(key)]
+        name = self._state.partitioned.get(key)
         if not found or name is None:
             return found[0] if found else None
-        sums = {name: sum(getattr(info, name) for info in found) for name in _COUNTED}
+        sums = {name: sum(getattr(info, name) for info in found) for name in _COUNTER_NAMES}
         oldest_ms = min((info.oldest_ready_ms for info in found if info.oldest_ready_ms is not None), default=None)
         return msgspec.structs.replace(
             found[0],
@@ -246,10 +271,10 @@ class Reads:
             **sums,
         )
 
-    def _of(self, key: str) -> list[QueueRecord]:
+    def _queue_records(self, key: str) -> list[QueueRecord]:
         """Return the queue, or all partitions of the name. Empty if there is neither."""
-        name = self._state.names.get(key)
-        found = [self._state.queues.peek(one) for one in ([key] if name is None else name.queues)]
+        name = self._state.partitioned.get(key)
+        found = [self._state.queues.peek(item) for item in ([key] if name is None else name.queues)]
         return [queue for queue in found if queue is not None]
 
     def options(self, _key: str) -> Mapping[str, int]:
@@ -258,12 +283,12 @@ class Reads:
 
     def settings(self, key: str) -> QueueSettings | None:
         """Return the settings of the queue, without its counts."""
-        found = self._of(key)
+        found = self._queue_records(key)
         return found[0].settings if found else None
 
     def partitions(self, key: str) -> int | None:
         """Return the number of partitions, or None for a plain or unknown queue."""
-        name = self._state.names.get(key)
+        name = self._state.partitioned.get(key)
         return None if name is None else len(name.queues)
 
     def names(self, key: str) -> list[str]:
@@ -285,7 +310,7 @@ class Reads:
 
     def partition(self, key: str, number: int) -> str:
         """Return the partition with that queue number, or else its first partition. For a plain queue, return `key`."""
-        name, queue = self._state.names.get(key), self._state.queues.by_number(number)
+        name, queue = self._state.partitioned.get(key), self._state.queues.by_number(number)
         if name is None:
             return key
         return queue.key if queue is not None and queue.key in name.queues else name.queues[0]
@@ -304,10 +329,10 @@ class Reads:
         Without a namespace, the page has queues of all namespaces, sorted by key. `oldest` takes most of the time:
         without it, no message is read. With it, a page ends early if it had to read large ones.
         """
-        found, cursor = self._queues(namespace, prefix, limit, cursor, oldest)
+        found, cursor = self._queues_page(namespace, prefix, limit, cursor, oldest)
         return [self._info(queue, oldest_ms) for queue, oldest_ms in found], cursor
 
-    def tallies(
+    def counters_page(
         self,
         namespace: str | None,
         prefix: str = "",
@@ -315,47 +340,49 @@ class Reads:
         cursor: str | None = None,
         *,
         oldest: bool = True,
-    ) -> tuple[list[Tally], str | None]:
+    ) -> tuple[list[QueueCounters], str | None]:
         """Return the same page with only the counts."""
-        found, cursor = self._queues(namespace, prefix, limit, cursor, oldest)
-        return [Tally(queue.key, counted(queue), age, queue.created_index) for queue, age in found], cursor
+        found, cursor = self._queues_page(namespace, prefix, limit, cursor, oldest)
+        return [
+            QueueCounters(queue.key, counter_values(queue), age, queue.created_index) for queue, age in found
+        ], cursor
 
-    def tally(self, key: str) -> Tally | None:
+    def queue_counters(self, key: str) -> QueueCounters | None:
         """Return the counts of one queue, without its oldest message. None for an unknown queue."""
         queue = self._state.queues.peek(key)
-        return None if queue is None else Tally(key, counted(queue), None, queue.created_index)
+        return None if queue is None else QueueCounters(key, counter_values(queue), None, queue.created_index)
 
     def changes(self, since: int = 0) -> tuple[int, list[str] | None]:
         """Return the number of the last change of a queue, and the keys of the queues that changed after the change
         `since`. None instead of the keys: read all queues."""
         return self._state.queues.changes.since(since)
 
-    def _queues(
+    def _queues_page(
         self, namespace: str | None, prefix: str, limit: int, cursor: str | None, oldest: bool
     ) -> tuple[list[tuple[QueueRecord, int | None]], str | None]:
         """Return a page of queues, each with the time of its oldest ready message."""
-        inside = "" if namespace is None else f"{namespace}/"
-        low = keys.name(f"{inside}{prefix}")
+        namespace_prefix = "" if namespace is None else f"{namespace}/"
+        low = keys.name(f"{namespace_prefix}{prefix}")
         high = low + b"\xff"
         if cursor is not None:
-            low = max(low, keys.name(f"{inside}{cursor}") + b"\0")
+            low = max(low, keys.name(f"{namespace_prefix}{cursor}") + b"\0")
         found: list[tuple[QueueRecord, int | None]] = []
-        batches = self._state.batches
-        read_max = batches.read_bytes + _AGES_BYTES_MAX
+        blocks = self._state.blocks
+        read_max = blocks.read_bytes + _AGES_BYTES_MAX
         for _, value in self._state.txn.scan(low, high):
-            if len(found) >= limit or batches.read_bytes >= read_max:
-                return found, found[-1][0].key.removeprefix(inside) if found else cursor
-            queue = self._state.queues.peek_number(records.decode_name(value))
+            if len(found) >= limit or blocks.read_bytes >= read_max:
+                return found, found[-1][0].key.removeprefix(namespace_prefix) if found else cursor
+            queue = self._state.queues.peek_number(records.decode_int(value))
             assert queue is not None, value
             found.append((queue, self._oldest_ready_ms(queue) if oldest else None))
         return found, None
 
-    def counted(self, key: str) -> dict[str, int]:
+    def counter_values(self, key: str) -> dict[str, int]:
         """Return COUNTS and TOTALS of `tallies`. Raises KeyError for an unknown queue."""
-        found = self._of(key)
+        found = self._queue_records(key)
         if not found:
             raise KeyError(key)
-        return dict(zip(_COUNTED, map(sum, zip(*map(counted, found), strict=True)), strict=True))
+        return dict(zip(_COUNTER_NAMES, map(sum, zip(*map(counter_values, found), strict=True)), strict=True))
 
     def sums(self) -> dict[str, int]:
         """Return the number of `queues`, and COUNTS and TOTALS over all of them.
@@ -363,63 +390,63 @@ class Reads:
         From version 2 on, the totals include deleted queues.
         """
         cluster = self._state.cluster
-        return {"queues": cluster.queues} | dict(zip(_COUNTED, cluster.sums, strict=True))
+        return {"queues": cluster.queues} | dict(zip(_COUNTER_NAMES, cluster.sums, strict=True))
 
     def growth(self, key: str | None, window_ms: int, now_ms: int) -> tuple[dict[str, int], int]:
         """Return how much the TOTALS have grown in about the last `window_ms`, and the exact time in ms.
 
         `key` None stands for all queues. Raises KeyError for an unknown queue.
         """
-        queues: list[QueueRecord] | list[None] = [None] if key is None else self._of(key)
+        queues: list[QueueRecord] | list[None] = [None] if key is None else self._queue_records(key)
         if not queues:
             raise KeyError(key)
-        grown, took_ms = self._state.queues.tallies.growth(queues[0], window_ms, now_ms)
+        grown, elapsed_ms = self._state.queues.counters.growth(queues[0], window_ms, now_ms)
         for queue in queues[1:]:
-            more, _ = self._state.queues.tallies.growth(queue, window_ms, now_ms)
+            more, _ = self._state.queues.counters.growth(queue, window_ms, now_ms)
             grown = list(map(add, grown, more))
-        return dict(zip(TOTALS, grown, strict=True)), took_ms
+        return dict(zip(TOTALS, grown, strict=True)), elapsed_ms
 
-    def holders(self, key: str, limit: int, after: int = 0) -> list[Holder]:
+    def active_leases(self, key: str, limit: int, after: int = 0) -> list[ActiveLease]:
         """Return the leases of known workers that hold messages of the queue, the oldest first.
 
         A page is shorter if it had to read large messages. The next one begins `after` the last lease id, and the one
         after the last page is empty."""
-        found: list[Holder] = []
+        found: list[ActiveLease] = []
         size = 0
-        of_each = [self._state.holders.of_queue(queue, after) for queue in self._of(key)]
-        for holder, read_bytes in merge(*of_each, key=lambda one: one[0].lease_id):
-            found.append(holder)
+        per_queue = [self._state.active_leases.leases_of_queue(queue, after) for queue in self._queue_records(key)]
+        for active_lease, read_bytes in merge(*per_queue, key=lambda item: item[0].lease_id):
+            found.append(active_lease)
             size += read_bytes
             if len(found) >= limit or size >= PAGE_BYTES_MAX:
                 break
         return found
 
-    def all_holders(self, limit: int, after: tuple[int, int] = (0, 0)) -> list[tuple[str, Holder]]:
+    def all_active_leases(self, limit: int, after: tuple[int, int] = (0, 0)) -> list[tuple[str, ActiveLease]]:
         """Return the same leases of all queues in all namespaces, with the key of each queue.
 
         They are sorted by queue number and lease id. The next page begins `after` those of the last lease."""
-        found: list[tuple[str, Holder]] = []
+        found: list[tuple[str, ActiveLease]] = []
         size, (number, lease_id) = 0, after
         while True:
             if number and (queue := self._state.queues.peek_number(number)) is not None:
-                for holder, read_bytes in self._state.holders.of_queue(queue, lease_id):
-                    found.append((queue.key, holder))
+                for active_lease, read_bytes in self._state.active_leases.leases_of_queue(queue, lease_id):
+                    found.append((queue.key, active_lease))
                     size += read_bytes
                     if len(found) >= limit or size >= PAGE_BYTES_MAX:
                         return found
-            following = self._state.holders.next_queue(number)
+            following = self._state.active_leases.next_queue(number)
             if following is None:
                 return found
             number, lease_id = following, 0
 
-    def held_messages(self, key: str, limit: int, after: tuple[int, int] = (0, -1)) -> list[HeldMessage]:
+    def leased_message_infos(self, key: str, limit: int, after: tuple[int, int] = (0, -1)) -> list[LeasedMessageInfo]:
         """Return the messages that these leases of a queue hold, the oldest lease first.
 
         The next page begins `after` the lease id and the slot of the last message. It is empty after the last page."""
-        found: list[HeldMessage] = []
+        found: list[LeasedMessageInfo] = []
         queue, size = self._state.queues.peek(key), 0
         if queue is not None:
-            for message, read_bytes in self._state.holders.messages(queue, after[0], after[1] + 1):
+            for message, read_bytes in self._state.active_leases.messages(queue, after[0], after[1] + 1):
                 found.append(message)
                 size += read_bytes
                 if len(found) >= limit or size >= PAGE_BYTES_MAX:
@@ -433,7 +460,7 @@ class Reads:
         limit: int,
         cursor: str | None = None,
         bytes_max: int = PAGE_BYTES_MAX,
-    ) -> tuple[list[Peeked], str | None]:
+    ) -> tuple[list[PeekedMessage], str | None]:
         """Return a page of messages in that state, without leasing them, and the cursor of the next page.
 
         Ready and delayed messages are sorted by place, leased ones by lease. A page ends once it has `bytes_max`, and a
@@ -448,19 +475,19 @@ class Reads:
             return self._any_page(queue, limit, cursor, bytes_max)
         if state == "leased":
             held, cursor = self.leased(key, limit, cursor)
-            return [one.message for one in held], cursor
-        priority, number = _parsed(cursor, (keys.PRIORITY_MAX, 0))
+            return [item.message for item in held], cursor
+        priority, number = _parse_cursor(cursor, (keys.PRIORITY_MAX, 0))
         if priority > keys.PRIORITY_MAX:
             raise ValueError(f"invalid cursor: {cursor}")
         messages = self._delayed if state == "delayed" else self._ready
-        return _some(messages(queue, priority, number), limit, bytes_max)
+        return _page(messages(queue, priority, number), limit, bytes_max)
 
-    def leased(self, key: str, limit: int, cursor: str | None = None) -> tuple[list[Held], str | None]:
+    def leased(self, key: str, limit: int, cursor: str | None = None) -> tuple[list[LeasedMessage], str | None]:
         """Return the same page of leased messages as `peek`, each with its lease. Raises like `peek`."""
         queue = self._state.queues.get(key)
         if queue is None:
             raise KeyError(key)
-        return self._leased_page(queue, limit, *_parsed(cursor, (0, 0)))
+        return self._leased_page(queue, limit, *_parse_cursor(cursor, (0, 0)))
 
     @property
     def last_lease(self) -> int:
@@ -469,23 +496,23 @@ class Reads:
 
     def _ids_number(self, key: str) -> int | None:
         """Return the number under which the requests of the queue are stored."""
-        queues, name = self._of(key), self._state.names.get(key)
+        queues, name = self._queue_records(key), self._state.partitioned.get(key)
         if not queues:
             return None
         return queues[0].ids_number if name is None else name.number
 
-    def knows(self, command: QueueCommand) -> bool:
+    def has_cached_reply(self, command: QueueCommand) -> bool:
         """Return whether the first reply to the request of the command is kept. It may have expired."""
         key = dedup.request_key(self._state, command)
-        return key is not None and self._state.requests.find(key) is not None
+        return key is not None and self._state.reply_cache.find(key) is not None
 
-    def enqueued_before_ms(self, command: Enqueue, place: tuple[int, int, int], dedup_id: str | None) -> int | None:
+    def enqueued_before_ms(self, command: Enqueue, position: tuple[int, int, int], dedup_id: str | None) -> int | None:
         """Return the wall time at which an earlier command enqueued a message that this one would enqueue again.
 
         A message that is gone has its time in the record of its dedup id, or of the request. None if that is gone too.
         place: the number of the message's queue, its priority and its number."""
-        queue = self._state.queues.peek_number(place[0])
-        found = None if queue is None else self.message(queue.key, *place[1:])
+        queue = self._state.queues.peek_number(position[0])
+        found = None if queue is None else self.message(queue.key, *position[1:])
         if found is not None:
             return found.enqueued_at_ms
         number, settings = self._ids_number(command.queue), self.settings(command.queue)
@@ -496,16 +523,16 @@ class Reads:
             return None if value is None else dedup.decode_dedup(value).expires_ms - settings.dedup_window_ms
         if command.request is None:
             return None
-        first = self._state.requests.find(keys.request(number, Enqueue.request_tag(), command.request.id))
+        first = self._state.reply_cache.find(keys.request(number, Enqueue.request_tag(), command.request.id))
         return None if first is None else first.expires_ms - command.request.keep_ms
 
-    def message(self, key: str, priority: int, number: int) -> Peeked | None:
+    def message(self, key: str, priority: int, number: int) -> PeekedMessage | None:
         """Return one live message, or None."""
         return self.search(key, priority, number)[0]
 
     def search(
         self, key: str, priority: int, number: int, below: int = keys.NUMBER_MAX
-    ) -> tuple[Peeked | None, int | None]:
+    ) -> tuple[PeekedMessage | None, int | None]:
         """Return one live message, or None.
 
         If it may be held by an older lease than one call reads, also return the id of the last lease read: then search
@@ -517,40 +544,40 @@ class Reads:
         found = self.waiting(queue, priority, number)
         return (found.read(), None) if found is not None else self._leased_message(queue, priority, number, below)
 
-    def lives(self, place: Place) -> bool:
+    def is_live(self, position: MessagePosition) -> bool:
         """Return whether the message is in its queue."""
-        return self.key_of(place[0]) is not None and self._state.batches.find_live(*place) is not None
+        return self.key_of(position[0]) is not None and self._state.blocks.find_live(*position) is not None
 
-    def state_of(self, place: Place) -> MessageState | None:
+    def state_of(self, position: MessagePosition) -> MessageState | None:
         """Return the state of a message without reading it. None: it is not in its queue."""
-        queue = self._state.queues.by_number(place[0])
-        if queue is None or not self.lives(place):
+        queue = self._state.queues.by_number(position[0])
+        if queue is None or not self.is_live(position):
             return None
-        found = self.waiting(queue, *place[1:])
+        found = self.waiting(queue, *position[1:])
         return "leased" if found is None else found.source.state
 
-    def record_bytes(self, place: Place) -> int:
+    def record_bytes(self, position: MessagePosition) -> int:
         """Return the size of the record that holds the message, or 0 if there is none."""
-        piece = None if self.key_of(place[0]) is None else self._state.batches.find_live(*place)
-        return 0 if piece is None else piece.bytes
+        message_range = None if self.key_of(position[0]) is None else self._state.blocks.find_live(*position)
+        return 0 if message_range is None else message_range.bytes
 
-    def waiting(self, queue: QueueRecord, priority: int, number: int) -> Waiting | None:
+    def waiting(self, queue: QueueRecord, priority: int, number: int) -> WaitingMessage | None:
         """Return one ready or delayed message, or None."""
         found = self._ready_message(queue, priority, number)
         found = found or next(self._delayed(queue, priority, number, priority), None)
         return found if found is not None and found.number == number else None
 
-    def _ready_message(self, queue: QueueRecord, priority: int, number: int) -> Waiting | None:
+    def _ready_message(self, queue: QueueRecord, priority: int, number: int) -> WaitingMessage | None:
         """Return one ready message, or None. The cost does not depend on the messages around it."""
         head = next((head for head in queue.heads if head.priority == priority), None)
         if head is None:
             return None
-        for feature in self._state.moments.of[queue.number]:
-            if (piece := feature.kept_piece(queue, priority, number)) is not None:
-                return Waiting(number, Source(self._state, queue, piece, "ready", None))
+        for feature in self._state.hooks.by_queue[queue.number]:
+            if (message_range := feature.find_ready_range(queue, priority, number)) is not None:
+                return WaitingMessage(number, WaitingRange(self._state, queue, message_range, "ready", None))
         found = next(self._returned(queue, head, number), None) if head.returned else None
-        if (found is None or found.number != number) and head.beyond and number >= head.number:
-            found = next(self._beyond(queue, head, number), None)
+        if (found is None or found.number != number) and head.unread and number >= head.number:
+            found = next(self._in_main_list(queue, head, number), None)
         return found if found is not None and found.number == number else None
 
     def _info(self, queue: QueueRecord, oldest_ready_ms: int | None) -> QueueInfo:
@@ -589,181 +616,213 @@ class Reads:
             return None
         indexed = [self._state.waiting.ages.oldest(queue.number, head.priority) for head in queue.heads]
         starts = [oldest.start_ms for oldest in indexed if oldest is not None]
-        if firsts := [first for head in queue.heads for first in self._firsts(queue, head)]:
-            starts.append(self._state.batches.measures(min(firsts)[1]).enqueued_at_ms)
+        if firsts := [first for head in queue.heads for first in self._first_undelayed(queue, head)]:
+            starts.append(self._state.blocks.stats(min(firsts)[1]).enqueued_at_ms)
         return min(starts)
 
-    def _firsts(self, queue: QueueRecord, head: Head) -> Iterator[tuple[int, bytes]]:
+    def _first_undelayed(self, queue: QueueRecord, head: Head) -> Iterator[tuple[int, bytes]]:
         """Yield (number, key of its batch) of the first ready message in each place, unless it had a delay."""
         waiting = self._state.waiting
-        for piece in [next(some, None) for some in waiting.ready.out_of_line(queue, head)]:
-            if piece is not None and not waiting.ages.was_delayed(queue.number, piece):
-                yield piece.first, self._state.batches.key_of(queue.number, piece)
-        if head.beyond:
-            low = keys.place(keys.BATCH, queue.number, head.priority, head.batch)
-            key = next(self._state.txn.keys(low, keys.line(keys.BATCH, queue.number, head.priority)[1]))
-            yield max(keys.place_of(key)[1], head.number), key
+        for message_range in [next(source, None) for source in waiting.ready.outside_main_list(queue, head)]:
+            if message_range is not None and not waiting.ages.was_delayed(queue.number, message_range):
+                yield message_range.first, self._state.blocks.key_of(queue.number, message_range)
+        if head.unread:
+            low = keys.position_key(keys.BLOCK, queue.number, head.priority, head.block)
+            key = next(self._state.txn.keys(low, keys.priority_bounds(keys.BLOCK, queue.number, head.priority)[1]))
+            yield max(keys.position_of(key)[1], head.number), key
 
-    def _ready(self, queue: QueueRecord, priority: int, number: int) -> Iterator[Waiting]:
+    def _ready(self, queue: QueueRecord, priority: int, number: int) -> Iterator[WaitingMessage]:
         """Yield ready messages from that place on, in order of delivery."""
         for head in queue.heads:
             if head.priority <= priority:
-                yield from self._ready_of(queue, head, number if head.priority == priority else 0)
+                yield from self._ready_of_priority(queue, head, number if head.priority == priority else 0)
 
-    def ready_below(self, queue: QueueRecord, priority: int, number: int, number_max: int) -> Iterator[Peeked]:
+    def ready_below(self, queue: QueueRecord, priority: int, number: int, number_max: int) -> Iterator[PeekedMessage]:
         """Yield ready messages with numbers below `number_max`, from that place on, in order of delivery."""
-        for one in [head.priority for head in queue.heads if head.priority <= priority]:
-            for message in self.ready_between(queue, one, number if one == priority else 0, number_max):
+        for item in [head.priority for head in queue.heads if head.priority <= priority]:
+            for message in self.ready_between(queue, item, number if item == priority else 0, number_max):
                 yield message.read()
 
-    def ready_between(self, queue: QueueRecord, priority: int, number: int, number_max: int) -> Iterator[Waiting]:
+    def ready_between(
+        self, queue: QueueRecord, priority: int, number: int, number_max: int
+    ) -> Iterator[WaitingMessage]:
         """Yield the ready messages of one priority with numbers from `number` on, and below `number_max`."""
-        if number_max - number <= _LOOKED_UP_MAX:
-            yield from filter(None, (self._ready_message(queue, priority, one) for one in range(number, number_max)))
+        if number_max - number <= _POINT_LOOKUPS_MAX:
+            yield from filter(None, (self._ready_message(queue, priority, item) for item in range(number, number_max)))
             return
         for head in queue.heads:
             if head.priority == priority:
-                yield from takewhile(lambda one: one.number < number_max, self._ready_of(queue, head, number))
+                yield from takewhile(
+                    lambda item: item.number < number_max, self._ready_of_priority(queue, head, number)
+                )
 
-    def _ready_of(self, queue: QueueRecord, head: Head, number: int) -> Iterator[Waiting]:
-        return merge(*self._out_of_line(queue, head, number), self._beyond(queue, head, number), key=itemgetter(0))
+    def _ready_of_priority(self, queue: QueueRecord, head: Head, number: int) -> Iterator[WaitingMessage]:
+        return merge(
+            *self._outside_main_list(queue, head, number), self._in_main_list(queue, head, number), key=itemgetter(0)
+        )
 
-    def _out_of_line(self, queue: QueueRecord, head: Head, number: int) -> list[Iterator[Waiting]]:
+    def _outside_main_list(self, queue: QueueRecord, head: Head, number: int) -> list[Iterator[WaitingMessage]]:
         """Return the ready messages that are not in line from the head on."""
-        kept = [feature.kept(queue, head.priority, number) for feature in self._state.moments.of[queue.number]]
-        return [self._returned(queue, head, number), *[self._kept(queue, pieces, number) for pieces in kept]]
+        owned = [
+            feature.ready_ranges(queue, head.priority, number) for feature in self._state.hooks.by_queue[queue.number]
+        ]
+        return [
+            self._returned(queue, head, number),
+            *[self._owned_by_feature(queue, ranges, number) for ranges in owned],
+        ]
 
-    def _returned(self, queue: QueueRecord, head: Head, number: int) -> Iterator[Waiting]:
-        low, high = keys.line(keys.RETURNED, queue.number, head.priority)
-        for _, value in self._state.txn.scan(self._floor(low, number), high):
-            yield from self._messages(queue, records.decode_piece(value), number, "ready")
+    def _returned(self, queue: QueueRecord, head: Head, number: int) -> Iterator[WaitingMessage]:
+        low, high = keys.priority_bounds(keys.RETURNED, queue.number, head.priority)
+        for _, value in self._state.txn.scan(self._scan_start(low, number), high):
+            yield from self._messages(queue, records.decode_range(value), number, "ready")
 
-    def _kept(self, queue: QueueRecord, pieces: Iterator[Piece], number: int) -> Iterator[Waiting]:
-        for piece in pieces:
-            yield from self._messages(queue, piece, number, "ready")
+    def _owned_by_feature(
+        self, queue: QueueRecord, ranges: Iterator[MessageRange], number: int
+    ) -> Iterator[WaitingMessage]:
+        for message_range in ranges:
+            yield from self._messages(queue, message_range, number, "ready")
 
-    def _beyond(self, queue: QueueRecord, head: Head, number: int) -> Iterator[Waiting]:
-        low, high = keys.line(keys.BATCH, queue.number, head.priority)
+    def _in_main_list(self, queue: QueueRecord, head: Head, number: int) -> Iterator[WaitingMessage]:
+        low, high = keys.priority_bounds(keys.BLOCK, queue.number, head.priority)
         number = max(number, head.number)
-        for key in self._state.txn.keys(self._floor(low, number), high):
-            yield from self._messages(queue, self._state.batches.whole(key), number, "ready")
+        for key in self._state.txn.keys(self._scan_start(low, number), high):
+            yield from self._messages(queue, self._state.blocks.full_range(key), number, "ready")
 
-    def _delayed(self, queue: QueueRecord, priority: int, number: int, last_priority: int = 0) -> Iterator[Waiting]:
+    def _delayed(
+        self, queue: QueueRecord, priority: int, number: int, last_priority: int = 0
+    ) -> Iterator[WaitingMessage]:
         """Yield delayed messages from that place on, sorted by place."""
-        (low, _), (_, high) = (keys.line(keys.DUE, queue.number, one) for one in (priority, last_priority))
-        for key, value in self._state.txn.scan(self._floor(low, number), high):
-            due = records.decode_due(value)
-            low_number = number if keys.place_of(key)[0] == priority else 0
-            yield from self._messages(queue, due.piece, low_number, "delayed", due.due_ms)
+        (low, _), (_, high) = (
+            keys.priority_bounds(keys.DELAYED, queue.number, item) for item in (priority, last_priority)
+        )
+        for key, value in self._state.txn.scan(self._scan_start(low, number), high):
+            due = records.decode_delayed(value)
+            low_number = number if keys.position_of(key)[0] == priority else 0
+            yield from self._messages(queue, due.message_range, low_number, "delayed", due.due_ms)
 
-    def _floor(self, low: bytes, number: int) -> bytes:
+    def _scan_start(self, low: bytes, number: int) -> bytes:
         """Return where to start a scan, so that it includes the piece or batch that contains `number`."""
-        place = low[:-8] + number.to_bytes(8, "big")
-        return next(iter(self._state.txn.keys(low, place, reverse=True)), place)
+        position = low[:-8] + number.to_bytes(8, "big")
+        return next(iter(self._state.txn.keys(low, position, reverse=True)), position)
 
     def _messages(
-        self, queue: QueueRecord, piece: Piece, low_number: int, state: MessageState, due_ms: int | None = None
-    ) -> Iterator[Waiting]:
+        self,
+        queue: QueueRecord,
+        message_range: MessageRange,
+        low_number: int,
+        state: MessageState,
+        due_ms: int | None = None,
+    ) -> Iterator[WaitingMessage]:
         """Yield the messages of the piece with numbers from `low_number` on."""
-        source = Source(self._state, queue, piece, state, due_ms)
-        return map(Waiting, range(max(piece.first, low_number), piece.first + piece.count), repeat(source))
+        source = WaitingRange(self._state, queue, message_range, state, due_ms)
+        return map(
+            WaitingMessage,
+            range(max(message_range.first, low_number), message_range.first + message_range.count),
+            repeat(source),
+        )
 
-    def _any_page(self, queue: QueueRecord, limit: int, cursor: str | None, bytes_max: int) -> tuple[list[Peeked], str]:
+    def _any_page(
+        self, queue: QueueRecord, limit: int, cursor: str | None, bytes_max: int
+    ) -> tuple[list[PeekedMessage], str]:
         """Return a page of messages in any state.
 
         The cursor is the queue's number, which a purge changes, and a message's.
         """
-        found: list[Peeked] = []
+        found: list[PeekedMessage] = []
         size = 0
         if cursor != END:
-            of, number = _parsed(cursor, (0, 0))
-            for message in self._any(queue, number if of == queue.number else 0):
+            queue_number, number = _parse_cursor(cursor, (0, 0))
+            for message in self._live_messages(queue, number if queue_number == queue.number else 0):
                 found.append(message)
                 size += len(message.data)
                 if len(found) >= limit or size >= bytes_max:  # without reading the next one: it may be large
                     return found, f"{queue.number}-{message.number + 1}"
         return found, f"{queue.number}-{queue.next_number}"
 
-    def _any(self, queue: QueueRecord, number: int) -> Iterator[Peeked]:
+    def _live_messages(self, queue: QueueRecord, number: int) -> Iterator[PeekedMessage]:
         """Yield all live messages from that number on.
 
         A message is leased if it is neither ready nor delayed.
         """
-        priorities = sorted(self._state.batches.priorities(queue.number))
+        priorities = sorted(self._state.blocks.priorities(queue.number))
         heads = {head.priority: head.number for head in queue.heads}
-        waiting = [messages for head in queue.heads for messages in self._out_of_line(queue, head, number)]
+        waiting = [messages for head in queue.heads for messages in self._outside_main_list(queue, head, number)]
         waiting += [self._delayed(queue, priority, number, priority) for priority in priorities]
         unread = merge(*waiting, key=itemgetter(0))
         found = next(unread, None)
-        for live, piece in self._state.batches.live_from(queue.number, priorities, number):
+        for live, message_range in self._state.blocks.live_from(queue.number, priorities, number):
             if found is not None and found.number == live:
                 yield found.read()
                 found = next(unread, None)
-            elif not piece.aside and live >= heads.get(piece.priority, keys.NUMBER_MAX):
-                yield _found(_delivery(self._state, queue.number, piece, live), "ready")
+            elif not message_range.in_side_table and live >= heads.get(message_range.priority, keys.NUMBER_MAX):
+                yield _to_peeked(_delivery(self._state, queue.number, message_range, live), "ready")
             else:
-                yield self._leased_by_any(queue, piece, live)
+                yield self._leased_without_lease(queue, message_range, live)
 
     def _leased_page(
         self, queue: QueueRecord, limit: int, first_lease: int, first_slot: int
-    ) -> tuple[list[Held], str | None]:
-        found: list[Held] = []
-        low, high = keys.lease(queue.number, first_lease), keys.of_queue(keys.LEASE, queue.number + 1)
+    ) -> tuple[list[LeasedMessage], str | None]:
+        found: list[LeasedMessage] = []
+        low, high = keys.lease(queue.number, first_lease), keys.queue_prefix(keys.LEASE, queue.number + 1)
         seen = size = 0
         for key, value in self._state.txn.scan(low, high):
             lease_id = keys.lease_of(key)
-            if seen >= LEASES_SEEN_MAX or size > LEASES_BYTES_MAX:
+            if seen >= LEASES_SCANNED_MAX or size > LEASES_BYTES_MAX:
                 return found, f"{lease_id}-0"
             seen += 1
             size += len(value)
             lease = records.decode_lease(value)
-            for slot, piece, number in records.held(lease):
+            for slot, message_range, number in records.unsettled_slots(lease):
                 if lease_id == first_lease and slot < first_slot:
                     continue
                 if len(found) >= limit:
                     return found, f"{lease_id}-{slot}"
-                found.append(Held(lease_id, slot, self._leased(queue, lease, slot, piece, number)))
+                found.append(LeasedMessage(lease_id, slot, self._leased(queue, lease, slot, message_range, number)))
         return found, None
 
     def _leased_message(
         self, queue: QueueRecord, priority: int, number: int, below: int
-    ) -> tuple[Peeked | None, int | None]:
+    ) -> tuple[PeekedMessage | None, int | None]:
         """Find a message that is neither ready nor delayed: it is leased, or gone."""
-        piece = self._state.batches.find_live(queue.number, priority, number)
-        if piece is None:
+        message_range = self._state.blocks.find_live(queue.number, priority, number)
+        if message_range is None:
             return None, None
-        unknown = self._leased_by_any(queue, piece, number)
-        low, high = keys.of_queue(keys.LEASE, queue.number), keys.lease(queue.number, below)
+        unknown = self._leased_without_lease(queue, message_range, number)
+        low, high = keys.queue_prefix(keys.LEASE, queue.number), keys.lease(queue.number, below)
         # The newest lease first, because one of the last leases probably holds the message.
         size = 0
         for seen, (key, value) in enumerate(self._state.txn.scan(low, high, reverse=True), 1):
             lease = records.decode_lease(value)
-            found = _slot(lease, priority, number)
+            found = _find_slot(lease, priority, number)
             if found is not None:
                 return self._leased(queue, lease, *found, number), None
             size += len(value)
-            if seen >= LEASES_SEEN_MAX or size > LEASES_BYTES_MAX:
+            if seen >= LEASES_SCANNED_MAX or size > LEASES_BYTES_MAX:
                 return unknown, keys.lease_of(key)
         return unknown, None
 
-    def _leased(self, queue: QueueRecord, lease: LeaseRecord, slot: int, piece: Piece, number: int) -> Peeked:
-        passes_ms = next(ms for ms, bits in records.deadlines(lease) if bits >> slot & 1)
-        deadline_ms = self._state.cluster.wall_ms + passes_ms - self._state.cluster.lease_ms
-        found = _found(_delivery(self._state, queue.number, piece, number), "leased")._replace(deadline_ms=deadline_ms)
+    def _leased(
+        self, queue: QueueRecord, lease: LeaseRecord, slot: int, message_range: MessageRange, number: int
+    ) -> PeekedMessage:
+        expires_ms = next(ms for ms, bits in records.deadlines(lease) if bits >> slot & 1)
+        deadline_ms = self._state.cluster.wall_ms + expires_ms - self._state.cluster.lease_ms
+        found = _to_peeked(_delivery(self._state, queue.number, message_range, number), "leased")._replace(
+            deadline_ms=deadline_ms
+        )
         if isinstance(lease, WorkerLeaseRecord):
             found = found._replace(worker=lease.worker, leased_at_ms=lease.since_ms)
         return found
 
-    def _leased_by_any(self, queue: QueueRecord, piece: Piece, number: int) -> Peeked:
+    def _leased_without_lease(self, queue: QueueRecord, message_range: MessageRange, number: int) -> PeekedMessage:
         """Return a leased message without its lease, which knows how often the message failed."""
-        found = _found(_delivery(self._state, queue.number, piece, number), "leased")
-        reason = self._state.waiting.reasons.find(queue.number, piece.priority, number)
+        found = _to_peeked(_delivery(self._state, queue.number, message_range, number), "leased")
+        reason = self._state.waiting.reasons.find(queue.number, message_range.priority, number)
         return found if reason is None else found._replace(nack_reason=reason)
 
 
-def _some(messages: Iterator[Waiting], limit: int, bytes_max: int) -> tuple[list[Peeked], str | None]:
+def _page(messages: Iterator[WaitingMessage], limit: int, bytes_max: int) -> tuple[list[PeekedMessage], str | None]:
     """Return up to `limit` messages, fewer if they are large, and the place of the message after them."""
-    found: list[Peeked] = []
+    found: list[PeekedMessage] = []
     size = 0
     for message in messages:
         if len(found) >= limit or size >= bytes_max:
@@ -773,14 +832,14 @@ def _some(messages: Iterator[Waiting], limit: int, bytes_max: int) -> tuple[list
     return found, None
 
 
-def _parsed(cursor: str | None, start: tuple[int, int]) -> tuple[int, int]:
+def _parse_cursor(cursor: str | None, start: tuple[int, int]) -> tuple[int, int]:
     """Return the two numbers of a cursor, or `start`. Raises ValueError."""
     if cursor is None:
         return start
     first, dash, second = cursor.partition("-")
     if not (dash and first.isascii() and first.isdigit() and second.isascii() and second.isdigit()):
         raise ValueError(f"invalid cursor: {cursor}")
-    place = int(first), int(second)
-    if max(place) >= keys.NUMBER_MAX:
+    position = int(first), int(second)
+    if max(position) >= keys.NUMBER_MAX:
         raise ValueError(f"invalid cursor: {cursor}")
-    return place
+    return position

@@ -89,9 +89,9 @@ class Head(msgspec.Struct, array_like=True, gc=False):
     priority: int
     number: int
     #: First number of the batch that contains `number`. Equal to `number` if the head is not within a batch.
-    batch: int
+    block: int
     #: Messages in line from the head on.
-    beyond: int = 0
+    unread: int = 0
     #: Messages in the table RETURNED.
     returned: int = 0
 
@@ -130,13 +130,13 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
     #: Messages that a redrive moved to another queue.
     redriven: int = 0
     #: Live messages with a replace key.
-    keyed: int = 0
+    with_replace_key: int = 0
     #: Ready messages that cannot be leased now, because their group key has reached its limit.
     blocked: int = 0
     #: Wall time of the next step that applies a changed `max_leased_per_group`, or None. Group keys from `regrouped` on
     #: are still to be done.
     regroup_due_ms: int | None = None
-    regrouped: Key = b""
+    regroup_cursor: Key = b""
 
     def __post_init__(self) -> None:
         """Records from before there were purges do not have `ids_number`."""
@@ -148,7 +148,7 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
         return self.ready - self.blocked
 
 
-class Piece(msgspec.Struct, array_like=True, gc=False):
+class MessageRange(msgspec.Struct, array_like=True, gc=False):
     """Live messages `first` to `first + count - 1` of ONE batch, which are in the same state and have equal counters.
 
     A piece knows the key and count of its batch and its own size. So a whole batch can be leased again, acked or nacked
@@ -157,9 +157,9 @@ class Piece(msgspec.Struct, array_like=True, gc=False):
 
     priority: int
     #: First number of the batch. The batch is in the table ASIDE or BATCH.
-    batch: int
-    aside: bool
-    batch_count: int
+    block: int
+    in_side_table: bool
+    block_count: int
     first: int
     count: int
     bytes: int
@@ -168,10 +168,10 @@ class Piece(msgspec.Struct, array_like=True, gc=False):
     failures: int
 
 
-class Due(msgspec.Struct, array_like=True, gc=False):
+class DelayedRange(msgspec.Struct, array_like=True, gc=False):
     #: Wall time.
     due_ms: int
-    piece: Piece
+    message_range: MessageRange
 
 
 class LeaseRecord(msgspec.Struct, array_like=True, gc=False):
@@ -179,7 +179,7 @@ class LeaseRecord(msgspec.Struct, array_like=True, gc=False):
 
     count: int
     #: In the order of the slots. Empty when every slot is settled.
-    pieces: list[Piece]
+    ranges: list[MessageRange]
     #: (deadline in lease time, its slots), the earliest first; DEADLINE has that one. Every slot is in one of them.
     #: Usually there is one for all slots, with an empty bitmap. Extending only some slots creates more.
     deadlines: list[tuple[int, bytes]]
@@ -201,20 +201,20 @@ class WorkerLeaseRecord(LeaseRecord, array_like=True, gc=False):
 
 
 #: A message: the number of its queue, its priority and its number.
-Place = tuple[int, int, int]
+MessagePosition = tuple[int, int, int]
 
 
 encode = msgspec.msgpack.Encoder().encode
 decode_cluster = msgspec.msgpack.Decoder(Cluster).decode
 decode_queue = msgspec.msgpack.Decoder(QueueRecord).decode
-decode_piece = msgspec.msgpack.Decoder(Piece).decode
-decode_due = msgspec.msgpack.Decoder(Due).decode
+decode_range = msgspec.msgpack.Decoder(MessageRange).decode
+decode_delayed = msgspec.msgpack.Decoder(DelayedRange).decode
 _decode_lease = msgspec.msgpack.Decoder(LeaseRecord).decode
 _decode_worker_lease = msgspec.msgpack.Decoder(WorkerLeaseRecord).decode
-decode_name = msgspec.msgpack.Decoder(int).decode
+decode_int = msgspec.msgpack.Decoder(int).decode
 
 #: Value in tables that need only keys.
-NOTHING = b""
+EMPTY = b""
 #: Value in DELETED: keep the dedup ids and requests that are stored under this number.
 KEEP_IDS = b"\1"
 
@@ -244,7 +244,7 @@ def encode_bits(bits: int) -> bytes:
     return bits.to_bytes((bits.bit_length() + 7) // 8, "little")
 
 
-def runs(bits: int) -> Iterator[tuple[int, int]]:
+def bit_runs(bits: int) -> Iterator[tuple[int, int]]:
     """Yield (first, count) for each run of set bits."""
     base = 0
     while bits:
@@ -263,13 +263,13 @@ def deadlines(lease: LeaseRecord) -> list[tuple[int, int]]:
     return [(ms, decode_bits(bits)) for ms, bits in lease.deadlines]
 
 
-def held(lease: LeaseRecord, slots: int = -1) -> Iterator[tuple[int, Piece, int]]:
+def unsettled_slots(lease: LeaseRecord, slots: int = -1) -> Iterator[tuple[int, MessageRange, int]]:
     """Yield (slot, its piece, number of its message) for each of these slots (a bitmap) that the lease holds."""
-    left = (1 << lease.count) - 1 & slots & ~decode_bits(lease.settled)
+    remaining = (1 << lease.count) - 1 & slots & ~decode_bits(lease.settled)
     first = 0
-    for piece in lease.pieces:
-        for start, count in runs(left & ((1 << piece.count) - 1)):
-            for at in range(start, start + count):
-                yield first + at, piece, piece.first + at
-        left >>= piece.count
-        first += piece.count
+    for message_range in lease.ranges:
+        for start, count in bit_runs(remaining & ((1 << message_range.count) - 1)):
+            for offset in range(start, start + count):
+                yield first + offset, message_range, message_range.first + offset
+        remaining >>= message_range.count
+        first += message_range.count

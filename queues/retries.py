@@ -14,11 +14,11 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from raftq.queues import enqueue, packing
-from raftq.queues.command import Refused
-from raftq.queues.moments import Follow
-from raftq.queues.packing import DeadLetter
-from raftq.queues.records import Backoff, Piece, QueueRecord, QueueSettings
+from raftq.queues import enqueue, message_format
+from raftq.queues.command_base import Refused
+from raftq.queues.hooks import MoveCallback
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.records import Backoff, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -26,40 +26,40 @@ from raftq.replication.state_machine import Meta
 #: a step may exceed it.
 MOVED_BYTES_MAX = 16 * 1024 * 1024
 #: A backoff stops growing after this many failures, whatever its maximum.
-GROWN_MAX = 1_000
+BACKOFF_STEPS_MAX = 1_000
 
 
-class Letter(NamedTuple):
+class MovedMessage(NamedTuple):
     """A message on its way to another queue."""
 
     priority: int
     #: The packed message.
     data: bytes
     #: Features that follow the message there.
-    followers: list[Follow]
+    callbacks: list[MoveCallback]
 
 
 #: Tells whether a piece's next failure is its last.
-Dies = Callable[[Piece], bool]
+LastFailureTest = Callable[[MessageRange], bool]
 
 
-def dies(queue: QueueRecord) -> Dies | None:
+def last_failure_test(queue: QueueRecord) -> LastFailureTest | None:
     """Return a test for pieces whose next failure is their last, or None if the queue has no limit of failures."""
-    most = queue.settings.failures_max()
-    return None if most is None else lambda piece: piece.failures + 1 >= most
+    maximum = queue.settings.failures_max()
+    return None if maximum is None else lambda message_range: message_range.failures + 1 >= maximum
 
 
-def delay_ms(queue: QueueRecord, given_ms: int | None, failures: int) -> int:
+def delay_ms(queue: QueueRecord, requested_ms: int | None, failures: int) -> int:
     """Return the delay of a message after a nack that gives that delay, or None."""
     backoff = queue.settings.backoff
-    return backed_off_ms(backoff, failures) if given_ms is None and backoff is not None else given_ms or 0
+    return backoff_delay_ms(backoff, failures) if requested_ms is None and backoff is not None else requested_ms or 0
 
 
 @lru_cache(1024)
-def backed_off_ms(backoff: Backoff, failures: int) -> int:
+def backoff_delay_ms(backoff: Backoff, failures: int) -> int:
     """Return the delay of a message after this many failures."""
     delay = min(backoff.initial_ms, backoff.max_ms)
-    for _ in range(min(failures, GROWN_MAX) - 1):
+    for _ in range(min(failures, BACKOFF_STEPS_MAX) - 1):
         longer = min(delay * backoff.factor_milli // 1000, backoff.max_ms)
         if longer == delay:
             break
@@ -67,113 +67,127 @@ def backed_off_ms(backoff: Backoff, failures: int) -> int:
     return delay
 
 
-def target(state: State, meta: Meta, queue: QueueRecord) -> QueueRecord | None:
+def dead_letter_queue(state: State, meta: Meta, queue: QueueRecord) -> QueueRecord | None:
     """Return the queue's dead-letter queue, and create it if needed."""
     key = queue.settings.dead_letter_queue
-    return None if key is None else queue_for(state, meta, key)
+    return None if key is None else get_or_create_queue(state, meta, key)
 
 
-def queue_for(state: State, meta: Meta, key: str) -> QueueRecord:
+def get_or_create_queue(state: State, meta: Meta, key: str) -> QueueRecord:
     """Return the queue, and create it if needed.
 
     The limit on queues does not apply, because a refusal here would lose a message."""
-    key = state.queue_of(key)
+    key = state.first_queue_key(key)
     queue = state.queues.get(key) or state.queues.create(key, QueueSettings(), meta.index, limited=False)
     assert queue is not None, key
     return queue
 
 
 def too_large(settings: QueueSettings) -> Refused:
-    most = MOVED_BYTES_MAX // (1024 * 1024)
+    maximum = MOVED_BYTES_MAX // (1024 * 1024)
     return Refused(
         "too_large",
-        f"this would move more than {most} MiB to {settings.dead_letter_queue}: settle fewer messages at once",
+        f"this would move more than {maximum} MiB to {settings.dead_letter_queue}: settle fewer messages at once",
     )
 
 
 def dead_letter(
-    state: State, meta: Meta, queue: QueueRecord, pieces: list[Piece], reason: str, target: QueueRecord | None
+    state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str, target: QueueRecord | None
 ) -> None:
     """Dead-letter or discard these messages, in this order. They must no longer be leased or waiting."""
-    count = sum(piece.count for piece in pieces)
-    for feature in state.moments.of[queue.number]:
-        for piece in pieces:
-            feature.died(meta, queue, piece, reason, target is not None)
+    count = sum(message_range.count for message_range in ranges)
+    for feature in state.hooks.by_queue[queue.number]:
+        for message_range in ranges:
+            feature.on_drop(meta, queue, message_range, reason, target is not None)
     if target is None:
         queue.discarded += count
     else:
         queue.dead_lettered += count
-        write(state, meta, target, _letters(state, meta, queue, pieces, reason), are_redriven=False)
-    state.waiting.free(queue, *pieces)
+        enqueue_moved(
+            state, meta, target, _prepare_dead_letters(state, meta, queue, ranges, reason), are_redriven=False
+        )
+    state.waiting.free(queue, *ranges)
     state.queues.mark_changed(queue)
 
 
-def remove(state: State, meta: Meta, queue: QueueRecord, piece: Piece, reason: str) -> None:
+def remove(state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str) -> None:
     """Remove messages that the caller has held, because somebody asked for it."""
-    for feature in state.moments.of[queue.number]:
-        feature.died(meta, queue, piece, reason, False)
-    state.waiting.free(queue, piece)
-    queue.removed += piece.count
+    for feature in state.hooks.by_queue[queue.number]:
+        feature.on_drop(meta, queue, message_range, reason, False)
+    state.waiting.free(queue, message_range)
+    queue.removed += message_range.count
 
 
-def remove_failed(state: State, meta: Meta, queue: QueueRecord, piece: Piece, reason: str, failure: str | None) -> None:
+def remove_failed(
+    state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, failure: str | None
+) -> None:
     """Remove messages whose lease has ended. failure: see `leases.returned`."""
     if failure is not None:
-        piece.failures += 1
-        state.waiting.reasons.failed(queue.number, piece, failure)
-    remove(state, meta, queue, piece, reason)
+        message_range.failures += 1
+        state.waiting.reasons.on_failure(queue.number, message_range, failure)
+    remove(state, meta, queue, message_range, reason)
 
 
-def _letters(state: State, meta: Meta, queue: QueueRecord, pieces: list[Piece], reason: str) -> Iterator[Letter]:
-    for piece in pieces:
-        batch = state.batches.batch_of(queue.number, piece)
-        for number, data in enumerate(batch.messages(piece.first - piece.batch, piece.count), piece.first):
+def _prepare_dead_letters(
+    state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str
+) -> Iterator[MovedMessage]:
+    for message_range in ranges:
+        block = state.blocks.block_of(queue.number, message_range)
+        for number, data in enumerate(
+            block.messages(message_range.first - message_range.block, message_range.count), message_range.first
+        ):
             dead = DeadLetter(
                 queue.key,
                 queue.number,
-                piece.priority,
+                message_range.priority,
                 number,
                 reason,
-                piece.failures,
-                piece.deliveries,
-                batch.enqueued_at_ms,
+                message_range.failures,
+                message_range.deliveries,
+                block.enqueued_at_ms,
                 meta.wall_ms,
             )
-            extension = packing.extension_of(data)
-            noted = state.waiting.reasons.find(queue.number, piece.priority, number) if piece.failures else None
-            nack_reason = extension.last_reason(piece.failures, noted)
-            moved = packing.moved(data, dead, extension.redriven, nack_reason)
-            yield letter(state, meta, queue, moved, dead)
+            extension = message_format.extension_of(data)
+            stored_reason = (
+                state.waiting.reasons.find(queue.number, message_range.priority, number)
+                if message_range.failures
+                else None
+            )
+            nack_reason = extension.last_reason(message_range.failures, stored_reason)
+            moved = message_format.for_move(data, dead, extension.redriven, nack_reason)
+            yield prepare_move(state, meta, queue, moved, dead)
 
 
-def letter(state: State, meta: Meta, queue: QueueRecord, data: bytes, left: DeadLetter) -> Letter:
+def prepare_move(state: State, meta: Meta, queue: QueueRecord, data: bytes, origin: DeadLetter) -> MovedMessage:
     """Return a live message of the queue as a letter with that data. It may be freed before the letter is written.
 
     left: the place that it leaves, and why."""
-    place = queue.number, left.priority, left.number
-    found = [feature.follows(meta, queue, place, left) for feature in state.moments.followers]
-    return Letter(left.priority, data, [follow for follow in found if follow is not None])
+    position = queue.number, origin.priority, origin.number
+    found = [feature.on_move(meta, queue, position, origin) for feature in state.hooks.move_listeners]
+    return MovedMessage(origin.priority, data, [callback for callback in found if callback is not None])
 
 
-def write(state: State, meta: Meta, target: QueueRecord, letters: Iterable[Letter], *, are_redriven: bool) -> None:
+def enqueue_moved(
+    state: State, meta: Meta, target: QueueRecord, moved_messages: Iterable[MovedMessage], *, are_redriven: bool
+) -> None:
     """Add new messages at the end of the queue, in as few blobs as possible."""
-    waiting: list[Letter] = []
+    pending: list[MovedMessage] = []
     size = 0
-    for letter in letters:
-        more = 4 + len(letter.data)
-        if waiting and (letter.priority != waiting[0].priority or size + more > packing.BLOB_BYTES_MAX):
-            _put(state, meta, target, waiting, are_redriven)
-            waiting = []
-        size = more + (size if waiting else 4)
-        waiting.append(letter)
-    if waiting:
-        _put(state, meta, target, waiting, are_redriven)
+    for moved_message in moved_messages:
+        more = 4 + len(moved_message.data)
+        if pending and (moved_message.priority != pending[0].priority or size + more > message_format.BLOB_BYTES_MAX):
+            _put(state, meta, target, pending, are_redriven)
+            pending = []
+        size = more + (size if pending else 4)
+        pending.append(moved_message)
+    if pending:
+        _put(state, meta, target, pending, are_redriven)
 
 
-def _put(state: State, meta: Meta, target: QueueRecord, letters: list[Letter], are_redriven: bool) -> None:
-    priority, number = letters[0].priority, target.next_number
-    blob = packing.pack([letter.data for letter in letters])
-    enqueue.store(state, meta, target, [enqueue.Part(priority, 0, blob)], [len(letters)])
-    for at, letter in enumerate(letters, number):
-        for follow in letter.followers:
-            follow((target.number, priority, at), are_redriven)
+def _put(state: State, meta: Meta, target: QueueRecord, moved_messages: list[MovedMessage], are_redriven: bool) -> None:
+    priority, number = moved_messages[0].priority, target.next_number
+    blob = message_format.pack([moved_message.data for moved_message in moved_messages])
+    enqueue.store(state, meta, target, [enqueue.EnqueuePart(priority, 0, blob)], [len(moved_messages)])
+    for offset, moved_message in enumerate(moved_messages, number):
+        for callback in moved_message.callbacks:
+            callback((target.number, priority, offset), are_redriven)

@@ -6,24 +6,24 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from raftq.queues import keys, records
-from raftq.queues.batches import Batch, Batches
-from raftq.queues.holders import Holders
-from raftq.queues.moments import Feature, Moments
-from raftq.queues.queues import Queues
-from raftq.queues.records import Cluster, LeaseRecord, Piece
-from raftq.queues.requests import Requests
-from raftq.queues.timetable import Timetable
-from raftq.queues.waiting import WaitingMessages
+from raftq.queues.active_leases import ActiveLeases
+from raftq.queues.blocks import Block, BlockStore
+from raftq.queues.hooks import Feature, Hooks
+from raftq.queues.queue_store import QueueStore
+from raftq.queues.records import Cluster, LeaseRecord, MessageRange
+from raftq.queues.reply_cache import ReplyCache
+from raftq.queues.timer_index import TimerIndex
+from raftq.queues.waiting_messages import WaitingMessages
 from raftq.replication.state_machine import Tables
 
 F = TypeVar("F")
 
 #: A lease: its id, its pieces, and the batches that it read. If it has acked them at once, also the reasons of each
 #: piece by number, because batches and reasons are gone then.
-Taken = tuple[int, list[Piece], list[Batch | None], list[dict[int, str]] | None]
+LastLease = tuple[int, list[MessageRange], list[Block | None], list[dict[int, str]] | None]
 
 
-class Name(NamedTuple):
+class PartitionedName(NamedTuple):
     """A name that stands for several queues, see `features.partitions`."""
 
     #: Taken from the counter of queue numbers.
@@ -37,23 +37,23 @@ class State:
     """Memory is only a cache: a new State over the same tables behaves exactly like the old one."""
 
     __slots__ = (
-        "_made",
-        "batches",
+        "_components",
+        "active_leases",
+        "blocks",
+        "cleanup_timers",
         "cluster",
+        "compaction_timers",
         "deadlines",
-        "holders",
-        "kept",
-        "leased",
-        "moments",
-        "names",
+        "hooks",
+        "last_lease",
         "open_leases",
+        "partitioned",
         "queues",
-        "requests",
-        "sparse",
+        "reply_cache",
         "txn",
         "version_max",
         "waiting",
-        "wall",
+        "wall_timers",
     )
 
     def __init__(self, txn: Tables, version_max: int, features: Sequence[type[Feature]]) -> None:
@@ -61,44 +61,46 @@ class State:
         self.version_max = version_max
         stored = txn.get(keys.CLUSTER)
         self.cluster = Cluster() if stored is None else records.decode_cluster(stored)
-        self.sparse = Timetable(txn, keys.SPARSE)
-        self.batches = Batches(txn, self.cluster, self.sparse)
-        self.queues = Queues(txn, self.cluster, self.batches)
-        self.deadlines = Timetable(txn, keys.DEADLINE)
-        self.holders = Holders(txn, self.cluster, self.batches)
-        self.wall = Timetable(txn, keys.WALL)
-        self.kept = Timetable(txn, keys.KEPT)
-        self.requests = Requests(txn, self.cluster, self.wall, self.kept)
-        self.moments = Moments(self.queues.peek_number)
-        self.waiting = WaitingMessages(txn, self.cluster, self.batches, self.wall, self.moments)
+        self.compaction_timers = TimerIndex(txn, keys.COMPACTION_TIMER)
+        self.blocks = BlockStore(txn, self.cluster, self.compaction_timers)
+        self.queues = QueueStore(txn, self.cluster, self.blocks)
+        self.deadlines = TimerIndex(txn, keys.DEADLINE)
+        self.active_leases = ActiveLeases(txn, self.cluster, self.blocks)
+        self.wall_timers = TimerIndex(txn, keys.WALL_TIMER)
+        self.cleanup_timers = TimerIndex(txn, keys.CLEANUP_TIMER)
+        self.reply_cache = ReplyCache(txn, self.cluster, self.wall_timers, self.cleanup_timers)
+        self.hooks = Hooks(self.queues.peek_number)
+        self.waiting = WaitingMessages(txn, self.cluster, self.blocks, self.wall_timers, self.hooks)
         #: Key -> the queues that it stands for.
-        self.names: dict[str, Name] = {}
+        self.partitioned: dict[str, PartitionedName] = {}
         #: The last lease of the last entry.
-        self.leased: Taken = (0, [], [], None)
+        self.last_lease: LastLease = (0, [], [], None)
         #: The leases that the running transaction settles, by key. It decodes and stores each only once.
         self.open_leases: dict[bytes, LeaseRecord] = {}
-        self._made: dict[type[Any], Any] = {}
-        self.moments.features = tuple([self.of(kind) for kind in features])
-        self.moments.followers = tuple([self.of(kind) for kind in features if kind.follows is not Feature.follows])
+        self._components: dict[type[Any], Any] = {}
+        self.hooks.features = tuple([self.component(kind) for kind in features])
+        self.hooks.move_listeners = tuple(
+            [self.component(kind) for kind in features if kind.on_move is not Feature.on_move]
+        )
 
-    def of(self, kind: type[F]) -> F:
+    def component(self, kind: type[F]) -> F:
         """Return the tables of a feature."""
-        made: F | None = self._made.get(kind)
-        if made is None:
-            made = self._made[kind] = kind(self)  # type: ignore[call-arg]
-        return made
+        instance: F | None = self._components.get(kind)
+        if instance is None:
+            instance = self._components[kind] = kind(self)  # type: ignore[call-arg]
+        return instance
 
-    def queue_of(self, key: str) -> str:
+    def first_queue_key(self, key: str) -> str:
         """Return the key of the queue, or of the first one that the name stands for."""
-        name = self.names.get(key)
+        name = self.partitioned.get(key)
         return key if name is None else name.queues[0]
 
     def flush(self) -> None:
         """Write what waits in memory."""
-        self.batches.flush()
-        if self.holders.begun or self.holders.ended:
-            self.holders.flush()
+        self.blocks.flush()
+        if self.active_leases.begun or self.active_leases.ended:
+            self.active_leases.flush()
         self.queues.flush()
-        if self.requests.open:
-            self.requests.flush()
+        if self.reply_cache.open:
+            self.reply_cache.flush()
         self.txn.put(keys.CLUSTER, records.encode_cluster(self.cluster))

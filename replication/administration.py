@@ -13,17 +13,17 @@ import msgspec
 
 from raftq.replication.applier import Applier
 from raftq.replication.commands import TakeDigest
-from raftq.replication.followers.calls import Calls
+from raftq.replication.forwarding.rpc import Rpc
 from raftq.replication.members.member_changes import Change
 from raftq.replication.members.members import Members
 from raftq.replication.raft import membership
-from raftq.replication.raft.leadership import Leadership
+from raftq.replication.raft.leadership_transfer import LeadershipTransfer
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import NotLeader, Token
 
 #: Time for another node to answer, beyond the time that the work itself may take.
-ASK_SECONDS = 10.0
+RPC_TIMEOUT_SECONDS = 10.0
 
 
 class Administration:
@@ -32,38 +32,40 @@ class Administration:
         applier: Applier[Any],
         raft: Raft,
         members: Members,
-        leadership: Leadership,
+        leadership: LeadershipTransfer,
         schedule: Callable[[], None],
-        on_asked: Callable[[str, bytes], Awaitable[bytes]],
+        on_call: Callable[[str, bytes], Awaitable[bytes]],
     ) -> None:
         """`on_asked` answers calls that other nodes send with `Replica.ask`; `schedule` runs a cycle soon."""
         self._applier, self._raft, self._members, self._leadership = applier, raft, members, leadership
-        self._schedule, self._on_asked = schedule, on_asked
-        self.calls = Calls(members.peers, self._answer)
+        self._schedule, self._on_call = schedule, on_call
+        self.rpc = Rpc(members.peers, self._handle_call)
 
     async def transfer(self, target: str | None = None, within: float = 2.0, *, token: Token | None = None) -> str:
-        if self._applier.follows():
-            return str(await self._ask_leader("transfer", target, token, within))
+        if self._applier.can_forward():
+            return str(await self._call_leader("transfer", target, token, within))
         return await self._leadership.transfer(target, within)
 
     async def add(
         self, node: str, peer_address: str, *, replaces: str | None = None, token: Token | None = None
     ) -> int:
-        if self._applier.follows():
-            return int(await self._ask_leader("add", [node, peer_address, replaces], token))
+        if self._applier.can_forward():
+            return int(await self._call_leader("add", [node, peer_address, replaces], token))
         if node == replaces:
-            await self._let_another_lead_without(node)
-        return await self._change(lambda now, live: membership.added(now, node, peer_address, replaces, live))
+            await self._step_down_if_self(node)
+        return await self._change_members(
+            lambda current, live: membership.add_member(current, node, peer_address, replaces, live)
+        )
 
     async def remove(self, node: str, *, token: Token | None = None) -> int:
-        if self._applier.follows():
-            return int(await self._ask_leader("remove", node, token))
-        await self._let_another_lead_without(node)
-        return await self._change(lambda now, live: membership.removed(now, node, live))
+        if self._applier.can_forward():
+            return int(await self._call_leader("remove", node, token))
+        await self._step_down_if_self(node)
+        return await self._change_members(lambda current, live: membership.remove_member(current, node, live))
 
     async def digest(self, within: float = 10.0, *, token: Token | None = None) -> tuple[int, dict[str, str | None]]:
-        if self._applier.follows():
-            index, digests = await self._ask_leader("digest", None, token, within)
+        if self._applier.can_forward():
+            index, digests = await self._call_leader("digest", None, token, within)
             return index, digests
         self._applier.check_leading()
         index = self._applier.digests.newest  # callers share a digest while this node computes it
@@ -71,53 +73,57 @@ class Administration:
             index = (await self._applier.propose(TakeDigest())).index
         return index, await self._applier.digests.gather(index, list(self._raft.configuration.members), within)
 
-    async def ask(self, node: str, name: str, data: bytes, within: float = ASK_SECONDS) -> bytes:
-        if not self._members.takes_commands(node):
+    async def call_peer(self, node: str, name: str, data: bytes, within: float = RPC_TIMEOUT_SECONDS) -> bytes:
+        if not self._members.supports_forwarding(node):
             raise NotLeader(None)
-        return await self.calls.ask(node, name, data, within)
+        return await self.rpc.call(node, name, data, within)
 
-    async def _let_another_lead_without(self, node: str) -> None:
+    async def _step_down_if_self(self, node: str) -> None:
         """If `node` is this leader, hand over and raise NotLeader: a leader does not remove its own folder."""
         self._applier.check_leading()
         if node == self._raft.id and len(self._raft.voters) > 1:
             raise NotLeader(await self.transfer())
 
-    async def _change(self, change: Change) -> int:
+    async def _change_members(self, change: Change) -> int:
         self._applier.check_leading()
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._applier.changes.request(change, future)
         self._schedule()
         return await future
 
-    async def _ask_leader(self, name: str, given: Any, token: Token | None, within: float = ASK_SECONDS) -> Any:
+    async def _call_leader(
+        self, name: str, arguments: Any, token: Token | None, within: float = RPC_TIMEOUT_SECONDS
+    ) -> Any:
         """Let the leader do it, with the method of this name."""
-        leader = self._applier.forwards.leader()
+        leader = self._applier.forwarder.leader()
         if leader is None:
             raise NotLeader(self._raft.leader)
         try:
-            answer = await self.calls.ask(leader, name, msgspec.msgpack.encode(given), within + ASK_SECONDS, token)
+            response = await self.rpc.call(
+                leader, name, msgspec.msgpack.encode(arguments), within + RPC_TIMEOUT_SECONDS, token
+            )
         except NotLeader as refusal:
             other = refusal.leader
-            if other is None or other == leader or not await self._leadership.taken_by(other, within):
+            if other is None or other == leader or not await self._leadership.wait_for_leader(other, within):
                 raise
-            return await self._do(name, given, token)
-        return msgspec.msgpack.decode(answer)
+            return await self._dispatch(name, arguments, token)
+        return msgspec.msgpack.decode(response)
 
-    async def _answer(self, call: PeerMessage) -> bytes:
+    async def _handle_call(self, call: PeerMessage) -> bytes:
         """Do what another node asks."""
         name, data = call["name"], call["data"]
         if name not in ("transfer", "add", "remove", "digest"):
-            return await self._on_asked(name, data)
+            return await self._on_call(name, data)
         self._applier.check_leading()
         await self._applier.read()  # the token may have been revoked
-        sender = self._applier.followers.sender(call["token"], call["digest"])
+        sender = self._applier.forward_handler.sender(call["token"], call["digest"])
         self._applier.machine.admit(None, sender, None)
-        return msgspec.msgpack.encode(await self._do(name, msgspec.msgpack.decode(data)))
+        return msgspec.msgpack.encode(await self._dispatch(name, msgspec.msgpack.decode(data)))
 
-    async def _do(self, name: str, given: Any, token: Token | None = None) -> Any:
+    async def _dispatch(self, name: str, arguments: Any, token: Token | None = None) -> Any:
         if name == "transfer":
-            return await self.transfer(given, token=token)
+            return await self.transfer(arguments, token=token)
         if name == "add":
-            node, peer_address, replaces = given
+            node, peer_address, replaces = arguments
             return await self.add(node, peer_address, replaces=replaces, token=token)
-        return await (self.remove(given, token=token) if name == "remove" else self.digest(token=token))
+        return await (self.remove(arguments, token=token) if name == "remove" else self.digest(token=token))

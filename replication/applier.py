@@ -11,30 +11,30 @@ from collections.abc import Callable, Mapping
 from typing import Any, Generic
 
 from raftq.replication import commands, entries, replica
-from raftq.replication.agenda import Agenda
 from raftq.replication.checkpoints import Checkpoints
 from raftq.replication.commands import SetVersion, TakeDigest, UnknownCommand
 from raftq.replication.dependencies import Dependencies
-from raftq.replication.disks import Disks
+from raftq.replication.disk_space import DiskSpace
 from raftq.replication.entries import Clocks
-from raftq.replication.followers.followers import Followers
-from raftq.replication.followers.forwards import Forwards
+from raftq.replication.forwarding.follower_side import Forwarder
+from raftq.replication.forwarding.leader_side import ForwardHandler
+from raftq.replication.leader_tasks import LeaderTasks
 from raftq.replication.members.member_changes import MemberChanges
 from raftq.replication.members.members import Members
-from raftq.replication.proposals import Asked, Original, Proposals, Waiter
-from raftq.replication.raft import stored_values
-from raftq.replication.raft.clock import OFFSET_MS_MAX, ClusterClock
-from raftq.replication.raft.digests import Digests
+from raftq.replication.proposals import ForwardedProposal, LocalProposal, Proposals, Waiter
+from raftq.replication.raft import metadata_keys
+from raftq.replication.raft.cluster_clock import OFFSET_MS_MAX, ClusterClock
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.reads import Question, Reads
+from raftq.replication.raft.read_index import PendingReads, ReadIndexRequest
+from raftq.replication.raft.state_digests import Digests
 from raftq.replication.replica import Committed, NotLeader, Stopping, Token, TooLarge, View
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.stages import Stages
-from raftq.replication.state_machine import Detailed, Meta, NextEntry, StateMachine, Tables
+from raftq.replication.stage_metrics import Stages
+from raftq.replication.state_machine import DetailedReply, Meta, NextEntry, StateMachine, Tables
 from raftq.storage.database import from_u64, u64
 from raftq.storage.environment import Environment
-from raftq.storage.overlay import Overlay
+from raftq.storage.write_overlay import Overlay
 
 
 class Applier(Generic[View]):
@@ -46,7 +46,7 @@ class Applier(Generic[View]):
         raft: Raft,
         members: Members,
         clock: ClusterClock,
-        disks: Disks,
+        disks: DiskSpace,
         dependencies: Dependencies,
         *,
         schedule: Callable[[], None],
@@ -61,13 +61,13 @@ class Applier(Generic[View]):
         self.digests = Digests(environment, config.node_id)
         self.open()
         self.proposals = Proposals(config, dependencies.monotonic, self.stages, schedule)
-        self.agenda = Agenda(config, dependencies.monotonic, disks, self.proposals)
-        self.reads = Reads()
+        self.leader_tasks = LeaderTasks(config, dependencies.monotonic, disks, self.proposals)
+        self.reads = PendingReads()
         self.changes = MemberChanges(raft, members, config.members_pause)
-        self.followers = Followers(
+        self.forward_handler = ForwardHandler(
             raft, members.peers, self.proposals, disks, check_leading=self.check_leading, wall_ms=self.wall_ms
         )
-        self.forwards = Forwards(config, raft, members, dependencies.monotonic, dependencies.dice, self.machine)
+        self.forwarder = Forwarder(config, raft, members, dependencies.monotonic, dependencies.rand, self.machine)
         #: The term in which this node leads and accepts commands.
         self.leading_term: int | None = None
         #: The machine version that it has proposed in this term.
@@ -86,46 +86,46 @@ class Applier(Generic[View]):
             environment,
             self.overlay,
             self._dependencies,
-            on_landed=self._checkpointed,
+            on_written=self._on_checkpoint_done,
             on_failure=self._fail,
         )
         #: Clocks and term of the last applied entry.
-        self._clocks = stored_values.clocks_of(environment.value("clocks"))
+        self._clocks = metadata_keys.decode_clocks(environment.value("clocks"))
         self._applied_term = from_u64(environment.value("applied_term") or u64(0))
-        self.digests.forget()
+        self.digests.reset()
         #: False while a snapshot replaces the tables, and when they are closed.
         self.has_tables = True
 
     async def close(self) -> None:
         """Close what `open` has opened, when no thread uses it any more."""
-        await self.digests.settled()
-        self.checkpoints.give_up()
+        await self.digests.drain()
+        self.checkpoints.cancel()
         await asyncio.get_running_loop().run_in_executor(None, self.checkpoints.close)
         self.overlay.close()
 
     def checkpoint(self) -> None:
         """Begin a checkpoint if one is due. All of the log is on disk now, so also every applied entry."""
         raft = self._raft
-        if self.checkpoints.is_due(raft.applied_index, at_once=self.digests.due is not None):
-            values = {"clocks": stored_values.CLOCKS.pack(*self._clocks), "applied_term": u64(self._applied_term)}
+        if self.checkpoints.is_due(raft.applied_index, immediately=self.digests.due is not None):
+            values = {"clocks": metadata_keys.CLOCKS.pack(*self._clocks), "applied_term": u64(self._applied_term)}
             if raft.memberships.dirty:
-                values[stored_values.MEMBERSHIP] = raft.memberships.encode()
+                values[metadata_keys.MEMBERSHIP] = raft.memberships.encode()
             self.checkpoints.begin(raft.applied_index, values)
 
-    def _checkpointed(self, seconds: float) -> None:
+    def _on_checkpoint_done(self, seconds: float) -> None:
         """Cut the log below what this node has in its tables on disk and all members have.
 
         Raft does not wait for a member that lags too far: that one gets a snapshot."""
         raft = self._raft
         self.stages.checkpointed.observe(seconds)
         below = min(raft.compactable, self.checkpoints.index, *raft.pinned)
-        self.checkpoints.delete(raft.journal.cut(below))
+        self.checkpoints.delete_segments_later(raft.journal.compact(below))
         if self.digests.due and self.checkpoints.index == raft.applied_index:
             self.digests.begin(self._announce_digest, self._fail)
         self._schedule()
 
     def _announce_digest(self, index: int, digest: str) -> None:
-        self.digests.told(self._raft.id, index, digest)
+        self.digests.record(self._raft.id, index, digest)
         self._members.peers.send(self._raft.others, {"type": "digest", "index": index, "digest": digest})
 
     # Clocks
@@ -153,18 +153,20 @@ class Applier(Generic[View]):
         if len(encoded) > replica.COMMAND_BYTES_MAX:
             raise TooLarge.of(encoded)
         if self.leading_term is None or self.stopping:
-            if not self.follows():
+            if not self.can_forward():
                 self.check_leading()  # it raises the reason
-            return self.forwards.propose(encoded, machine.weight_of(command) if self.has_tables else 1, client, token)
-        full = self._disks.refusal(len(encoded), self.proposals.waiting_bytes) if self._disks.short else None
-        may_enter = machine.admit(command, None, full)
+            return self.forwarder.propose(encoded, machine.weight_of(command) if self.has_tables else 1, client, token)
+        disk_error = (
+            self._disks.refusal(len(encoded), self.proposals.waiting_bytes) if self._disks.almost_full else None
+        )
+        append_guard = machine.admit(command, None, disk_error)
         future: asyncio.Future[Committed] = asyncio.get_running_loop().create_future()
-        self.proposals.add(encoded, machine.weight_of(command), Original(command, future), client, may_enter)
+        self.proposals.add(encoded, machine.weight_of(command), LocalProposal(command, future), client, append_guard)
         return future
 
     def read(self) -> asyncio.Future[View]:
-        if self.follows():
-            return self.forwards.read()
+        if self.can_forward():
+            return self.forwarder.read()
         self.check_leading()
         future: asyncio.Future[View] = asyncio.get_running_loop().create_future()
         self.reads.add(future)
@@ -176,10 +178,10 @@ class Applier(Generic[View]):
             raise NotLeader(self._other_leader())
         return self.machine.view()
 
-    def takes_commands(self) -> bool:
-        return self.leading_term is not None or (self.follows() and self.forwards.leader() is not None)
+    def accepts_commands(self) -> bool:
+        return self.leading_term is not None or (self.can_forward() and self.forwarder.leader() is not None)
 
-    def follows(self) -> bool:
+    def can_forward(self) -> bool:
         return not self._raft.is_leader and not self.stopping
 
     def check_leading(self) -> None:
@@ -195,15 +197,15 @@ class Applier(Generic[View]):
 
     # Leader
 
-    def lead(self) -> None:
+    def on_elected(self) -> None:
         """This node leads from now on."""
         self.leading_term = self._raft.term
-        self.agenda.changed(self._monotonic())
-        self._clock.lead(self._last_clocks(), self._raft.majority())
+        self.leader_tasks.poll_soon(self._monotonic())
+        self._clock.on_elected(self._last_clocks(), self._raft.majority())
         self.switch_version()
 
     @property
-    def switches(self) -> bool:
+    def is_switching_version(self) -> bool:
         """Whether newer rules of the state machine are on their way."""
         return self.leading_term is not None and self._proposed_version > self.machine.version
 
@@ -213,73 +215,73 @@ class Applier(Generic[View]):
             version = self._members.machine_version()
             if version is not None and version > max(self.machine.version, self._proposed_version):
                 self._proposed_version = version
-                self.agenda.propose(SetVersion(version), weight=1)
+                self.leader_tasks.propose(SetVersion(version), weight=1)
 
-    def enter(self, round_before: int) -> None:
+    def append_pending(self, round_before: int) -> None:
         """Make an entry of what waits, and tell the followers what they need to know.
 
         `round_before`: the last round of heartbeats before this cycle."""
         raft = self._raft
-        if self.followers.early:
-            self.followers.admit(self.machine)
-        if self._monotonic() >= self.agenda.at:
-            self.agenda.look(self.machine, self._time(), self._clock.ahead_ms(self._clocks))
-        if self.proposals.gathered and (clocks := self._time()) is not None:
-            self._batch(clocks)
+        if self.forward_handler.deferred:
+            self.forward_handler.admit(self.machine)
+        if self._monotonic() >= self.leader_tasks.next_poll_at:
+            self.leader_tasks.poll(self.machine, self._entry_clocks(), self._clock.ahead_ms(self._clocks))
+        if self.proposals.is_entry_due and (clocks := self._entry_clocks()) is not None:
+            self._append_entry(clocks)
         if self.reads.waiting and raft.own_term_committed:
             # A round that began in this cycle confirms the new reads: none of its messages has left yet.
             if raft.round == round_before:
                 raft.broadcast()
-            self.reads.begin(raft.commit_index, raft.round)
-        self.followers.tell_commit(appended=raft.round != round_before)
+            self.reads.assign_round(raft.commit_index, raft.round)
+        self.forward_handler.announce_commit(appended=raft.round != round_before)
 
-    def _time(self) -> Clocks | None:
+    def _entry_clocks(self) -> Clocks | None:
         """Return the clocks for a new entry, or None while this node may not make one."""
-        return self._clock.now() if self._raft.takes_commands else None
+        return self._clock.now() if self._raft.accepts_proposals else None
 
-    def _batch(self, clocks: Clocks) -> None:
+    def _append_entry(self, clocks: Clocks) -> None:
         """Make ONE entry of all commands that wait (group commit)."""
         raft = self._raft
-        if batch := self.proposals.enter(NextEntry(raft.term, raft.journal.last_index + 1, raft.applied_index)):
-            index = raft.propose(entries.encode(clocks, batch, REGULAR))
-            self._clock.entered(clocks)
-            self.followers.entered(index, self.proposals.waiters(index, raft.term))
+        if encoded := self.proposals.build_entry(NextEntry(raft.term, raft.journal.last_index + 1, raft.applied_index)):
+            index = raft.propose(entries.encode(clocks, encoded, REGULAR))
+            self._clock.on_appended(clocks)
+            self.forward_handler.announce_positions(index, self.proposals.waiters(index, raft.term))
             raft.broadcast()
-        self.followers.outcomes.send()
+        self.forward_handler.outcomes.send()
 
-    def asked_index(self, node: str, number: int) -> None:
+    def on_read_index_request(self, node: str, number: int) -> None:
         """A follower asks from which index on it may answer reads."""
         if self._raft.is_leader:
-            self.reads.add(Question(node, number, self._tell_index))
+            self.reads.add(ReadIndexRequest(node, number, self._send_read_index))
 
-    def _tell_index(self, node: str, number: int, index: int) -> None:
+    def _send_read_index(self, node: str, number: int, index: int) -> None:
         message = {"type": "index", "term": self._raft.term, "number": number, "index": index}
         self._members.peers.send([node], message)
 
-    def depose(self) -> None:
+    def step_down(self) -> None:
         """Answer everything that is pending. Another leader may still commit what is in the log."""
         self.leading_term = None
         self._proposed_version = 0
-        self.agenda.give_up()
-        self.proposals.give_up()
-        self.changes.give_up()
-        self.turn_away()
+        self.leader_tasks.reset()
+        self.proposals.fail_appended()
+        self.changes.fail_uncommitted()
+        self.refuse_pending()
 
-    def turn_away(self) -> None:
+    def refuse_pending(self) -> None:
         """Refuse what has not reached the log."""
         leader = self._other_leader()
-        self.proposals.turn_away(leader)
-        self.reads.turn_away(leader)
-        self.changes.turn_away(leader)
-        self.followers.turn_away()
+        self.proposals.refuse_pending(leader)
+        self.reads.refuse_pending(leader)
+        self.changes.refuse_pending(leader)
+        self.forward_handler.refuse_pending()
 
-    def end(self) -> None:
+    def shut_down(self) -> None:
         """The node ends: answer everything."""
         self.stopping = True
         self.has_tables = False
-        self.checkpoints.give_up()
-        self.depose()
-        self.forwards.give_up()
+        self.checkpoints.cancel()
+        self.step_down()
+        self.forwarder.fail_all()
 
     # Apply
 
@@ -291,8 +293,8 @@ class Applier(Generic[View]):
         budget = self._config.apply_bytes
         before_index, began = raft.applied_index, self._monotonic()
         until = began + self._config.apply_seconds
-        self.proposals.committed(committed)
-        while raft.applied_index < committed and not self.digests.due and not self.checkpoints.lags:
+        self.proposals.on_committed(committed)
+        while raft.applied_index < committed and not self.digests.due and not self.checkpoints.is_backlogged:
             if budget < 0:
                 asyncio.get_running_loop().call_later(0, self._schedule)
                 break
@@ -300,18 +302,18 @@ class Applier(Generic[View]):
                 if index > committed or self.digests.due or budget < 0:
                     break
                 self.apply_entry(command, index, term)
-                replaced = raft.applied(index)
+                replaced = raft.applied_to(index)
                 self._applied_term = term
                 budget = -1 if self._monotonic() > until else budget - len(command)
                 if replaced is not None:
-                    self._members.own_folder.check_removed(replaced)
+                    self._members.self_fencing.check_removed(replaced)
         if raft.applied_index > before_index:
             ended = self._monotonic()
             if raft.is_leader:
-                self.agenda.changed(ended)
+                self.leader_tasks.poll_soon(ended)
             self.stages.applied.observe(ended - began)
-        self.changes.applied(raft.applied_index)
-        self.followers.outcomes.send()
+        self.changes.on_applied(raft.applied_index)
+        self.forward_handler.outcomes.send()
 
     def apply_entry(self, command: bytes, index: int, term: int) -> None:
         if command[:1] != REGULAR:
@@ -319,53 +321,53 @@ class Applier(Generic[View]):
                 raise UnknownCommand(f"{UnknownCommand.__doc__} (entry {index} is of kind {command[:1]!r})")
             return
         self._clocks, encoded = entries.decode(command, 1)
-        place, machine = Meta(index, 0, term, *self._clocks), self.machine
+        meta, machine = Meta(index, 0, term, *self._clocks), self.machine
         waiters = self._waiters(index, term)
         for position, data in enumerate(encoded):
-            place.position = position
+            meta.position = position
             waiter = waiters.get(position)
             if data[1] in commands.TAGS:
                 control = commands.decode(data)
                 if type(control) is TakeDigest:
-                    self.digests.ask(index)
-                reply = machine.control(place, control)
+                    self.digests.request(index)
+                reply = machine.control(meta, control)
             else:
-                given = waiter.command if isinstance(waiter, Original) else machine.decode(data)
-                reply = machine.apply(place, given, asked=waiter is not None)
+                decoded = waiter.command if isinstance(waiter, LocalProposal) else machine.decode(data)
+                reply = machine.apply(meta, decoded, asked=waiter is not None)
             if waiter is not None:
-                self._answer(place, reply, waiter)
-        machine.end_entry(place)
-        self.proposals.applied(index, term)
+                self._deliver_reply(meta, reply, waiter)
+        machine.end_entry(meta)
+        self.proposals.on_applied(index, term)
 
     def _waiters(self, index: int, term: int) -> Mapping[int, Waiter | int]:
         """Return who waits for which command of an entry: clients of this node, which may have sent the command to the
         leader under a number, and of followers that lack the entry."""
         waiters = self.proposals.waiters(index, term)
         if waiters is None:
-            return self.forwards.entered(index, term)
-        lacking = self.followers.lacking(index)
+            return self.forwarder.pop_positions(index, term)
+        lacking = self.forward_handler.nodes_missing(index)
         return {
             position: waiter
             for position, waiter in enumerate(waiters)
-            if isinstance(waiter, Original) or waiter.node in lacking
+            if isinstance(waiter, LocalProposal) or waiter.node in lacking
         }
 
-    def _answer(self, place: Meta, reply: Any, waiter: Waiter | int) -> None:
+    def _deliver_reply(self, meta: Meta, reply: Any, waiter: Waiter | int) -> None:
         details, size = None, 0
-        if type(reply) is Detailed:
+        if type(reply) is DetailedReply:
             reply, details, size = reply
-        committed = Committed(place.index, place.position, reply, details, place.wall_ms, size)
-        if isinstance(waiter, Original):
+        committed = Committed(meta.index, meta.position, reply, details, meta.wall_ms, size)
+        if isinstance(waiter, LocalProposal):
             if waiter.future is None:
-                self.agenda.applied()
+                self.leader_tasks.on_applied()
             elif not waiter.future.done():
                 waiter.future.set_result(committed)
-        elif isinstance(waiter, Asked):
-            self.followers.outcomes.reply(waiter, committed)
+        elif isinstance(waiter, ForwardedProposal):
+            self.forward_handler.outcomes.reply(waiter, committed)
         else:
-            self.forwards.applied(waiter, committed)
+            self.forwarder.resolve(waiter, committed)
 
-    def answer_reads(self) -> None:
-        if self.reads.begun:
-            self.reads.end(self._raft.confirmed_round(), self._raft.applied_index, self.machine.view)
-        self.forwards.answer_reads(self.machine.view)
+    def complete_reads(self) -> None:
+        if self.reads.in_flight:
+            self.reads.complete(self._raft.confirmed_round(), self._raft.applied_index, self.machine.view)
+        self.forwarder.complete_reads(self.machine.view)

@@ -21,18 +21,18 @@ import structlog
 from raftq.replication.administration import Administration
 from raftq.replication.applier import Applier
 from raftq.replication.dependencies import REAL, Dependencies
-from raftq.replication.disks import Disks
-from raftq.replication.health import Health
+from raftq.replication.disk_space import DiskSpace
+from raftq.replication.health_checks import Health
+from raftq.replication.members.member_health import MemberHealth
 from raftq.replication.members.members import Members
-from raftq.replication.members.troubles import Troubles
-from raftq.replication.raft import membership, stored_values
-from raftq.replication.raft.clock import ClusterClock
+from raftq.replication.raft import membership, metadata_keys
+from raftq.replication.raft.cluster_clock import ClusterClock
 from raftq.replication.raft.journal import Journal
-from raftq.replication.raft.leadership import Leadership
+from raftq.replication.raft.leadership_transfer import LeadershipTransfer
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
-from raftq.replication.raft.slow_commits import SlowCommits
-from raftq.replication.raft.state import Addressed, PeerMessage
+from raftq.replication.raft.slow_disk_detector import SlowDiskDetector
+from raftq.replication.raft.state import Outbox, PeerMessage
 from raftq.replication.replica import ChangeRefused, Fenced, View
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.snapshots.snapshots import Snapshots
@@ -42,12 +42,12 @@ from raftq.storage.log_format import Record
 from raftq.storage.snapshot import SnapshotHead
 
 #: Chance per second that a follower takes over from a leader of an older version. Two seldom do so at once.
-_TAKE_OVER = 0.4
+_TAKE_OVER_PROBABILITY = 0.4
 
 _log = structlog.get_logger("raftq.replica")
 
 
-async def _nothing_known(name: str, _data: bytes) -> bytes:
+async def _refuse_unknown_call(name: str, _data: bytes) -> bytes:
     raise ChangeRefused(f"this node does not know {name}")
 
 
@@ -55,20 +55,20 @@ class Cycle(Generic[View]):
     #: (role, leader, term) as last reported to `on_role`.
     _reported: tuple[str, str | None, int] = ("follower", None, 0)
     #: Messages that leave when the running commit has ended.
-    _promises: Addressed
+    _after_sync: Outbox
     #: When the running commit or installation began.
-    _committing: float | None = None
+    _write_started_at: float | None = None
     #: A follower was asked to lead during the present commit. This node can stop leading only after it.
     _has_handed_over = False
     #: A cycle will run soon, or after the running commit.
     _scheduled = False
     _closed = False
-    _chores_at = 0.0
+    _maintenance_at = 0.0
     #: Set once a second: write the roster with the next batch.
-    _keep_roster = False
+    _save_roster = False
     _installing: asyncio.Task[None] | None = None
     #: Why this folder must never take part again, until that is on disk.
-    _excluded: str | None = None
+    _fence_reason: str | None = None
     _loop: asyncio.AbstractEventLoop
     _ticker: asyncio.TimerHandle
 
@@ -80,8 +80,8 @@ class Cycle(Generic[View]):
         *,
         on_role: Callable[[str, str | None, int], None] = lambda _role, _leader, _term: None,
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
-        on_told: Callable[[str, PeerMessage], None] = lambda _node, _message: None,
-        on_asked: Callable[[str, bytes], Awaitable[bytes]] = _nothing_known,
+        on_notification: Callable[[str, PeerMessage], None] = lambda _node, _message: None,
+        on_call: Callable[[str, bytes], Awaitable[bytes]] = _refuse_unknown_call,
         dependencies: Dependencies = REAL,
     ) -> None:
         """`state_machine` is called with the tables at the start, and again after each snapshot. `on_role` is called
@@ -90,10 +90,10 @@ class Cycle(Generic[View]):
         may be lost, or entries were not applied one by one; `on_asked` answers the `ask` of other nodes.
 
         Raises Fenced when this folder may not take part any more."""
-        if reason := environment.log.named.get(stored_values.FENCED):
+        if reason := environment.log.named.get(metadata_keys.FENCED):
             raise Fenced(reason.decode())
         self.config, self.environment = config, environment
-        self._on_role, self._on_fatal, self._on_told = on_role, on_fatal, on_told
+        self._on_role, self._on_fatal, self._on_notification = on_role, on_fatal, on_notification
         self._dependencies, self._monotonic = dependencies, dependencies.monotonic
         self.writer = dependencies.log_writer(environment)
         self._raft = raft = Raft(
@@ -102,28 +102,32 @@ class Cycle(Generic[View]):
             self._new_journal(),
             applied=environment.applied(),
             clock=dependencies.monotonic,
-            dice=dependencies.dice,
+            rand=dependencies.rand,
             timing=config.timing,
             flow=config.flow,
         )
-        raft.append_extra, raft.on_append, raft.on_answer = self._append_extra, self._on_append, self._on_answer
+        raft.append_extra, raft.on_append, raft.on_append_response = (
+            self._append_extra,
+            self._on_append,
+            self._on_append_response,
+        )
         self._clock = ClusterClock(dependencies.monotonic, dependencies.wall)
-        raft.is_fit = self._clock.is_right
-        self._disks = Disks(config.node_id, environment, config.disk_reserve_bytes, dependencies.monotonic)
+        raft.has_valid_clock = self._clock.is_in_sync
+        self._disks = DiskSpace(config.node_id, environment, config.disk_reserve_bytes, dependencies.monotonic)
         self._health = Health(config, self._disks, self._clock, dependencies.monotonic)
-        raft.answer_extra = self._health.of_answer
+        raft.response_extra = self._health.response_fields
         self._members = members = Members(
             config,
             raft,
-            environment.log.named.get(stored_values.ROSTER),
+            environment.log.named.get(metadata_keys.ROSTER),
             dependencies,
             on_message=self._on_message,
-            on_excluded=self._exclude,
+            on_fenced=self._fence,
         )
         self._peers, self._roster = members.peers, members.roster
-        reachable = members.silence.reachable
-        self._leadership = Leadership(raft, reachable, dependencies.monotonic, self._schedule)
-        self._slow_commits = SlowCommits(raft, config.slow_commit)
+        reachable = members.failure_detector.reachable
+        self._leadership = LeadershipTransfer(raft, reachable, dependencies.monotonic, self._schedule)
+        self._slow_disk = SlowDiskDetector(raft, config.slow_commit)
         self._snapshots = Snapshots(
             config,
             environment,
@@ -133,7 +137,9 @@ class Cycle(Generic[View]):
             on_ready=self._schedule,
             on_failure=self.fail,
         )
-        self._troubles = Troubles(raft, members.silence, self._disks, self._clock, self._snapshots.is_loaded_by)
+        self._member_health = MemberHealth(
+            raft, members.failure_detector, self._disks, self._clock, self._snapshots.is_loaded_by
+        )
         self._applier = applier = Applier(
             config,
             environment,
@@ -147,13 +153,13 @@ class Cycle(Generic[View]):
             fail=self.fail,
         )
         self._administration = administration = Administration(
-            applier, raft, members, self._leadership, self._schedule, on_asked
+            applier, raft, members, self._leadership, self._schedule, on_call
         )
         # Methods of `replica.Replica`: each would otherwise cost another call for each message.
         self.propose, self.read, self.stale = applier.propose, applier.read, applier.stale
-        self.takes_commands, self.wall_ms, self.ahead_ms = applier.takes_commands, applier.wall_ms, applier.ahead_ms
+        self.accepts_commands, self.wall_ms, self.ahead_ms = applier.accepts_commands, applier.wall_ms, applier.ahead_ms
         self.transfer, self.add, self.remove = administration.transfer, administration.add, administration.remove
-        self.digest, self.ask = administration.digest, administration.ask
+        self.digest, self.call_peer = administration.digest, administration.call_peer
         self.stages = applier.stages
         #: Messages of peers, taken in by the next cycle: Raft may not be stepped when they arrive.
         self._inbox: list[tuple[str, PeerMessage]] = []
@@ -163,17 +169,17 @@ class Cycle(Generic[View]):
 
     def _stored_configuration(self) -> tuple[int, Configuration]:
         """Return the configuration at the applied index and its own index. An empty folder has that of its settings."""
-        stored = self.environment.value(stored_values.MEMBERSHIP)
+        stored = self.environment.value(metadata_keys.MEMBERSHIP)
         if stored is not None:
-            return membership.base_of(stored)
+            return membership.decode_base(stored)
         return 0, membership.bootstrap({} if self.config.join else self.config.members)
 
     def _run(self) -> None:
-        if self._closed or self._committing is not None:
+        if self._closed or self._write_started_at is not None:
             return
         self._scheduled = False
-        if self._excluded is not None:
-            self._commit_exclusion(self._excluded)
+        if self._fence_reason is not None:
+            self._write_fence_record(self._fence_reason)
             return
         raft, applier = self._raft, self._applier
         try:
@@ -181,39 +187,39 @@ class Cycle(Generic[View]):
             self._step()
             if raft.is_leader:
                 applier.apply(raft.commit_index)  # first: new commands are checked against the newest state
-                applier.enter(round_before)
+                applier.append_pending(round_before)
             ready = raft.ready(write=self._roster.dirty)
             self._send(ready.messages)
             if ready.record is not None:
-                self._commit(ready.record, ready.promises)
+                self._write_record(ready.record, ready.after_sync)
             if not raft.is_leader:
                 applier.apply(ready.committed)  # while the disk works
-            applier.answer_reads()
+            applier.complete_reads()
             if ready.record is None:
-                self._rest()
+                self._on_idle()
         except Exception as error:
             self.fail(error)
 
     def _step(self) -> None:
         """Give Raft what has arrived, and do what is due."""
         if self._inbox:
-            self._take_inbox()
+            self._drain_inbox()
         now = self._monotonic()
         if now >= self._raft.due_at:
             self._raft.tick()
-        self._follow_role()
-        if self._applier.changes.requested or now >= self._chores_at:
-            self._do_chores()
-        self._members.follow_configuration()
+        self._handle_role_change()
+        if self._applier.changes.requested or now >= self._maintenance_at:
+            self._run_maintenance()
+        self._members.sync_configuration()
 
-    def _rest(self) -> None:
+    def _on_idle(self) -> None:
         """There is nothing to write: do what may not run during a commit."""
         remaining = self._raft.election_in
         if remaining < self.config.tick:  # not at the next tick: two followers must not campaign at the same time
             self._loop.call_later(max(remaining, 0), self._schedule)
         self._applier.checkpoint()
         if (snapshot := self._snapshots.ready()) is not None:
-            self._committing = self._monotonic()
+            self._write_started_at = self._monotonic()
             self._applier.has_tables = False
             self._installing = self._loop.create_task(self._install(*snapshot))
 
@@ -229,10 +235,10 @@ class Cycle(Generic[View]):
             self.writer = self._dependencies.log_writer(self.environment)
             applier.open()
             applier.has_tables = not self._closed
-            raft.installed(self._new_journal(), head.index, self._stored_configuration())
-            self._committing = None
-            applier.forwards.give_up()
-            self._on_told(raft.id, {"type": "missed"})
+            raft.on_snapshot_installed(self._new_journal(), head.index, self._stored_configuration())
+            self._write_started_at = None
+            applier.forwarder.fail_all()
+            self._on_notification(raft.id, {"type": "missed"})
             _log.info("snapshot installed", index=head.index, term=head.term)
         except Exception as error:
             self.fail(error)
@@ -254,46 +260,46 @@ class Cycle(Generic[View]):
                 self._inbox.append((node, message))
             case "append_answer":
                 self._inbox.append((node, message))
-                if not applier.reads.begun and self._raft.can_wait(node, message):
+                if not applier.reads.in_flight and self._raft.can_wait(node, message):
                     return  # the next cycle takes it in, at the latest that of the next heartbeat
             case "commands":
-                applier.followers.take(node, message, applier.machine)
+                applier.forward_handler.on_commands(node, message, applier.machine)
                 return
             case "placed":
-                applier.forwards.placed(node, message)
+                applier.forwarder.on_placed(node, message)
                 return
             case "outcomes":
-                applier.forwards.outcomes(message)
+                applier.forwarder.on_outcomes(message)
                 return
             case "call" | "result":
-                self._administration.calls.take(node, message)
+                self._administration.rpc.on_message(node, message)
                 return
             case "waiting" | "wake":
-                self._on_told(node, message)
+                self._on_notification(node, message)
                 return
             case "work_lost":
                 # Commands, answers or wake-ups on their way from or to `node` are lost.
-                self._administration.calls.lost(node)
+                self._administration.rpc.on_connection_lost(node)
                 if node == self._raft.leader:
-                    applier.forwards.give_up()
-                    self._on_told(node, {"type": "missed"})
+                    applier.forwarder.fail_all()
+                    self._on_notification(node, {"type": "missed"})
                 return
             case "index":
-                applier.forwards.indexed(message)
+                applier.forwarder.on_read_index(message)
                 if applier.has_tables:
-                    applier.forwards.answer_reads(applier.machine.view)
-                told = {"type": "committed", "term": message["term"], "commit": message["index"]}
-                self._inbox.append((node, told))
+                    applier.forwarder.complete_reads(applier.machine.view)
+                commit_notice = {"type": "committed", "term": message["term"], "commit": message["index"]}
+                self._inbox.append((node, commit_notice))
             case "disconnected":
-                applier.followers.gone(node)
+                applier.forward_handler.on_disconnected(node)
                 if node == self._raft.leader:
-                    applier.forwards.give_up()  # by the next cycle the connection may be there again
+                    applier.forwarder.fail_all()  # by the next cycle the connection may be there again
                 self._inbox.append((node, message))
             case _:
                 self._inbox.append((node, message))
         self._schedule()
 
-    def _take_inbox(self) -> None:
+    def _drain_inbox(self) -> None:
         inbox, self._inbox = self._inbox, []
         raft, applier = self._raft, self._applier
         for node, message in inbox:
@@ -301,37 +307,37 @@ class Cycle(Generic[View]):
             if kind == "append":
                 raft.step(node, message)
             elif kind in ("append_answer", "vote_answer"):
-                self._roster.answered(node, message["term"])
+                self._roster.record_term(node, message["term"])
                 raft.step(node, message)
             elif kind == "connected":
                 raft.connected(node)
                 applier.switch_version()
             elif kind == "disconnected":
-                self._disks.gone(node)
-                self._administration.calls.lost(node)
-                self._on_told(node, message)
+                self._disks.on_disconnected(node)
+                self._administration.rpc.on_connection_lost(node)
+                self._on_notification(node, message)
                 self._snapshots.disconnected(node)
                 raft.disconnected(node)
             elif kind == "digest":
                 if node in raft.configuration.members:
-                    applier.digests.told(node, message["index"], message["digest"])
+                    applier.digests.record(node, message["index"], message["digest"])
             elif kind == "index_asked":
-                applier.asked_index(node, message["number"])
+                applier.on_read_index_request(node, message["number"])
             elif kind == "roster":
                 if node == raft.leader:
-                    self._roster.told(message["known"])
+                    self._roster.merge(message["known"])
             elif kind in ("snapshot_offer", "snapshot_ask", "snapshot_chunk"):
-                self._snapshots.take(node, message)
+                self._snapshots.on_message(node, message)
             else:
                 raft.step(node, message)
             self._check_deposed()
         if raft.is_leader:
-            raft.advance()
+            raft.maybe_commit()
             # Before any client hears that an entry is committed.
             for node in raft.others:
-                self._roster.matched(node, min(raft.match_index(node) or 0, raft.commit_index))
+                self._roster.record_match(node, min(raft.match_index(node) or 0, raft.commit_index))
 
-    def _follow_role(self) -> None:
+    def _handle_role_change(self) -> None:
         """Act on a change of role, leader or term."""
         raft, applier = self._raft, self._applier
         current = (raft.role, raft.leader, raft.term)
@@ -339,50 +345,50 @@ class Cycle(Generic[View]):
             return
         self._check_deposed()
         if not raft.is_leader:
-            applier.turn_away()
+            applier.refuse_pending()
         elif applier.leading_term is None:
-            self._slow_commits.lead(self._monotonic())
-            applier.lead()
+            self._slow_disk.on_elected(self._monotonic())
+            applier.on_elected()
         if current != self._reported:
             if current[1:] != self._reported[1:]:
-                applier.forwards.follow(raft.leader, raft.term)
+                applier.forwarder.on_leader_change(raft.leader, raft.term)
             self._reported = current
             self._on_role(*current)
 
     def _check_deposed(self) -> None:
         leading_term = self._applier.leading_term
         if leading_term is not None and not (self._raft.is_leader and self._raft.term == leading_term):
-            self._applier.depose()
+            self._applier.step_down()
 
     # Send and commit
 
-    def _send(self, messages: Addressed) -> None:
+    def _send(self, messages: Outbox) -> None:
         for nodes, message in messages:
             self._peers.send(nodes, message)
 
-    def _commit(self, record: Record, promises: Addressed) -> None:
+    def _write_record(self, record: Record, after_sync: Outbox) -> None:
         """Give the record to the writer."""
-        self._promises = promises
-        if self._roster.dirty or (self._roster.changed and self._keep_roster):
-            self._keep_roster = False
-            record.named[stored_values.ROSTER] = self._roster.encode()
-        self._committing = self._monotonic()
-        self._slow_commits.begin(self._committing)
-        self.writer.commit(record, self._written)
+        self._after_sync = after_sync
+        if self._roster.dirty or (self._roster.changed and self._save_roster):
+            self._save_roster = False
+            record.named[metadata_keys.ROSTER] = self._roster.encode()
+        self._write_started_at = self._monotonic()
+        self._slow_disk.on_write_start(self._write_started_at)
+        self.writer.submit(record, self._on_writer_done)
 
-    def _written(self, error: BaseException | None) -> None:
+    def _on_writer_done(self, error: BaseException | None) -> None:
         """Runs in the writer's thread."""
         if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._committed, error)
+            self._loop.call_soon_threadsafe(self._on_record_synced, error)
 
-    def _committed(self, error: BaseException | None) -> None:
+    def _on_record_synced(self, error: BaseException | None) -> None:
         """The record is on disk. Only now may answers and votes leave, and the leader count itself."""
         raft = self._raft
-        assert self._committing is not None
+        assert self._write_started_at is not None
         now = self._monotonic()
-        took = now - self._committing
-        self._slow_commits.end(now)
-        self._committing = None
+        elapsed = now - self._write_started_at
+        self._slow_disk.on_write_end(now)
+        self._write_started_at = None
         if self._closed:
             return
         if error is not None:
@@ -393,17 +399,17 @@ class Cycle(Generic[View]):
             if self._has_handed_over:
                 self._has_handed_over = False
                 raft.resign()
-            elif took < self.config.slow_commit:
-                raft.resumed(took)
-            raft.written()
-            self._send(self._promises)
+            elif elapsed < self.config.slow_commit:
+                raft.discount_write_time(elapsed)
+            raft.on_synced()
+            self._send(self._after_sync)
             self._applier.checkpoint()
             if self._disks.due(now):
-                self._look_at_disk()
+                self._poll_disk()
         except Exception as failure:
             self.fail(failure)
             return
-        if took > self.config.timing.heartbeat:
+        if elapsed > self.config.timing.heartbeat:
             # Read first what arrived meanwhile, or a living leader counts as silent.
             self._loop.call_later(0.001, self._run)
         elif self._scheduled or raft.has_ready() or self._roster.dirty:
@@ -411,63 +417,63 @@ class Cycle(Generic[View]):
 
     # Exclusion
 
-    def _exclude(self, reason: str) -> None:
+    def _fence(self, reason: str) -> None:
         """This folder must never take part again: write that to disk, and end."""
-        if self._excluded is None and not self._closed:
-            self._excluded = reason
-            self._applier.depose()
+        if self._fence_reason is None and not self._closed:
+            self._fence_reason = reason
+            self._applier.step_down()
             self._schedule()
 
-    def _commit_exclusion(self, reason: str) -> None:
+    def _write_fence_record(self, reason: str) -> None:
         def written(error: BaseException | None) -> None:
             if not self._loop.is_closed():
                 self._loop.call_soon_threadsafe(self.fail, error or Fenced(reason))
 
-        self._committing = self._monotonic()
+        self._write_started_at = self._monotonic()
         record = self._raft.ready(write=True).record
         assert record is not None
-        record.named[stored_values.FENCED] = reason.encode()
-        self.writer.commit(record, written)
+        record.named[metadata_keys.FENCED] = reason.encode()
+        self.writer.submit(record, written)
 
     # Chores
 
-    def _do_chores(self) -> None:
+    def _run_maintenance(self) -> None:
         """Do what only time drives, and not each message."""
         now = self._monotonic()
         self._raft.update_compactable()
         self._snapshots.tick(now)
         if self._raft.is_leader:
-            self._applier.changes.look(now)
-            self._applier.followers.outcomes.look()
+            self._applier.changes.advance(now)
+            self._applier.forward_handler.outcomes.check_timeouts()
         if self._health.due():
-            self._look_after_health()
-        self._chores_at = now + (self.config.tick if self._snapshots.active else self.config.members_pause)
+            self._check_health()
+        self._maintenance_at = now + (self.config.tick if self._snapshots.active else self.config.members_pause)
 
-    def _look_after_health(self) -> None:
+    def _check_health(self) -> None:
         """Once a second: spread the roster, and check disk, clock, and the length of the log."""
         raft, applier = self._raft, self._applier
-        self._keep_roster = True
-        applier.forwards.tick()
+        self._save_roster = True
+        applier.forwarder.tick()
         applier.switch_version()
-        ahead_ms, far_off = applier.ahead_ms(), self._clock.far_off
+        ahead_ms, far_off = applier.ahead_ms(), self._clock.is_skewed
         raft.may_lead = not far_off and not applier.stopping
         if raft.is_leader:
-            if self._roster.untold:
-                self._peers.send(raft.others, {"type": "roster", "known": self._roster.tell()})
-        elif raft.caught_up and self._members.leader_is_older() and self._dependencies.dice() < _TAKE_OVER:
+            if self._roster.needs_broadcast:
+                self._peers.send(raft.others, {"type": "roster", "known": self._roster.export()})
+        elif raft.caught_up and self._members.leader_is_older() and self._dependencies.rand() < _TAKE_OVER_PROBABILITY:
             raft.take_over()
-        self._look_at_disk()
+        self._poll_disk()
         raft.log_bytes_max = self._disks.log_bytes_max()
-        self._health.look(raft.journal.log_bytes, raft, ahead_ms)
+        self._health.check(raft.journal.log_bytes, raft, ahead_ms)
         if applier.leading_term is None:
-            self._troubles.forget()
+            self._member_health.reset()
         else:
-            self._troubles.look(self._monotonic(), ahead_ms)
+            self._member_health.update(self._monotonic(), ahead_ms)
         if far_off and raft.is_leader and (target := raft.most_advanced()):
             raft.transfer(target)
 
-    def _look_at_disk(self) -> None:
-        self._disks.look(self._raft.journal.bytes_after(self._applier.checkpoints.index))
+    def _poll_disk(self) -> None:
+        self._disks.poll(self._raft.journal.bytes_after(self._applier.checkpoints.index))
 
     # Schedule and end
 
@@ -475,38 +481,38 @@ class Cycle(Generic[View]):
         """Run a cycle soon, or after the running commit."""
         if not self._scheduled and not self._closed:
             self._scheduled = True
-            if self._committing is None:
+            if self._write_started_at is None:
                 self._loop.call_soon(self._run)
 
     def fail(self, error: BaseException) -> None:
         """End the node because of `error`."""
         if not self._closed:
-            self._end()
+            self._shut_down()
             self._on_fatal(error)
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         self._closed = self._leadership.closed = True
         self._ticker.cancel()
-        self._snapshots.give_up()
-        self._applier.end()
+        self._snapshots.request_stop()
+        self._applier.shut_down()
 
     # Fields that go with the appends of Raft
 
     def _append_extra(self) -> PeerMessage:
         """The first appends of a new leader leave before `_follow_role` has started its clock."""
         raft = self._raft
-        lease_ms, wall_ms = self._clock.told() if self._applier.leading_term == raft.term else (0, 0)
-        silent = self._members.silence.of_append
+        lease_ms, wall_ms = self._clock.for_followers() if self._applier.leading_term == raft.term else (0, 0)
+        silent = self._members.failure_detector.append_fields
         return {"wall": wall_ms, "lease": lease_ms, "durable": raft.journal.durable_index, **silent}
 
     def _on_append(self, node: str, message: PeerMessage) -> None:
-        self._clock.follow(message["wall"], message["lease"])
-        self._members.silence.told(message)
-        self._roster.matched(node, min(message.get("durable", 0), message["commit"]))
+        self._clock.on_leader_time(message["wall"], message["lease"])
+        self._members.failure_detector.on_append(message)
+        self._roster.record_match(node, min(message.get("durable", 0), message["commit"]))
 
-    def _on_answer(self, node: str, message: PeerMessage, sent: float | None, came: float) -> None:
-        if sent is not None:
-            self.stages.peer_lags[node].observe(came - sent)
+    def _on_append_response(self, node: str, message: PeerMessage, sent_at: float | None, received_at: float) -> None:
+        if sent_at is not None:
+            self.stages.peer_lags[node].observe(received_at - sent_at)
             if node in self._raft.voters:
-                self._clock.answered(node, message["wall"], sent, came)
-        self._disks.heard(node, message)
+                self._clock.on_follower_time(node, message["wall"], sent_at, received_at)
+        self._disks.on_report(node, message)

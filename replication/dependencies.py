@@ -16,7 +16,7 @@ from raftq.storage import checkpoint
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
-from raftq.storage.writer import Writer
+from raftq.storage.writer_thread import Writer
 
 
 def _log_writer(environment: Environment) -> Writer[Record]:
@@ -33,7 +33,7 @@ class Dependencies(NamedTuple):
     #: Seconds since 1970.
     wall: Callable[[], float] = time.time
     #: Random numbers in [0, 1).
-    dice: Callable[[], float] = random.random
+    rand: Callable[[], float] = random.random
     #: Two writers, because the log must never wait for a checkpoint.
     log_writer: Callable[[Environment], Writer[Record]] = _log_writer
     table_writer: Callable[[Environment], Writer[Checkpoint]] = _table_writer

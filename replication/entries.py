@@ -10,7 +10,7 @@ import struct
 from collections.abc import Sequence
 from typing import NamedTuple
 
-_HEAD = struct.Struct("<QQI")
+_HEADER = struct.Struct("<QQI")
 
 
 class Clocks(NamedTuple):
@@ -22,20 +22,20 @@ def encode(clocks: Clocks, commands: Sequence[bytes], prefix: bytes = b"") -> by
     """Encode an entry. `prefix` is put before it, for a log that marks its entries."""
     count = len(commands)
     sizes = struct.pack(f"<{count}I", *map(len, commands))
-    return b"".join((prefix, _HEAD.pack(clocks.lease_ms, clocks.wall_ms, count), sizes, *commands))
+    return b"".join((prefix, _HEADER.pack(clocks.lease_ms, clocks.wall_ms, count), sizes, *commands))
 
 
 def clocks(entry: bytes, offset: int = 0) -> Clocks:
-    lease_ms, wall_ms, _ = _HEAD.unpack_from(entry, offset)
+    lease_ms, wall_ms, _ = _HEADER.unpack_from(entry, offset)
     return Clocks(lease_ms, wall_ms)
 
 
 def decode(entry: bytes, offset: int = 0) -> tuple[Clocks, list[memoryview]]:
     """Return the clocks and the encoded commands of the entry that starts at `offset`."""
-    lease_ms, wall_ms, count = _HEAD.unpack_from(entry, offset)
-    sizes = struct.unpack_from(f"<{count}I", entry, offset + _HEAD.size)
+    lease_ms, wall_ms, count = _HEADER.unpack_from(entry, offset)
+    sizes = struct.unpack_from(f"<{count}I", entry, offset + _HEADER.size)
     view = memoryview(entry)
-    start = offset + _HEAD.size + 4 * count
+    start = offset + _HEADER.size + 4 * count
     commands = []
     for size in sizes:
         commands.append(view[start : start + size])

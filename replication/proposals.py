@@ -18,14 +18,14 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, NamedTuple
 
-from raftq.replication.raft.gathering import Gathering
+from raftq.replication.raft.proposal_batching import ProposalBatcher
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.stages import Stages
-from raftq.replication.state_machine import MayEnter, NextEntry
+from raftq.replication.stage_metrics import Stages
+from raftq.replication.state_machine import AppendGuard, NextEntry
 
 
-class Original(NamedTuple):
+class LocalProposal(NamedTuple):
     """A command that this node has encoded itself. It applies this object, and need not decode the command again."""
 
     command: Any
@@ -33,7 +33,7 @@ class Original(NamedTuple):
     future: asyncio.Future[Committed] | None
 
 
-class Asked(NamedTuple):
+class ForwardedProposal(NamedTuple):
     """A follower's client waits for the command."""
 
     node: str
@@ -43,12 +43,12 @@ class Asked(NamedTuple):
 
 
 #: Where a command came from, and who waits for its reply.
-Waiter = Original | Asked
+Waiter = LocalProposal | ForwardedProposal
 
 #: A client with much to propose fills at most this fraction of an entry before the next client gets its turn.
 TURNS = 8
 #: A large command that has waited for this long enters next, and others wait for it.
-LARGE_WAITS_SECONDS = 0.1
+LARGE_WAIT_SECONDS_MAX = 0.1
 
 
 class _Proposal(NamedTuple):
@@ -56,7 +56,7 @@ class _Proposal(NamedTuple):
     weight: int
     waiter: Waiter
     proposed_at: float
-    may_enter: MayEnter | None
+    append_guard: AppendGuard | None
 
 
 class _ClientQueue:
@@ -67,11 +67,20 @@ class _ClientQueue:
         self.bytes = 0
 
 
-class _Entry:
+class _EntryBuilder:
     """An entry that is being gathered."""
 
     __slots__ = (
-        "_config", "_next", "bytes", "commands", "ended", "first_proposed_at", "full", "refused", "waiters", "weight"
+        "_config",
+        "_next",
+        "bytes",
+        "commands",
+        "deferred",
+        "failed",
+        "first_proposed_at",
+        "full",
+        "waiters",
+        "weight"
     )  # fmt: skip
 
     def __init__(self, config: ReplicaConfig, entry: NextEntry) -> None:
@@ -79,32 +88,32 @@ class _Entry:
         self.commands: list[bytes] = []
         self.waiters: list[Waiter] = []
         #: Commands that must not enter any more, and why.
-        self.ended: list[tuple[_Proposal, ReplicaError]] = []
+        self.failed: list[tuple[_Proposal, ReplicaError]] = []
         self.bytes = self.weight = 0
         self.first_proposed_at = float("inf")
         #: The next command did not fit.
         self.full = False
         #: The next command of the last queue must wait for a later entry.
-        self.refused = False
+        self.deferred = False
 
     def take(self, queue: _ClientQueue, *, alone: bool) -> None:
         """Move commands from `queue` into this entry: one turn, or if the queue is `alone`, as many as fit."""
-        self.refused = False
+        self.deferred = False
         bytes_max, weight_max = self._config.entry_bytes, self._config.entry_weight
         turn_bytes, turn_weight = self.bytes + bytes_max // TURNS, self.weight + weight_max // TURNS
         proposals, bytes_before = queue.proposals, self.bytes
         while proposals:
-            encoded, more, waiter, proposed_at, may_enter = proposals[0]
-            size, weight = self.bytes + len(encoded), self.weight + more
+            encoded, command_weight, waiter, proposed_at, append_guard = proposals[0]
+            size, weight = self.bytes + len(encoded), self.weight + command_weight
             if self.commands and (size > bytes_max or weight > weight_max):
                 self.full = True
                 break
             try:
-                if may_enter is not None and not may_enter(self._next):
-                    self.refused = True
+                if append_guard is not None and not append_guard(self._next):
+                    self.deferred = True
                     break
             except ReplicaError as error:
-                self.ended.append((proposals.popleft(), error))
+                self.failed.append((proposals.popleft(), error))
                 queue.bytes -= len(encoded)
                 continue
             proposals.popleft()
@@ -121,7 +130,7 @@ class _Uncommitted(NamedTuple):
     entry_index: int
     bytes: int
     first_proposed_at: float
-    made_at: float
+    appended_at: float
 
 
 class Proposals:
@@ -134,15 +143,15 @@ class Proposals:
         self._queues: dict[str, _ClientQueue] = {}
         self._queued = self._queued_bytes = 0
         #: (index, term) of an entry -> who waits for its commands.
-        self._entered: dict[tuple[int, int], list[Waiter]] = {}
+        self._waiters_by_entry: dict[tuple[int, int], list[Waiter]] = {}
         self._uncommitted: deque[_Uncommitted] = deque()
         self._uncommitted_bytes = 0
         self._schedule = schedule
-        self._gathering = Gathering(clock, lambda: self._queued, self._end_gathering)
+        self._batcher = ProposalBatcher(clock, lambda: self._queued, self._on_batching_done)
         #: The queued commands have waited for others: the next entry takes them.
-        self._waited = False
+        self._batching_done = False
         #: Number of commands in the last entry, and how long one took, from its first command to its commit.
-        self._together, self._took = 0, 0.0
+        self._last_entry_commands, self._last_latency = 0, 0.0
 
     @property
     def queued(self) -> bool:
@@ -151,9 +160,9 @@ class Proposals:
     @property
     def idle(self) -> bool:
         """Whether no client waits for a command. The commands of the replica itself do not count."""
-        queued = (one.waiter for queue in self._queues.values() for one in queue.proposals)
-        entered = (waiter for waiters in self._entered.values() for waiter in waiters)
-        return all(map(_is_own, chain(queued, entered)))
+        queued = (proposal.waiter for queue in self._queues.values() for proposal in queue.proposals)
+        appended = (waiter for waiters in self._waiters_by_entry.values() for waiter in waiters)
+        return all(map(_is_internal, chain(queued, appended)))
 
     @property
     def waiting_bytes(self) -> int:
@@ -161,7 +170,7 @@ class Proposals:
         return self._queued_bytes + self._uncommitted_bytes
 
     def add(
-        self, encoded: bytes, weight: int, waiter: Waiter, client: str = "", may_enter: MayEnter | None = None
+        self, encoded: bytes, weight: int, waiter: Waiter, client: str = "", append_guard: AppendGuard | None = None
     ) -> None:
         """Let a command wait for an entry, and have that made soon, except for one of the replica itself. `weight` is
         the work of applying it (`StateMachine.weight_of`).
@@ -172,71 +181,71 @@ class Proposals:
         is_crowded = self._queued_bytes + size > config.waiting_bytes or self._queued >= config.waiting_commands
         if queue is None:
             queue = self._queues[client] = _ClientQueue()
-        elif is_crowded and not _is_own(waiter):
+        elif is_crowded and not _is_internal(waiter):
             self._check_share(queue, size)
-        queue.proposals.append(_Proposal(encoded, weight, waiter, self._clock(), may_enter))
+        queue.proposals.append(_Proposal(encoded, weight, waiter, self._clock(), append_guard))
         queue.bytes += size
         self._queued += 1
         self._queued_bytes += size
-        if not self._gathering.runs and not _is_own(waiter):
-            self._gather()
+        if not self._batcher.active and not _is_internal(waiter):
+            self._schedule_entry()
 
     def _check_share(self, queue: _ClientQueue, size: int) -> None:
         config, clients, count = self._config, len(self._queues), len(queue.proposals)
         if (queue.bytes + size) * clients > config.waiting_bytes or count * clients >= config.waiting_commands:
             raise Overloaded(f"{count} operations of {queue.bytes} bytes are waiting")
 
-    def _gather(self) -> None:
+    def _schedule_entry(self) -> None:
         """Have an entry made of the new commands. They wait for each other if the last ones shared an entry: clients
         that were answered together send their next commands together."""
-        if self._together > 1 and not self._waited:
-            self._gathering.begin(self._took)
+        if self._last_entry_commands > 1 and not self._batching_done:
+            self._batcher.begin(self._last_latency)
         else:
             self._schedule()
 
-    def _end_gathering(self) -> None:
-        self._waited = True
+    def _on_batching_done(self) -> None:
+        self._batching_done = True
         self._schedule()
 
     @property
-    def gathered(self) -> bool:
+    def is_entry_due(self) -> bool:
         """Whether commands should enter the log now."""
-        return bool(self._queues) and not self._gathering.runs
+        return bool(self._queues) and not self._batcher.active
 
-    def enter(self, entry: NextEntry) -> list[bytes]:
+    def build_entry(self, entry: NextEntry) -> list[bytes]:
         """Return the commands for an entry: none while too many bytes are uncommitted.
 
         From here on they count as in the log, whatever fails."""
         if self._uncommitted_bytes > self._config.uncommitted_bytes:
             return []
-        made = _Entry(self._config, entry)
+        builder = _EntryBuilder(self._config, entry)
         now = self._clock()
-        refused: dict[str, _ClientQueue] = {}
-        while not made.full and (client := self._next_client()) is not None:
+        deferred: dict[str, _ClientQueue] = {}
+        while not builder.full and (client := self._next_client()) is not None:
             queue = self._queues[client]
-            made.take(queue, alone=len(self._queues) == 1)
+            builder.take(queue, alone=len(self._queues) == 1)
             if not queue.proposals:
                 del self._queues[client]
-            elif made.refused:
-                refused[client] = self._queues.pop(client)
-            elif not made.full:
+            elif builder.deferred:
+                deferred[client] = self._queues.pop(client)
+            elif not builder.full:
                 self._queues[client] = self._queues.pop(client)
-        if refused:  # they have the next turns
-            self._queues = refused | self._queues
-        for proposal, error in made.ended:
+        if deferred:  # they have the next turns
+            self._queues = deferred | self._queues
+        for proposal, error in builder.failed:
             self._queued -= 1
             self._queued_bytes -= len(proposal.encoded)
-            _end(proposal.waiter, error)
-        if not made.commands:
+            _fail_waiter(proposal.waiter, error)
+        if not builder.commands:
             return []
-        self._queued_bytes -= made.bytes
-        self._queued -= len(made.commands)
-        self._together, self._waited = len(made.commands), self.queued
-        self._entered[entry.entry_index, entry.term] = made.waiters
-        self._uncommitted.append(_Uncommitted(entry.entry_index, made.bytes, made.first_proposed_at, now))
-        self._uncommitted_bytes += made.bytes
-        self._stages.waited.observe(now - made.first_proposed_at)
-        return made.commands
+        self._queued_bytes -= builder.bytes
+        self._queued -= len(builder.commands)
+        self._last_entry_commands, self._batching_done = len(builder.commands), self.queued
+        self._waiters_by_entry[entry.entry_index, entry.term] = builder.waiters
+        self._uncommitted.append(_Uncommitted(entry.entry_index, builder.bytes, builder.first_proposed_at, now))
+        self._uncommitted_bytes += builder.bytes
+        self._stages.waited.observe(now - builder.first_proposed_at)
+        return builder.commands
 
     def _next_client(self) -> str | None:
         """Return whose turn it is. Skip large commands while others are uncommitted, so a small one waits for one."""
@@ -247,55 +256,57 @@ class Proposals:
                 return client
             if not self._uncommitted:
                 return client
-            if self._clock() - first.proposed_at > LARGE_WAITS_SECONDS:
+            if self._clock() - first.proposed_at > LARGE_WAIT_SECONDS_MAX:
                 return None
         return None
 
     def waiters(self, index: int, term: int) -> list[Waiter] | None:
         """Return who waits for each command of the entry. None if this node did not propose it. Another leader's entry
         may have the same index, but never the same term."""
-        return self._entered.get((index, term))
+        return self._waiters_by_entry.get((index, term))
 
-    def applied(self, index: int, term: int) -> None:
-        self._entered.pop((index, term), None)
+    def on_applied(self, index: int, term: int) -> None:
+        self._waiters_by_entry.pop((index, term), None)
 
-    def committed(self, index: int) -> None:
+    def on_committed(self, index: int) -> None:
         while self._uncommitted and self._uncommitted[0].entry_index <= index:
             entry = self._uncommitted.popleft()
             self._uncommitted_bytes -= entry.bytes
             now = self._clock()
-            self._stages.replicated.observe(now - entry.made_at)
-            self._took = now - entry.first_proposed_at
-            self._stages.latency.observe(self._took)
+            self._stages.replicated.observe(now - entry.appended_at)
+            self._last_latency = now - entry.first_proposed_at
+            self._stages.latency.observe(self._last_latency)
 
-    def give_up(self) -> None:
+    def fail_appended(self) -> None:
         """This node stopped leading. Another leader may still commit what is in the log."""
-        entered, self._entered = self._entered, {}
+        appended, self._waiters_by_entry = self._waiters_by_entry, {}
         self._uncommitted.clear()
         self._uncommitted_bytes = 0
-        waiters = (waiter for waiters in entered.values() for waiter in waiters)
-        _fail(waiters, lambda: OutcomeUnknown("leadership was lost before a majority confirmed"))
+        waiters = (waiter for waiters in appended.values() for waiter in waiters)
+        _fail_all(waiters, lambda: OutcomeUnknown("leadership was lost before a majority confirmed"))
 
-    def turn_away(self, leader: str | None) -> None:
+    def refuse_pending(self, leader: str | None) -> None:
         """End the commands that never reached the log: they certainly were not applied."""
         queues, self._queues = self._queues, {}
         self._queued = self._queued_bytes = 0
-        _fail((one.waiter for queue in queues.values() for one in queue.proposals), lambda: NotLeader(leader))
+        _fail_all(
+            (proposal.waiter for queue in queues.values() for proposal in queue.proposals), lambda: NotLeader(leader)
+        )
 
 
-def _is_own(waiter: Waiter) -> bool:
+def _is_internal(waiter: Waiter) -> bool:
     """Return whether the command is one of the replica itself, for which no client waits."""
-    return isinstance(waiter, Original) and waiter.future is None
+    return isinstance(waiter, LocalProposal) and waiter.future is None
 
 
-def _fail(waiters: Iterable[Waiter], error: Callable[[], ReplicaError]) -> None:
+def _fail_all(waiters: Iterable[Waiter], error: Callable[[], ReplicaError]) -> None:
     for waiter in waiters:
-        _end(waiter, error())
+        _fail_waiter(waiter, error())
 
 
-def _end(waiter: Waiter, error: ReplicaError) -> None:
+def _fail_waiter(waiter: Waiter, error: ReplicaError) -> None:
     """A follower finds out by itself that the outcome of its commands is unknown."""
-    if isinstance(waiter, Asked):
+    if isinstance(waiter, ForwardedProposal):
         if not isinstance(error, OutcomeUnknown):
             waiter.refuse(waiter.node, waiter.number, error)
     elif waiter.future is not None and not waiter.future.done():

@@ -12,7 +12,7 @@ from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
 
-from raftq.replication.stages import Stages
+from raftq.replication.stage_metrics import Stages
 
 #: Result of a read: see `state_machine.StateMachine.view`.
 View = TypeVar("View")
@@ -38,7 +38,7 @@ class Overloaded(ReplicaError):
     """Not applied: too many bytes or operations are waiting."""
 
 
-class ForwardsMet(Overloaded):
+class ForwardLimitReached(Overloaded):
     """Not applied: too many operations of this node wait for the leader."""
 
 
@@ -117,13 +117,13 @@ class PeerStatus(msgspec.Struct):
     starts: int | None = None
 
 
-TroubleKind = Literal["disk-low", "disk-near", "clock", "ahead", "lag", "behind"]
+ProblemKind = Literal["disk-low", "disk-near", "clock", "ahead", "lag", "behind"]
 
 
-class Trouble(msgspec.Struct, frozen=True):
+class MemberProblem(msgspec.Struct, frozen=True):
     """Trouble of a member that answers, as its leader sees it."""
 
-    kind: TroubleKind
+    kind: ProblemKind
     #: None: all nodes.
     node: str | None
     #: For how long, at least: a new leader counts from its election.
@@ -153,10 +153,10 @@ class Status(msgspec.Struct):
     #: For how long this node has neither led nor heard a leader.
     leaderless_seconds: float = 0.0
     #: Leader: what is wrong with members that answer.
-    troubles: list[Trouble] = []
+    troubles: list[MemberProblem] = []
 
 
-def behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
+def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
     """Return how many entries of its leader a member lacks, or has on disk but has not applied, whichever is more."""
     return max(last - (match or 0), committed - (applied or 0))
 
@@ -182,7 +182,7 @@ class Replica(Protocol[View]):
         unless the error is OutcomeUnknown."""
         ...
 
-    def takes_commands(self) -> bool:
+    def accepts_commands(self) -> bool:
         """Return whether this node leads, or has a leader to which it can send commands."""
         ...
 
@@ -214,12 +214,12 @@ class Replica(Protocol[View]):
 
     def status(self) -> Status: ...
 
-    def tell(self, node: str | None, message: dict[str, Any]) -> None:
+    def notify(self, node: str | None, message: dict[str, Any]) -> None:
         """Send a message of `wire` to the API of `node`, or of the leader. It may be lost; then that API hears of a new
         role."""
         ...
 
-    async def ask(self, node: str, name: str, data: bytes, within: float = 10.0) -> bytes:
+    async def call_peer(self, node: str, name: str, data: bytes, within: float = 10.0) -> bytes:
         """Return what the API of `node` answers. Raises ReplicaError."""
         ...
 

@@ -52,7 +52,7 @@ class Meta(msgspec.Struct, gc=False):
     wall_ms: int
 
 
-class Detailed(NamedTuple):
+class DetailedReply(NamedTuple):
     """A reply with details that only the client who asked gets, such as the bodies of leased messages."""
 
     reply: Any
@@ -61,7 +61,7 @@ class Detailed(NamedTuple):
     size: int
 
 
-class Sender(NamedTuple):
+class RemoteClient(NamedTuple):
     """The client of another node: the token with which that node admitted it, or "", and the time now."""
 
     token: str
@@ -79,10 +79,10 @@ class NextEntry(NamedTuple):
 
 
 #: Whether a command may be in that entry. If not, it waits for a later one. Raises ReplicaError to refuse it.
-MayEnter = Callable[[NextEntry], bool]
+AppendGuard = Callable[[NextEntry], bool]
 
 
-class Due(NamedTuple):
+class DueWork(NamedTuple):
     """Commands that are due now, and when to ask again, by lease time and by wall time. None: no more by that time."""
 
     commands: Sequence[Any] = ()
@@ -115,7 +115,7 @@ class StateMachine(Generic[View]):
     def apply(self, meta: Meta, command: Any, *, asked: bool) -> Any:
         """Apply a command of the log without changing it, and return its reply: a value that msgspec can encode.
 
-        asked: a client may wait for the reply, which may be `Detailed` then. An invalid command gets a reply that says
+        asked: a client may wait for the reply, which may be `DetailedReply` then. An invalid command gets a reply that says
         so. An exception ends the node: use it for broken invariants, and UnknownCommand."""
         raise NotImplementedError
 
@@ -135,12 +135,12 @@ class StateMachine(Generic[View]):
 
     # On the leader
 
-    def admit(self, command: Any, sender: Sender | None, full: ReplicaError | None) -> MayEnter | None:
+    def admit(self, command: Any, sender: RemoteClient | None, full: ReplicaError | None) -> AppendGuard | None:
         """Check a command before it can enter the log. Raises ReplicaError to refuse it.
 
         command: None if the sender asks for something else, such as another leader. sender: None for a client of this
         node, which has checked it. full: why no command may add data now."""
 
-    def due(self, clocks: Clocks, *, has_room: bool) -> Due:
+    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
         """Return the commands that time has made due. The next question comes when they are applied."""
-        return Due()
+        return DueWork()

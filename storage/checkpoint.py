@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftq.storage import log_format
-from raftq.storage.checksums import seal
+from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database
 
 if TYPE_CHECKING:
-    from raftq.storage.reader import Transaction
+    from raftq.storage.tables_reader import Transaction
 
 
 class Checkpoint(msgspec.Struct):
@@ -33,7 +33,7 @@ def write(database: Database, checkpoint: Checkpoint) -> None:
     """Return when the checkpoint is on disk. Raises lmdb.Error, OSError and StorageError."""
     fill(database, checkpoint).commit()
     log_format.delete(checkpoint.segments)
-    database.tidy(checkpoint.reserve_bytes)
+    database.reclaim(checkpoint.reserve_bytes)
 
 
 def fill(database: Database, checkpoint: Checkpoint) -> Transaction:
@@ -41,8 +41,8 @@ def fill(database: Database, checkpoint: Checkpoint) -> Transaction:
     txn = database.begin_write()
     try:
         if checkpoint.values:
-            named = [(key := name.encode(), seal(key, value)) for name, value in checkpoint.values.items()]
-            txn.cursor(database.named).putmulti(named)
+            named = [(key := name.encode(), add_checksum(key, value)) for name, value in checkpoint.values.items()]
+            txn.cursor(database.meta_table).putmulti(named)
         database.records.change(txn, checkpoint.tables)
     except BaseException:
         txn.abort()

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from xxhash import xxh3_64, xxh3_64_digest
 
-from raftq.storage.failures import EnvironmentDamaged
+from raftq.storage.errors import EnvironmentDamaged
 
 CHECKSUM_BYTES = 8
 #: Copying a larger value takes longer than hashing key and value one after the other.
 LARGE_BYTES = 8 * 1024
 
 
-def seal(key: bytes, value: bytes) -> bytes:
+def add_checksum(key: bytes, value: bytes) -> bytes:
     return value + digest(key, value)
 
 
@@ -28,12 +28,12 @@ def digest(key: bytes, value: bytes) -> bytes:
     return hasher.digest()
 
 
-def unseal(table: str, key: bytes, stored: bytes) -> bytes:
+def verify_checksum(table: str, key: bytes, stored: bytes) -> bytes:
     value = stored[:-8]
     if digest(key, value) != stored[-8:]:
-        raise damaged(table, key)
+        raise checksum_error(table, key)
     return value
 
 
-def damaged(table: str, key: bytes) -> EnvironmentDamaged:
+def checksum_error(table: str, key: bytes) -> EnvironmentDamaged:
     return EnvironmentDamaged(f"table {table!r} is damaged: the value of key {key.hex()} does not match its checksum")

@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING
 import lmdb
 
 from raftq.storage.address_space import MAP_BYTES_MAX, largest_map_bytes
-from raftq.storage.checksums import seal, unseal
-from raftq.storage.durable import create_folder
-from raftq.storage.failures import EnvironmentDamaged, open_failure, reading
+from raftq.storage.checksums import add_checksum, verify_checksum
+from raftq.storage.errors import EnvironmentDamaged, open_failure, reading
 from raftq.storage.free_pages import FreePages
-from raftq.storage.neighbours import neighbours, out_of_order
-from raftq.storage.pages import check_reachable
-from raftq.storage.reader import TablesReader
+from raftq.storage.fsync import create_folder
+from raftq.storage.lmdb_page_check import check_reachable
+from raftq.storage.missing_key_check import neighbours, out_of_order
 from raftq.storage.records import Records
+from raftq.storage.tables_reader import TablesReader
 
 if TYPE_CHECKING:
-    from raftq.storage.reader import Transaction
+    from raftq.storage.tables_reader import Transaction
 
 #: Version of the layout on disk. A folder with a newer version is refused, and an older one is converted.
 FORMAT_VERSION = 4
@@ -90,12 +90,12 @@ class Database:
             self.records = Records(self.tables, self.old_log, self._page_bytes)
             self._free_pages = FreePages(self.folder / DATA, self._page_bytes)
             self._count_free_pages()
-            self._complete()
+            self._after_open()
         except BaseException:
             self._lmdb.close()
             raise
 
-    def _complete(self) -> None:
+    def _after_open(self) -> None:
         """Open what else belongs to the data."""
 
     def close(self) -> None:
@@ -115,21 +115,21 @@ class Database:
     def _open_tables(self) -> None:
         """Open the three tables, or create them and the format version in one transaction."""
         with self._lmdb.begin() as txn:
-            found = set(self._lmdb.dbs(txn))
-        if (found and found != set(_TABLES)) or self._lmdb.stat()["entries"] != len(found):
+            existing = set(self._lmdb.dbs(txn))
+        if (existing and existing != set(_TABLES)) or self._lmdb.stat()["entries"] != len(existing):
             raise EnvironmentDamaged(f"{self.folder}: contains data that raftq did not write")
         if self._read_only:
-            if not found:
+            if not existing:
                 raise EnvironmentDamaged(f"{self.folder}: has no format version")
-            self.old_log, self.named, self.tables = (self._lmdb.open_db(name, create=False) for name in _TABLES)
+            self.old_log, self.meta_table, self.tables = (self._lmdb.open_db(name, create=False) for name in _TABLES)
             self._check_format()
             return
         with self._lmdb.begin(write=True) as txn:  # handles opened in a read transaction would be lost
-            self.old_log, self.named, self.tables = (
-                self._lmdb.open_db(name, txn, create=not found) for name in _TABLES
+            self.old_log, self.meta_table, self.tables = (
+                self._lmdb.open_db(name, txn, create=not existing) for name in _TABLES
             )
-            if not found:
-                txn.put(b"format", seal(b"format", u64(FORMAT_VERSION)), db=self.named)
+            if not existing:
+                txn.put(b"format", add_checksum(b"format", u64(FORMAT_VERSION)), db=self.meta_table)
         self._check_format()
 
     def _check_format(self) -> None:
@@ -163,10 +163,10 @@ class Database:
         """Return the named value as `txn` sees it."""
         key = name.encode()
         with reading(f"table 'meta' at {name!r}"):
-            stored = txn.get(key, db=self.named)
-            if stored is None and key in neighbours("meta", txn.cursor(self.named), key):
+            stored = txn.get(key, db=self.meta_table)
+            if stored is None and key in neighbours("meta", txn.cursor(self.meta_table), key):
                 raise out_of_order("meta", key)
-        return None if stored is None else unseal("meta", key, stored)
+        return None if stored is None else verify_checksum("meta", key, stored)
 
     def applied(self, txn: Transaction | None = None) -> int:
         """Return the index of the last entry that `tables` includes, as `txn` sees it."""
@@ -195,7 +195,7 @@ class Database:
         """The space of free pages in the file, which new records can use, as of the last checkpoint."""
         return self._free_pages.reusable_bytes
 
-    def untidy_bytes(self, reserve_bytes: int) -> int:
+    def bytes_to_reclaim(self, reserve_bytes: int) -> int:
         """Return how much disk is wanted, if more checkpoints can get it from free pages.
 
         A node that gets a snapshot needs disk for the file and for the new tables. Below four reserves, operators are
@@ -204,16 +204,16 @@ class Database:
             return 0
         return max(4 * reserve_bytes + 2 * self._free_pages.used_bytes - self.free_bytes(), 0)
 
-    def tidy(self, reserve_bytes: int) -> None:
+    def reclaim(self, reserve_bytes: int) -> None:
         """Count the free pages, and give some back. Call this only in the thread that writes the tables."""
         with suppress(OSError):  # without a descriptor for the file, the last count stays
             self._count_free_pages()
-        if wanted := self.untidy_bytes(reserve_bytes):
-            self._free_pages.give_back(wanted, self._oldest_reader())
+        if wanted := self.bytes_to_reclaim(reserve_bytes):
+            self._free_pages.reclaim(wanted, self._oldest_reader())
 
     def _count_free_pages(self) -> None:
         with reading("the free pages"), self.begin_read() as txn:
-            used = sum(_pages(**txn.stat(table)) for table in (self.old_log, self.named, self.tables))
+            used = sum(_pages(**txn.stat(table)) for table in (self.old_log, self.meta_table, self.tables))
         self._free_pages.count(used + _pages(**self._lmdb.stat()), self._oldest_reader())
 
     def _oldest_reader(self) -> int:

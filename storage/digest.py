@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_digest, xxh3_128
 
-from raftq.storage.checksums import damaged
+from raftq.storage.checksums import checksum_error
 from raftq.storage.database import Database
-from raftq.storage.failures import EnvironmentDamaged, reading
-from raftq.storage.neighbours import BEFORE_ALL, neighbours, out_of_order
+from raftq.storage.errors import EnvironmentDamaged, reading
+from raftq.storage.missing_key_check import BEFORE_ALL, neighbours, out_of_order
 
 if TYPE_CHECKING:
-    from raftq.storage.reader import Transaction
     from raftq.storage.records import Records
+    from raftq.storage.tables_reader import Transaction
 
 #: Sizes of a key and its value in bytes. They precede the two: otherwise ("ab", "c") and ("a", "bc") would be equal.
 SIZES = struct.Struct("<II")
@@ -27,7 +27,7 @@ SIZES = struct.Struct("<II")
 CHUNK_BYTES = 256 * 1024
 
 
-class State:
+class TablesState:
     """The tables as they are now, kept by an open read transaction. Call `digest` or `close` soon, from one thread."""
 
     def __init__(self, database: Database) -> None:
@@ -40,7 +40,7 @@ class State:
         """Return the hexadecimal digest of all keys and values in key order. Ends the transaction."""
         hashed = xxh3_128()
         with self._txn as txn:
-            for _count, chunk in packed(self._records, txn):
+            for _count, chunk in pack_chunks(self._records, txn):
                 hashed.update(chunk)
         return hashed.hexdigest()
 
@@ -51,11 +51,11 @@ class State:
 
 def digest(database: Database) -> tuple[int, str]:
     """Return (index of the last applied entry, digest of the tables)."""
-    state = State(database)
+    state = TablesState(database)
     return state.applied, state.digest()
 
 
-def packed(
+def pack_chunks(
     records: Records, txn: Transaction, first: bytes = b"", chunk_bytes: int = CHUNK_BYTES
 ) -> Iterator[tuple[int, bytes]]:
     """Yield all items from the key `first` on, in key order, as (number of items, their sizes, keys and values).
@@ -68,13 +68,13 @@ def packed(
     pack, checksum = SIZES.pack, xxh3_64_digest
     with reading("table 'tables'"):
         cursor = txn.cursor()
-        neighbours("tables", cursor, first, records.divided_in(txn))
+        neighbours("tables", cursor, first, records.split_checker(txn))
         cursor.set_range(first)
         for key, record in cursor:
-            stored = record or records.joined(txn, key)
+            stored = record or records.join_parts(txn, key)
             item = key + stored[:-8]
             if checksum(item) != stored[-8:]:
-                raise damaged("tables", key)
+                raise checksum_error("tables", key)
             if key <= previous:
                 raise out_of_order("tables", key)
             previous = key

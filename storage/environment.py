@@ -17,12 +17,12 @@ from pathlib import Path
 
 import lmdb
 
-from raftq.storage import checkpoint, format1, log_place
+from raftq.storage import checkpoint, format1_migration, log_location
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.database import DATA, FORMAT_VERSION, LOCK, Database, from_u64, u64
-from raftq.storage.durable import create_folder, sync_folder
-from raftq.storage.failures import EnvironmentBusy, commit_failure, open_failure
-from raftq.storage.format1 import OldLog
+from raftq.storage.errors import EnvironmentBusy, commit_failure, open_failure
+from raftq.storage.format1_migration import Format1Log
+from raftq.storage.fsync import create_folder, sync_folder
 from raftq.storage.log import Log
 from raftq.storage.log_format import Record
 
@@ -44,7 +44,7 @@ class Environment(Database):
         self.incoming = folder / "incoming"
         try:
             create_folder(folder)
-            self._lock = locked(folder)
+            self._lock = lock_folder(folder)
         except OSError as exc:
             raise open_failure(folder, exc) from exc
         try:
@@ -54,11 +54,11 @@ class Environment(Database):
             raise
         self._accept = None
 
-    def _complete(self) -> None:
+    def _after_open(self) -> None:
         if self.format == 1:
             self._convert()
-        elif log_place.find(self) is None:
-            _log, names = self._prepared(1)
+        elif log_location.find(self) is None:
+            _log, names = self._prepare_log(1)
             checkpoint.write(self, Checkpoint(names))
         self._open_log()
         if self.format in (2, 3):  # what they have stays as it is: new segments and large values have the new format
@@ -74,45 +74,45 @@ class Environment(Database):
 
     # The log
 
-    def _log_in(self, folder: Path, seed: int) -> Log:
+    def _new_log(self, folder: Path, seed: int) -> Log:
         return Log(folder, seed)
 
     def _open_log(self) -> None:
-        found = log_place.find(self)
-        assert found is not None
-        path, seed = found
-        if path.suffix == log_place.PART:  # a crash came before the end of an installation
+        location = log_location.find(self)
+        assert location is not None
+        path, seed = location
+        if path.suffix == log_location.PART:  # a crash came before the end of an installation
             path = path.rename(path.with_suffix(""))
             sync_folder(self.folder)
-        self.log = self._log_in(path, seed)
+        self.log = self._new_log(path, seed)
         if self._accept is not None:
             self._accept(self.log.named)
-        log_place.check(self, self.log)
-        self.log.begin()
-        for left in self.folder.glob("log.*"):
-            if left != path and log_place.number_of(left) is not None:
-                shutil.rmtree(left)
+        log_location.check(self, self.log)
+        self.log.recover()
+        for leftover in self.folder.glob("log.*"):
+            if leftover != path and log_location.number_of(leftover) is not None:
+                shutil.rmtree(leftover)
 
-    def _prepared(self, number: int) -> tuple[Log, dict[str, bytes]]:
+    def _prepare_log(self, number: int) -> tuple[Log, dict[str, bytes]]:
         """Return an empty log in `log.<number>.part/`, and the values that let LMDB name it."""
-        part = self.folder / f"log.{number}{log_place.PART}"
+        part = self.folder / f"log.{number}{log_location.PART}"
         shutil.rmtree(part, ignore_errors=True)
         part.mkdir(mode=0o700)
         sync_folder(self.folder)
         seed = int.from_bytes(os.urandom(8))
-        return self._log_in(part, seed), {"log": u64(number), "seed": u64(seed)}
+        return self._new_log(part, seed), {"log": u64(number), "seed": u64(seed)}
 
     def _convert(self) -> None:
         """Move the log of a folder of format 1 out of LMDB."""
-        log_place.find(self)
-        old = OldLog(self)
+        log_location.find(self)
+        old = Format1Log(self)
         if self._accept is not None:
             self._accept(old.named)
-        log, names = self._prepared(1)
-        format1.copy_log(self, old, log)
+        log, names = self._prepare_log(1)
+        format1_migration.copy_log(self, old, log)
         log.close()
-        log_place.check(self, log)
-        format1.finish(self, names)
+        log_location.check(self, log)
+        format1_migration.finish(self, names)
 
     def append(self, named: dict[str, bytes], entries: Sequence[tuple[int, bytes]] = ()) -> None:
         """Write values and entries (term, command) to the end of the log, while no node runs on the folder.
@@ -143,10 +143,10 @@ class Environment(Database):
         """
         index, term = boundary
         assert from_u64(values["applied"]) == index, "the tables and the boundary have different indexes"
-        assert not self._read(), "a read transaction is still open"
-        kept = self.log.named | (named or {})
+        assert not self._has_open_reader(), "a read transaction is still open"
+        carried_over = self.log.named | (named or {})
         try:
-            names = self._install_log(Record(index, [(term, BOUNDARY), *entries], kept, index))
+            names = self._install_log(Record(index, [(term, BOUNDARY), *entries], carried_over, index))
             self._install_complete(incoming, values | names | {"applied_term": u64(term)})
             self._install_close()
             self._install_rename(incoming)
@@ -158,7 +158,7 @@ class Environment(Database):
     # The steps of `install`. The simulator crashes a node between them.
 
     def _install_log(self, record: Record) -> dict[str, bytes]:
-        log, names = self._prepared(int(self.log.folder.suffix[1:]) + 1)
+        log, names = self._prepare_log(int(self.log.folder.suffix[1:]) + 1)
         log.append(record)
         log.close()
         return names
@@ -190,7 +190,7 @@ class Environment(Database):
     def _install_open(self) -> None:
         self._open()
 
-    def _read(self) -> bool:
+    def _has_open_reader(self) -> bool:
         """Return whether any thread of this process has an open read transaction."""
         readers = [line.split() for line in self._lmdb.readers().splitlines()[1:]]
         return any(pid == str(os.getpid()) and txn != "-" for pid, _thread, txn in readers)
@@ -205,13 +205,13 @@ def discard(folder: Path) -> None:
         (folder / DATA).unlink(missing_ok=True)
         (folder / LOCK).unlink(missing_ok=True)
         for log in folder.glob("log.*"):
-            if log_place.number_of(log) is not None:
+            if log_location.number_of(log) is not None:
                 shutil.rmtree(log)
         with suppress(OSError):  # the folder has other files
             folder.rmdir()
 
 
-def locked(folder: Path, *, shared: bool = False) -> int:
+def lock_folder(folder: Path, *, shared: bool = False) -> int:
     """Lock the folder until the returned descriptor is closed. LMDB itself would let a second process write.
 
     Raises OSError and EnvironmentBusy."""

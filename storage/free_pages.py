@@ -16,13 +16,13 @@ from pathlib import Path
 from time import perf_counter
 from typing import Final, NamedTuple
 
-from raftq.storage import holes
-from raftq.storage.pages import BRANCH, DATA_ELSEWHERE, HEADER_BYTES, NO_ROOT, NODE_BYTES
+from raftq.storage import hole_punching
+from raftq.storage.lmdb_page_check import BRANCH, HEADER_BYTES, NO_ROOT, NODE_BYTES, OVERFLOW_DATA
 
 #: Shorter runs of free pages stay allocated, because making a hole takes about 0.1 ms.
 _RUN_PAGES: Final = 64
 #: `give_back` is not worth its time for less.
-_LEAST_BYTES: Final = 8 * 1024 * 1024
+_RECLAIM_BYTES_MIN: Final = 8 * 1024 * 1024
 #: Size of one hole, and how long `give_back` looks for pages and makes holes. Commits wait meanwhile.
 _HOLE_BYTES: Final = 16 * 1024 * 1024
 _STEP_SECONDS: Final = 0.05
@@ -54,7 +54,7 @@ class _Record(NamedTuple):
     offset: int
 
 
-class _Counted(NamedTuple):
+class _PageCount(NamedTuple):
     """Pages that the transactions from `oldest` to `newest` have freed."""
 
     oldest: int
@@ -72,90 +72,94 @@ class FreePages:
         #: Runs that `give_back` left because they are too short.
         self._scattered_bytes = 0
         #: Whether the file system can take pages back, as far as known.
-        self._has_holes = True
-        self._counted = _Counted(0, 0, 0)
+        self._supports_holes = True
+        self._last_count = _PageCount(0, 0, 0)
         #: `give_back` continues with the records before this transaction. None: with the newest.
         self._next: int | None = None
         #: It has made a hole since it began with the newest.
-        self._has_found = False
+        self._has_punched = False
 
     def count(self, used_pages: int, oldest_reader: int) -> None:
         """`used_pages` are the pages of all tables, `oldest_reader` is the oldest transaction that is still read."""
         with self._path.open("rb", buffering=0) as opened:
             file = opened.fileno()
             tree = self._tree(file)
-            needed = self._needed(file, tree, oldest_reader)
+            needed = self._count_pinned(file, tree, oldest_reader)
             self.used_bytes = (2 + tree.pages + used_pages + needed) * self._page_bytes
             self.released_bytes = needed * self._page_bytes if oldest_reader > tree.transaction - 3 else 0
             self.reusable_bytes = max(os.fstat(file).st_blocks * 512 - self.used_bytes, 0)
             self._scattered_bytes = min(self._scattered_bytes, self.reusable_bytes)
 
-    def _needed(self, file: int, tree: _Tree, oldest_reader: int) -> int:
+    def _count_pinned(self, file: int, tree: _Tree, oldest_reader: int) -> int:
         """Return how many free pages are still needed. While the oldest reader is the same, count only new ones."""
         oldest = min(oldest_reader, tree.transaction)
-        if self._counted.oldest != oldest:
-            self._counted = _Counted(oldest, oldest - 1, 0)
-        pages = self._counted.pages
+        if self._last_count.oldest != oldest:
+            self._last_count = _PageCount(oldest, oldest - 1, 0)
+        pages = self._last_count.pages
         for record in self._records(file, tree.root):
-            if record.transaction <= self._counted.newest:
+            if record.transaction <= self._last_count.newest:
                 break
             pages += record.pages
-        self._counted = _Counted(oldest, tree.transaction, pages)
+        self._last_count = _PageCount(oldest, tree.transaction, pages)
         return pages
 
     @property
     def is_settled(self) -> bool:
         """Whether more commits would neither free much space nor give it back."""
-        return self.released_bytes < _LEAST_BYTES and not self._can_give_back
+        return self.released_bytes < _RECLAIM_BYTES_MIN and not self._can_reclaim
 
     @property
-    def _can_give_back(self) -> bool:
-        return self._has_holes and self.reusable_bytes >= self._scattered_bytes + _LEAST_BYTES
+    def _can_reclaim(self) -> bool:
+        return self._supports_holes and self.reusable_bytes >= self._scattered_bytes + _RECLAIM_BYTES_MIN
 
-    def give_back(self, wanted_bytes: int, oldest_reader: int) -> None:
+    def reclaim(self, wanted_bytes: int, oldest_reader: int) -> None:
         """Give back `wanted_bytes`, or as much as is possible in a short time."""
-        if self._can_give_back:
+        if self._can_reclaim:
             try:
-                self._make_holes(wanted_bytes, oldest_reader)
+                self._punch_holes(wanted_bytes, oldest_reader)
             except OSError:  # for example, because this file system has no holes
-                self._has_holes = False
+                self._supports_holes = False
 
-    def _make_holes(self, wanted_bytes: int, oldest_reader: int) -> None:
+    def _punch_holes(self, wanted_bytes: int, oldest_reader: int) -> None:
         with self._path.open("r+b", buffering=0) as opened:
             file = opened.fileno()
             runs = self._runs(file, oldest_reader)
             until = float("inf")  # until there is a first hole
             for first, pages in runs:
                 offset, end = first * self._page_bytes, (first + pages) * self._page_bytes
-                while wanted_bytes > 0 and perf_counter() < until and (start := holes.next_data(file, offset)) < end:
+                while (
+                    wanted_bytes > 0
+                    and perf_counter() < until
+                    and (start := hole_punching.next_data(file, offset)) < end
+                ):
                     size = min(end - start, _HOLE_BYTES)
-                    holes.punch(file, start, size)
-                    until, self._has_found = min(until, perf_counter() + _STEP_SECONDS), True
+                    hole_punching.punch(file, start, size)
+                    until, self._has_punched = min(until, perf_counter() + _STEP_SECONDS), True
                     self.reusable_bytes = max(self.reusable_bytes - size, 0)
                     wanted_bytes -= size
                     offset = start + size
         if self._next is None:  # all free pages were looked at
-            if not self._has_found:
+            if not self._has_punched:
                 self._scattered_bytes = self.reusable_bytes
-            self._has_found = False
+            self._has_punched = False
 
     def _runs(self, file: int, oldest_reader: int) -> list[tuple[int, int]]:
         """Return long runs of free pages, the longest first: (first page, number of pages). Continue after those of the
         last call."""
         tree = self._tree(file)
-        found: list[tuple[int, int]] = []
+        free_runs: list[tuple[int, int]] = []
         until = perf_counter() + _STEP_SECONDS
         before = min(oldest_reader, tree.transaction)
         for record in self._records(file, tree.root, before if self._next is None else min(before, self._next)):
             pages = memoryview(os.pread(file, record.pages * _NUMBER.size, record.offset)).cast("Q")
-            found += _joined(pages)
+            free_runs += _consecutive_runs(pages)
             self._next = record.transaction
             if perf_counter() > until:
                 break
         else:
             self._next = None
         runs = [(0, 0)]
-        for first, count in sorted(found):
+        for first, count in sorted(free_runs):
             last_first, last_count = runs[-1]
             if last_first + last_count == first:
                 runs[-1] = (last_first, last_count + count)
@@ -188,16 +192,16 @@ class FreePages:
                 yield from self._records(file, low | high << 16 | flags << 32, before)
                 continue
             value = offset + NODE_BYTES + key_bytes
-            if flags & DATA_ELSEWHERE:
-                place = _NUMBER.unpack_from(data, value)[0] * self._page_bytes + HEADER_BYTES
-                (count,) = _NUMBER.unpack(os.pread(file, _NUMBER.size, place))
+            if flags & OVERFLOW_DATA:
+                position = _NUMBER.unpack_from(data, value)[0] * self._page_bytes + HEADER_BYTES
+                (count,) = _NUMBER.unpack(os.pread(file, _NUMBER.size, position))
             else:
-                place = start + value
+                position = start + value
                 (count,) = _NUMBER.unpack_from(data, value)
-            yield _Record(transaction, count, place + _NUMBER.size)
+            yield _Record(transaction, count, position + _NUMBER.size)
 
 
-def _joined(pages: memoryview) -> Iterator[tuple[int, int]]:
+def _consecutive_runs(pages: memoryview) -> Iterator[tuple[int, int]]:
     """Yield (first page, count) of the pages that follow each other. `pages` is sorted, the highest first."""
     at = 0
     while at < len(pages):

@@ -12,31 +12,31 @@ from functools import lru_cache
 from threading import Lock
 
 from raftq.storage.database import Database
-from raftq.storage.snapshot import Content
+from raftq.storage.snapshot import SnapshotContent
 
 #: Parts that are kept in memory: those that one reader wants at about the same time.
-_KEPT_PARTS = 4
+_CACHED_PARTS = 4
 
 
 class LiveSnapshot:
     """Use it from any thread."""
 
-    def __init__(self, database: Database, cluster_id: str, *, between: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, database: Database, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None) -> None:
         """Read all tables once. `between` is called after each chunk, and may raise. Raises EnvironmentDamaged."""
         self._lock, self._closed = Lock(), False
         #: Where each part begins, and the key from which it is made again. The first and the last part are kept.
         self._offsets: list[int] = []
         self._keys: list[bytes | None] = []
-        self._kept: dict[int, bytes] = {}
+        self._fixed_parts: dict[int, bytes] = {}
         self.bytes = 0
         self._txn = database.begin_read()
         try:
-            content = Content(database, self._txn, cluster_id)
+            content = SnapshotContent(database, self._txn, cluster_id)
             for key, part in content.parts():
                 if key is None:
-                    self._kept[len(self._keys)] = part
+                    self._fixed_parts[len(self._keys)] = part
                 else:
-                    between()
+                    on_chunk()
                 self._offsets.append(self.bytes)
                 self._keys.append(key)
                 self.bytes += len(part)
@@ -44,23 +44,23 @@ class LiveSnapshot:
             self._txn.abort()
             raise
         self.head = content.head
-        self._part = lru_cache(_KEPT_PARTS)(content.part)
+        self._part = lru_cache(_CACHED_PARTS)(content.part)
 
     def read(self, offset: int, count: int) -> bytes:
         """Raises EnvironmentDamaged, and OSError after `close`."""
-        found = []
+        slices = []
         with self._lock:
             if self._closed:
                 raise OSError("the snapshot is closed")
             while count > 0 and offset < self.bytes:
                 at = bisect_right(self._offsets, offset) - 1
                 key = self._keys[at]
-                part = self._kept[at] if key is None else self._part(key)
+                part = self._fixed_parts[at] if key is None else self._part(key)
                 start = offset - self._offsets[at]
-                found.append(part[start : start + count])
-                offset += len(found[-1])
-                count -= len(found[-1])
-        return b"".join(found)
+                slices.append(part[start : start + count])
+                offset += len(slices[-1])
+                count -= len(slices[-1])
+        return b"".join(slices)
 
     def close(self) -> None:
         with self._lock:

@@ -16,8 +16,8 @@ from typing import Final
 import msgspec
 
 from raftq.storage import log_format
-from raftq.storage.durable import allocate, sync_data, sync_folder
-from raftq.storage.log_format import ALIGNED, Found, Record, aligned
+from raftq.storage.fsync import allocate, sync_data, sync_folder
+from raftq.storage.log_format import ALIGNED, Record, StoredRecord, aligned
 from raftq.storage.log_reader import LogReader, Segment
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
@@ -44,12 +44,12 @@ class Log(LogReader):
         self._size = 0
         self._is_synced = True
 
-    def begin(self) -> None:
+    def recover(self) -> None:
         """Make durable what was read, and remove what a crash left after it. Call this before anything else."""
         if self._segments:
-            self._write_again()
-        if self._begun is not None:
-            log_format.delete([self._begun])
+            self._rewrite_last_record()
+        if self._empty_segment is not None:
+            log_format.delete([self._empty_segment])
 
     @property
     def used_bytes(self) -> int:
@@ -68,30 +68,30 @@ class Log(LogReader):
 
     def bytes_after(self, index: int) -> int:
         """Return the size of the records after the entry `index`, up to one record or 64 KiB too much."""
-        found = 0
+        total = 0
         for segment in reversed(self._segments if index < self.last else ()):
-            found += segment.bytes
+            total += segment.bytes
             if segment.first <= index + 1:
-                places = segment.places
-                return found - (places[bisect_right(places, (index + 1, segment.bytes)) - 1][1] if places else 0)
-        return found
+                offsets = segment.offsets
+                return total - (offsets[bisect_right(offsets, (index + 1, segment.bytes)) - 1][1] if offsets else 0)
+        return total
 
     def disk_bytes(self) -> int:
         return sum(segment.path.stat().st_blocks for segment in self._segments) * 512
 
-    def _write_again(self) -> None:
+    def _rewrite_last_record(self) -> None:
         """Write the last record once more, and sync it. Syncing alone may not do: after a failed write the kernel can
         hold a page that it takes for written."""
         self._file = os.open(self._segments[-1].path, os.O_RDWR | os.O_CLOEXEC)
         _write(self._file, os.pread(self._file, self._end - self._begin, self._begin), self._begin)
-        self._finish(continues=False)
+        self._seal_segment(continues=False)
 
-    def _finish(self, *, continues: bool) -> None:
+    def _seal_segment(self, *, continues: bool) -> None:
         """Mark the end of the newest segment, and give back the disk space after it."""
         assert self._file is not None
         end, self._is_synced = self._end, False
         if self._segments[-1].marked:
-            _write(self._file, log_format.mark(self._number + 1, self._seed, continues=continues), end)
+            _write(self._file, log_format.end_marker(self._number + 1, self._seed, continues=continues), end)
             end += ALIGNED
         self.sync()
         os.ftruncate(self._file, end)
@@ -101,7 +101,7 @@ class Log(LogReader):
         """Call it when nothing is being written. A record that could not be synced stays as after a crash."""
         if self._file is not None:
             if self._size and self._is_synced:
-                self._finish(continues=False)
+                self._seal_segment(continues=False)
             os.close(self._file)
             self._file = None
 
@@ -111,19 +111,19 @@ class Log(LogReader):
         """Write `record` after the last one, but do not wait for the disk: call `sync`. Raises OSError. After any error
         write nothing more."""
         number = self._number + 1
-        data = log_format.packed(record, number, self._seed, self._end)
+        data = log_format.encode_record(record, number, self._seed, self._end)
         assert not self._segments or self._file is not None, "the log is not open"
         assert not self._segments or record.first <= self.last + 1, f"entry {record.first} after {self.last}"
-        if record.first <= self.last or self._end + _with_mark(data) > self._size:
+        if record.first <= self.last or self._end + _size_with_marker(data) > self._size:
             record = msgspec.structs.replace(
                 record, named=self.named | record.named, committed=max(self.committed, record.committed)
             )
-            data = log_format.packed(record, number, self._seed, 0)
-            self._begin_segment(record.first, number, _with_mark(data))
+            data = log_format.encode_record(record, number, self._seed, 0)
+            self._begin_segment(record.first, number, _size_with_marker(data))
         assert self._file is not None
         self._is_synced = False
         _write(self._file, data, self._end)
-        self._note(Found(self._end, self._end + aligned(len(data)), number, record))
+        self._advance(StoredRecord(self._end, self._end + aligned(len(data)), number, record))
 
     def sync(self) -> None:
         """Return when everything written is on disk."""
@@ -135,16 +135,16 @@ class Log(LogReader):
         self.write(record)
         self.sync()
 
-    def _begin_segment(self, first: int, number: int, least_bytes: int) -> None:
+    def _begin_segment(self, first: int, number: int, min_bytes: int) -> None:
         """Begin a segment, and then mark that the one before continues there: so none can be missing unnoticed."""
         path = log_format.path_after(self.folder, self._segments[-1].path if self._segments else None)
-        size = max(self._segment_bytes, least_bytes)
+        size = max(self._segment_bytes, min_bytes)
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             allocate(file, size)
             sync_folder(self.folder)
             if self._file is not None:
-                self._finish(continues=True)
+                self._seal_segment(continues=True)
                 os.close(self._file)
         except BaseException:
             os.close(file)
@@ -154,16 +154,18 @@ class Log(LogReader):
 
     # Cut
 
-    def cut(self, first: int) -> list[Path]:
+    def compact(self, first: int) -> list[Path]:
         """Forget the oldest segments, as long as the entries from index `first` on stay. Return their files, for
         `log_format.delete`."""
-        kept = next((at for at in reversed(range(len(self._segments))) if self._segments[at].first <= first), 0)
-        files = [segment.path for segment in self._segments[:kept]]
-        del self._segments[:kept]
+        first_retained = next(
+            (at for at in reversed(range(len(self._segments))) if self._segments[at].first <= first), 0
+        )
+        files = [segment.path for segment in self._segments[:first_retained]]
+        del self._segments[:first_retained]
         return files
 
 
-def _with_mark(data: bytes) -> int:
+def _size_with_marker(data: bytes) -> int:
     """Return the size of a record with the mark that may follow it."""
     return aligned(len(data)) + ALIGNED
 

@@ -27,8 +27,8 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from raftq import encoding
-from raftq.storage.durable import sync_folder
-from raftq.storage.failures import EnvironmentDamaged
+from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.fsync import sync_folder
 
 ALIGNED: Final = 32
 #: Bytes that a disk writes as a unit.
@@ -36,7 +36,7 @@ SECTOR: Final = 512
 _ZEROS: Final = bytes(SECTOR)
 _MANY: Final = 32
 _MANY_ZEROS: Final = _ZEROS * _MANY
-_FRONT: Final = struct.Struct("<IIQQ")
+_HEADER: Final = struct.Struct("<IIQQ")
 _CHECKSUM: Final = struct.Struct("<Q")
 
 
@@ -57,7 +57,7 @@ class Record(msgspec.Struct, array_like=True):
         return self.first + len(self.entries) - 1
 
 
-class Front(NamedTuple):
+class RecordHeader(NamedTuple):
     #: Size of the payload. 0: this is a mark.
     length: int
     blank: int
@@ -66,7 +66,7 @@ class Front(NamedTuple):
     checksum: int
 
 
-class Found(NamedTuple):
+class StoredRecord(NamedTuple):
     #: Where the record begins in its segment, and where the next one does.
     offset: int
     end: int
@@ -80,36 +80,36 @@ _encode: Final = encoding.as_msgpack
 _decode: Final = msgspec.msgpack.Decoder(Record).decode
 
 
-def packed(record: Record, number: int, seed: int, offset: int) -> bytes:
+def encode_record(record: Record, number: int, seed: int, offset: int) -> bytes:
     """Return the record for `offset` of a segment, without the zeros after it, which the segment already has."""
     payload = _encode(record)
     blank = 1 + blank_sectors(payload, offset + ALIGNED)
-    return _front(len(payload), blank, number, xxh3_64_intdigest(payload), seed) + payload
+    return _encode_header(len(payload), blank, number, xxh3_64_intdigest(payload), seed) + payload
 
 
-def mark(number: int, seed: int, *, continues: bool) -> bytes:
+def end_marker(number: int, seed: int, *, continues: bool) -> bytes:
     """Return the mark before record `number`. `continues`: the log has another segment."""
-    return _front(0, 1, number, int(continues), seed)
+    return _encode_header(0, 1, number, int(continues), seed)
 
 
-def _front(length: int, blank: int, number: int, checksum: int, seed: int) -> bytes:
-    data = _FRONT.pack(length, blank, number, checksum)
+def _encode_header(length: int, blank: int, number: int, checksum: int, seed: int) -> bytes:
+    data = _HEADER.pack(length, blank, number, checksum)
     return data + _CHECKSUM.pack(xxh3_64_intdigest(data, seed))
 
 
 def blank_sectors(payload: bytes, offset: int) -> int:
     """Return the number of sectors of a payload at `offset` that are all zeros. The one with the front never is."""
     edge = -offset % SECTOR
-    firsts = payload[edge::SECTOR]
-    count, at = 0, firsts.find(0)
+    first_bytes = payload[edge::SECTOR]
+    count, at = 0, first_bytes.find(0)
     while at >= 0:
         start = edge + at * SECTOR
         if payload.startswith(_MANY_ZEROS, start):
-            found = _MANY
+            blank = _MANY
         else:
-            found = int(payload.startswith(_ZEROS[: len(payload) - start], start))
-        count += found
-        at = firsts.find(0, at + (found or 1))
+            blank = int(payload.startswith(_ZEROS[: len(payload) - start], start))
+        count += blank
+        at = first_bytes.find(0, at + (blank or 1))
     return count
 
 
@@ -117,25 +117,25 @@ def aligned(size: int) -> int:
     return size + -size % ALIGNED
 
 
-def read(path: Path, seed: int, offset: int = 0) -> Iterator[Found]:
+def read(path: Path, seed: int, offset: int = 0) -> Iterator[StoredRecord]:
     """Yield the records from `offset` on, up to a mark or the first record that is not valid."""
     with path.open("rb") as file:
         file.seek(offset)
-        while (front := front_of(file.read(ALIGNED), seed)) is not None and front.length:
-            payload = file.read(front.length)
-            if len(payload) < front.length or xxh3_64_intdigest(payload) != front.checksum:
+        while (header := decode_header(file.read(ALIGNED), seed)) is not None and header.length:
+            payload = file.read(header.length)
+            if len(payload) < header.length or xxh3_64_intdigest(payload) != header.checksum:
                 return
-            end = offset + ALIGNED + aligned(front.length)
-            yield Found(offset, end, front.number, _decode(payload), front.blank > 0)
+            end = offset + ALIGNED + aligned(header.length)
+            yield StoredRecord(offset, end, header.number, _decode(payload), header.blank > 0)
             file.seek(end)
             offset = end
 
 
-def front_of(data: bytes, seed: int) -> Front | None:
+def decode_header(data: bytes, seed: int) -> RecordHeader | None:
     """Return the front at the start of `data`, or None if there is no valid one."""
-    if len(data) < ALIGNED or _CHECKSUM.unpack_from(data, _FRONT.size)[0] != xxh3_64_intdigest(data[:24], seed):
+    if len(data) < ALIGNED or _CHECKSUM.unpack_from(data, _HEADER.size)[0] != xxh3_64_intdigest(data[:24], seed):
         return None
-    return Front(*_FRONT.unpack_from(data))
+    return RecordHeader(*_HEADER.unpack_from(data))
 
 
 def damaged(path: Path, offset: int, what: str) -> EnvironmentDamaged:
@@ -144,11 +144,11 @@ def damaged(path: Path, offset: int, what: str) -> EnvironmentDamaged:
 
 def segments(folder: Path) -> list[Path]:
     """Return the segments of a log in order. Raises EnvironmentDamaged if one is missing."""
-    found = sorted(path for path in folder.glob("*.wal") if path.stem.isdecimal())
-    for before, after in pairwise(found):
+    paths = sorted(path for path in folder.glob("*.wal") if path.stem.isdecimal())
+    for before, after in pairwise(paths):
         if int(after.stem) != int(before.stem) + 1:
             raise EnvironmentDamaged(f"{folder} is damaged: there is no segment between {before.name} and {after.name}")
-    return found
+    return paths
 
 
 def path_after(folder: Path, segment: Path | None) -> Path:

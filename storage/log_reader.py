@@ -11,17 +11,17 @@ from bisect import bisect_right
 from pathlib import Path
 from typing import Final
 
-from raftq.storage import log_end, log_format
-from raftq.storage.failures import EnvironmentDamaged
-from raftq.storage.log_end import After
-from raftq.storage.log_format import ALIGNED, Found, damaged
+from raftq.storage import log_format, torn_writes
+from raftq.storage.errors import EnvironmentDamaged
+from raftq.storage.log_format import ALIGNED, StoredRecord, damaged
+from raftq.storage.torn_writes import SegmentTail
 
 #: Distance of the records whose place is kept in memory.
-_PLACE_BYTES: Final = 64 * 1024
+_INDEX_INTERVAL_BYTES: Final = 64 * 1024
 
 
 class Segment:
-    __slots__ = ("bytes", "first", "marked", "number", "path", "places")
+    __slots__ = ("bytes", "first", "marked", "number", "offsets", "path")
 
     def __init__(self, path: Path, first: int, number: int, *, marked: bool, used_bytes: int = 0) -> None:
         self.path = path
@@ -31,12 +31,12 @@ class Segment:
         self.marked = marked
         self.bytes = used_bytes
         #: (index, offset) of some of its records. Empty: it was not read yet.
-        self.places: list[tuple[int, int]] = []
+        self.offsets: list[tuple[int, int]] = []
 
-    def note(self, index: int, offset: int) -> None:
+    def add_offset(self, index: int, offset: int) -> None:
         """The record with the entry `index`, or after which that follows, is at `offset`."""
-        if not self.places or offset >= self.places[-1][1] + _PLACE_BYTES:
-            self.places.append((index, offset))
+        if not self.offsets or offset >= self.offsets[-1][1] + _INDEX_INTERVAL_BYTES:
+            self.offsets.append((index, offset))
 
 
 class LogReader:
@@ -52,7 +52,7 @@ class LogReader:
         self._number = self._begin = self._end = 0
         self._segments: list[Segment] = []
         #: A segment after the others without a record: a crash came before the first one was on disk.
-        self._begun: Path | None = None
+        self._empty_segment: Path | None = None
         #: File and offset of a record at the end that is incomplete, and does not count.
         self.torn: tuple[Path, int] | None = None
         #: Why the log has not all entries that it should have. The readable ones are here.
@@ -70,40 +70,40 @@ class LogReader:
     @property
     def end(self) -> str:
         """Return where the last record ends, for messages."""
-        newest = self._segments[-1].path if self._segments else self._begun
+        newest = self._segments[-1].path if self._segments else self._empty_segment
         return "" if newest is None else f", up to byte {self._end} of {newest.name}"
 
     def _read(self) -> None:
         paths = log_format.segments(self.folder)
         if paths and next(log_format.read(paths[-1], self._seed), None) is None:
-            self._begun = paths.pop()
+            self._empty_segment = paths.pop()
         if paths:
             self._read_newest(paths[-1])
         for path in reversed(paths[:-1]):
-            self._look_at(path, self._segments[0])
+            self._add_older_segment(path, self._segments[0])
         self._check_end()
 
     def _read_newest(self, path: Path) -> None:
-        for found in log_format.read(path, self._seed):
+        for stored in log_format.read(path, self._seed):
             if not self._segments:
-                self._segments.append(Segment(path, found.record.first, found.number, marked=found.marked))
-            elif found.number != self._number + 1:
+                self._segments.append(Segment(path, stored.record.first, stored.number, marked=stored.marked))
+            elif stored.number != self._number + 1:
                 break
-            self._note(found)
+            self._advance(stored)
         if not self._segments:
             raise damaged(path, 0, "it has no record")
 
-    def _note(self, found: Found) -> None:
+    def _advance(self, stored: StoredRecord) -> None:
         """Note the record as the last one."""
-        record, segment = found.record, self._segments[-1]
-        segment.note(record.first, found.offset)
-        self._begin = found.offset
-        segment.bytes = self._end = found.end
+        record, segment = stored.record, self._segments[-1]
+        segment.add_offset(record.first, stored.offset)
+        self._begin = stored.offset
+        segment.bytes = self._end = stored.end
         self.named |= record.named
         self.committed = max(self.committed, record.committed)
-        self.last, self._number = record.last, found.number
+        self.last, self._number = record.last, stored.number
 
-    def _look_at(self, path: Path, newer: Segment) -> None:
+    def _add_older_segment(self, path: Path, newer: Segment) -> None:
         """Look at the segment before `newer`, and read it if its mark is not at its end. That is so after a power cut
         that undid how it was shortened, and if the file itself was cut short."""
         head = next(log_format.read(path, self._seed), None)
@@ -111,30 +111,30 @@ class LogReader:
             raise damaged(path, 0, f"its first record does not come before those of {newer.path.name}")
         size = path.stat().st_size
         segment = Segment(path, head.record.first, head.number, marked=head.marked, used_bytes=size)
-        if head.marked and not log_end.has_mark(path, self._seed, newer.number):
-            self._read_places(segment, newer)
+        if head.marked and not torn_writes.has_end_marker(path, self._seed, newer.number):
+            self._index_segment(segment, newer)
         self._segments.insert(0, segment)
 
     def _check_end(self) -> None:
-        begun = self._begun
+        empty = self._empty_segment
         if self._segments:
             newest = self._segments[-1]
-            if self._after(newest.path, self._end, marked=newest.marked) is After.CONTINUED:
-                if begun is None:
+            if self._inspect_tail(newest.path, self._end, marked=newest.marked) is SegmentTail.CONTINUED:
+                if empty is None:
                     missing = log_format.path_after(self.folder, newest.path).name
                     raise damaged(newest.path, self._end, f"the log continues in {missing}, which is missing")
-                if (size := begun.stat().st_size) < 2 * ALIGNED:  # the space was on disk before the mark
-                    raise damaged(begun, size, "the file was cut short, and has no record")
-        elif begun is not None and begun != log_format.path_after(self.folder, None):
-            raise damaged(begun, 0, "it has no record")
-        if begun is not None:
-            self._after(begun, 0, marked=False)
+                if (size := empty.stat().st_size) < 2 * ALIGNED:  # the space was on disk before the mark
+                    raise damaged(empty, size, "the file was cut short, and has no record")
+        elif empty is not None and empty != log_format.path_after(self.folder, None):
+            raise damaged(empty, 0, "it has no record")
+        if empty is not None:
+            self._inspect_tail(empty, 0, marked=False)
 
-    def _after(self, path: Path, offset: int, *, marked: bool) -> After:
-        found = log_end.after(path, self._seed, offset, self._number + 1, marked=marked)
-        if found is After.TORN:
+    def _inspect_tail(self, path: Path, offset: int, *, marked: bool) -> SegmentTail:
+        tail = torn_writes.inspect_tail(path, self._seed, offset, self._number + 1, marked=marked)
+        if tail is SegmentTail.TORN:
             self.torn = path, offset
-        return found
+        return tail
 
     # Entries
 
@@ -144,14 +144,14 @@ class LogReader:
         The result has at least one entry. It ends at a limit, or with the segment."""
         at = next(at for at in reversed(range(len(self._segments))) if self._segments[at].first <= first)
         segment = self._segments[at]
-        places = segment.places or self._read_places(segment, self._segments[at + 1])
+        offsets = segment.offsets or self._index_segment(segment, self._segments[at + 1])
         end = min([newer.first for newer in self._segments[at + 1 :]], default=self.last + 1)
         end = min(end, first + count_max)
         entries: list[tuple[bytes, int, int]] = []
-        offset = places[bisect_right(places, (first, segment.bytes)) - 1][1]
-        for found in log_format.read(segment.path, self._seed, offset):
-            start = max(first - found.record.first, 0)
-            for index, (term, command) in enumerate(found.record.entries[start:], found.record.first + start):
+        offset = offsets[bisect_right(offsets, (first, segment.bytes)) - 1][1]
+        for stored in log_format.read(segment.path, self._seed, offset):
+            start = max(first - stored.record.first, 0)
+            for index, (term, command) in enumerate(stored.record.entries[start:], stored.record.first + start):
                 bytes_max -= len(command)
                 if index >= end or (bytes_max < 0 and entries):
                     return entries
@@ -160,15 +160,15 @@ class LogReader:
             raise damaged(segment.path, offset, f"entry {first} is missing")
         return entries
 
-    def _read_places(self, segment: Segment, newer: Segment) -> list[tuple[int, int]]:
+    def _index_segment(self, segment: Segment, newer: Segment) -> list[tuple[int, int]]:
         """Read a segment of an earlier start, and check that no record is missing before the `newer` one."""
         number, end = segment.number, 0
-        for found in log_format.read(segment.path, self._seed):
-            if found.number != number:
+        for stored in log_format.read(segment.path, self._seed):
+            if stored.number != number:
                 break
-            segment.note(found.record.first, found.offset)
-            number, end = number + 1, found.end
+            segment.add_offset(stored.record.first, stored.offset)
+            number, end = number + 1, stored.end
         if number != newer.number:
             raise damaged(segment.path, end, f"record {number} is not readable")
         segment.bytes = end
-        return segment.places
+        return segment.offsets

@@ -12,8 +12,8 @@ import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from raftq.storage.checksums import CHECKSUM_BYTES, seal
-from raftq.storage.pages import HEADER_BYTES
+from raftq.storage.checksums import CHECKSUM_BYTES, add_checksum
+from raftq.storage.lmdb_page_check import HEADER_BYTES
 
 if TYPE_CHECKING:
     import lmdb
@@ -32,33 +32,33 @@ class Records:
         self._records, self._parts = records, parts
         self._part_bytes = page_bytes - HEADER_BYTES
 
-    def joined(self, txn: Transaction, key: bytes) -> bytes:
+    def join_parts(self, txn: Transaction, key: bytes) -> bytes:
         """Return the value of an empty record, with its checksum. If a part is missing, the checksum is wrong."""
         parts: list[bytes] = []
         while (part := txn.get(key + _NUMBER.pack(len(parts)), db=self._parts)) is not None:
             parts.append(part)
         return b"".join(parts)
 
-    def divided_in(self, txn: Transaction) -> Callable[[bytes], bool]:
+    def split_checker(self, txn: Transaction) -> Callable[[bytes], bool]:
         """Return a function that says whether a key has parts, without copying any."""
         return lambda key: len(key) <= _KEY_BYTES_MAX and txn.cursor(self._parts).set_key(key + _NUMBER.pack(0))
 
     def add(self, txn: Transaction, items: Iterable[tuple[bytes, bytes]], *, append: bool = False) -> None:
         """Write sorted records that have no parts yet. With `append`, they follow all others."""
-        divided: list[tuple[bytes, bytes]] = []
+        large: list[tuple[bytes, bytes]] = []
 
         def records() -> Iterator[tuple[bytes, bytes]]:
             for key, value in items:
                 if len(value) + CHECKSUM_BYTES > self._part_bytes and len(key) <= _KEY_BYTES_MAX:
-                    divided.append((key, value))
+                    large.append((key, value))
                     yield key, b""
                 else:
-                    yield key, seal(key, value)
+                    yield key, add_checksum(key, value)
 
         txn.cursor(self._records).putmulti(records(), append=append)
         cursor = txn.cursor(self._parts)
-        for key, value in divided:
-            cursor.putmulti(self._divided(key, seal(key, value)))
+        for key, value in large:
+            cursor.putmulti(self._split(key, add_checksum(key, value)))
 
     def change(self, txn: Transaction, changes: Mapping[bytes, bytes | None]) -> None:
         """Write the changed records. None deletes the key."""
@@ -70,9 +70,9 @@ class Records:
             if value is None:
                 txn.delete(key, db=self._records)
 
-    def _divided(self, key: bytes, sealed: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for number, start in enumerate(range(0, len(sealed), self._part_bytes)):
-            yield key + _NUMBER.pack(number), sealed[start : start + self._part_bytes]
+    def _split(self, key: bytes, stored: bytes) -> Iterator[tuple[bytes, bytes]]:
+        for number, start in enumerate(range(0, len(stored), self._part_bytes)):
+            yield key + _NUMBER.pack(number), stored[start : start + self._part_bytes]
 
     def _delete_parts(self, txn: Transaction, key: bytes) -> None:
         if len(key) <= _KEY_BYTES_MAX:

@@ -21,17 +21,17 @@ import lmdb
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128, xxh3_128_hexdigest
 
-from raftq.storage import digest, holes
+from raftq.storage import digest, hole_punching
 from raftq.storage.database import APPLIED_FIRST, Database, from_u64, u64
-from raftq.storage.durable import sync_data, sync_file, sync_folder
 from raftq.storage.environment import Environment, discard
-from raftq.storage.failures import EnvironmentDamaged, EnvironmentUnusable, commit_failure
+from raftq.storage.errors import EnvironmentDamaged, EnvironmentUnusable, commit_failure
+from raftq.storage.fsync import sync_data, sync_file, sync_folder
 
 if TYPE_CHECKING:
     from io import FileIO
 
-    from raftq.storage.reader import Transaction
     from raftq.storage.records import Records
+    from raftq.storage.tables_reader import Transaction
 
 _T = TypeVar("_T")
 
@@ -89,15 +89,15 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write(
-    database: Database, path: Path, cluster_id: str, *, between: Callable[[], None] = lambda: None
+    database: Database, path: Path, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None
 ) -> SnapshotHead:
     """Write the tables of the last checkpoint to `path` while the node continues to work.
 
     It uses one read transaction and may run in any thread. `between` is called after each chunk: it may sleep or raise.
     Raises OSError and EnvironmentDamaged; then the file does not exist.
     """
-    with database.begin_read() as txn, _made_whole(path) as file:
-        content = Content(database, txn, cluster_id)
+    with database.begin_read() as txn, _atomic_file(path) as file:
+        content = SnapshotContent(database, txn, cluster_id)
         unsynced = 0
         for key, part in content.parts():
             rest = memoryview(part)
@@ -108,11 +108,11 @@ def write(
                 sync_data(file.fileno())
                 unsynced = 0
             if key is not None:
-                between()
+                on_chunk()
     return content.head
 
 
-class Content:
+class SnapshotContent:
     """The bytes of a snapshot, made of the tables as `txn` sees them."""
 
     def __init__(self, database: Database, txn: Transaction, cluster_id: str) -> None:
@@ -133,7 +133,7 @@ class Content:
         head = _part(_HEAD, 0, msgspec.msgpack.encode(self.head))
         yield None, prelude + _CHECKSUM.pack(xxh3_64_intdigest(prelude)) + head
         items, hashed = 0, xxh3_128()
-        for count, chunk in digest.packed(self._records, self._txn):
+        for count, chunk in digest.pack_chunks(self._records, self._txn):
             items += count
             hashed.update(chunk)
             yield digest.first_key(chunk), _part(_CHUNK, count, chunk)
@@ -142,19 +142,21 @@ class Content:
 
     def part(self, key: bytes) -> bytes:
         """Make a part again that begins with the item `key`."""
-        return _part(_CHUNK, *next(digest.packed(self._records, self._txn, key)))
+        return _part(_CHUNK, *next(digest.pack_chunks(self._records, self._txn, key)))
 
 
 def check(path: Path) -> SnapshotHead:
     """Read and verify the whole file. Raises OSError, SnapshotDamaged and SnapshotForeign."""
     with path.open("rb", buffering=0) as file:
-        reading = _Reading(path, file)
-        for _count, _chunk in reading.chunks():
+        reader = _SnapshotReader(path, file)
+        for _count, _chunk in reader.chunks():
             pass
-        return reading.head
+        return reader.head
 
 
-def load(path: Path, folder: Path, *, between: Callable[[], None] = lambda: None, spend: bool = False) -> SnapshotHead:
+def load(
+    path: Path, folder: Path, *, on_chunk: Callable[[], None] = lambda: None, consume: bool = False
+) -> SnapshotHead:
     """Create a database in the new folder `folder` with the tables of the snapshot at `path`, durably.
 
     `Environment.install` adds the rest. `between` is called after each chunk: it may sleep or raise. With `spend`, what
@@ -166,7 +168,7 @@ def load(path: Path, folder: Path, *, between: Callable[[], None] = lambda: None
     try:
         database = Database(folder)
         try:
-            head = _fill(path, database, between, spend)
+            head = _fill(path, database, on_chunk, consume)
             if (found := digest.digest(database)[1]) != head.digest:
                 raise EnvironmentDamaged(
                     f"{folder}: the loaded tables have the digest {found} instead of {head.digest}"
@@ -188,14 +190,14 @@ def restore(
     named: dict[str, bytes],
     values: dict[str, bytes],
     command: bytes | None = None,
-    between: Callable[[], None] = lambda: None,
+    on_chunk: Callable[[], None] = lambda: None,
 ) -> SnapshotHead:
     """Turn `folder`, new or empty, into the data folder of a node that starts from the snapshot at `path`.
 
     The log begins at the snapshot's index, and has the values `named`. `command` is appended as one more entry with the
     next index and term. `values` override those of the snapshot. Raises the errors of `load`; then nothing is restored.
     """
-    made = not (folder / "data.mdb").exists()
+    is_new = not (folder / "data.mdb").exists()
 
     def accept(found: dict[str, bytes]) -> None:
         if found:
@@ -203,7 +205,7 @@ def restore(
 
     environment = Environment(folder, accept=accept)
     try:
-        head = load(path, environment.incoming, between=between)
+        head = load(path, environment.incoming, on_chunk=on_chunk)
         entries = [] if command is None else [(head.term + 1, command)]
         term = entries[-1][0] if entries else head.term
         environment.install(
@@ -216,7 +218,7 @@ def restore(
     except BaseException:
         environment.close()
         discard(environment.incoming)
-        if made:
+        if is_new:
             discard(folder)
         raise
     environment.close()
@@ -232,7 +234,7 @@ def _term(database: Database, txn: Transaction, index: int) -> int:
 
 
 @contextmanager
-def _made_whole(path: Path) -> Iterator[FileIO]:
+def _atomic_file(path: Path) -> Iterator[FileIO]:
     """Create a file that gets its name when it is complete and durable."""
     part = path.with_name(path.name + PART)
     try:
@@ -247,34 +249,34 @@ def _made_whole(path: Path) -> Iterator[FileIO]:
 
 
 def _part(kind: int, count: int, data: bytes) -> bytes:
-    front = _PART.pack(kind, count, len(data), xxh3_64_intdigest(data))
-    return front + _CHECKSUM.pack(xxh3_64_intdigest(front)) + data
+    header = _PART.pack(kind, count, len(data), xxh3_64_intdigest(data))
+    return header + _CHECKSUM.pack(xxh3_64_intdigest(header)) + data
 
 
-def _fill(path: Path, database: Database, between: Callable[[], None], spend: bool) -> SnapshotHead:
+def _fill(path: Path, database: Database, on_chunk: Callable[[], None], consume: bool) -> SnapshotHead:
     """Fill the tables in several transactions, because LMDB keeps the changes of a transaction in memory."""
-    with path.open("r+b" if spend else "rb", buffering=0) as file:
-        reading = _Reading(path, file)
-        chunks = reading.chunks()
+    with path.open("r+b" if consume else "rb", buffering=0) as file:
+        reader = _SnapshotReader(path, file)
+        chunks = reader.chunks()
         more = True
         while more:
             with database.begin_write() as txn:
-                more = _fill_some(chunks, database.records, txn, between)
-            if spend:
+                more = _fill_some(chunks, database.records, txn, on_chunk)
+            if consume:
                 with suppress(OSError):
-                    holes.punch(file.fileno(), 0, file.tell())
-        return reading.head
+                    hole_punching.punch(file.fileno(), 0, file.tell())
+        return reader.head
 
 
 def _fill_some(
-    chunks: Iterator[tuple[int, bytes]], records: Records, txn: Transaction, between: Callable[[], None]
+    chunks: Iterator[tuple[int, bytes]], records: Records, txn: Transaction, on_chunk: Callable[[], None]
 ) -> bool:
     """Return False after the last chunk."""
     filled = 0
     for _count, chunk in chunks:
         records.add(txn, _items(chunk), append=True)
         filled += len(chunk)
-        between()
+        on_chunk()
         if filled >= _SYNC_BYTES:
             return True
     return False
@@ -290,7 +292,7 @@ def _items(chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
         yield key, chunk[middle:offset]
 
 
-class _Reading:
+class _SnapshotReader:
     """Reads a file once, from start to end, with one part in memory."""
 
     def __init__(self, path: Path, file: FileIO) -> None:
@@ -337,9 +339,9 @@ class _Reading:
 
     def _part(self) -> tuple[int, int, bytes]:
         """Read the next part. Its length is used only after the header's checksum was verified."""
-        front = self._take(_PART.size + _CHECKSUM.size)
-        self._compare(front[: _PART.size], front[_PART.size :])
-        kind, count, size, checksum = _PART.unpack_from(front)
+        header = self._take(_PART.size + _CHECKSUM.size)
+        self._compare(header[: _PART.size], header[_PART.size :])
+        kind, count, size, checksum = _PART.unpack_from(header)
         data = self._take(size)
         self._compare(data, _CHECKSUM.pack(checksum))
         return kind, count, data

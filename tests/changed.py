@@ -31,7 +31,7 @@ def related(files: set[str]) -> set[str]:
     graph = grimp.build_graph("raftq", "tests", cache_dir=None)
     found: set[str] = set()
     for file in map(Path, files):
-        # The innermost folder that has tests: those of api/sqs/ are in tests/sqs/.
+        # The innermost folder that has tests: those of api/sqs/ are in tests/api/sqs/.
         folders = [f"tests/{name}" for name in file.parts[:-1] if Path("tests", name).is_dir()]
         tests = {"tests/docs"} if file.suffix == ".md" else set(folders[-1:])
         module = ".".join(file.with_suffix("").parts).removeprefix("src.raftq.").removesuffix(".__init__")

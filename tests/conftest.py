@@ -39,8 +39,8 @@ _LONG = (
     "hostile/test_hostile.py",
     "power/test_power.py",
     "queues/test_model.py",
-    "simulation/test_clients.py",
-    "simulation/test_simulation.py",
+    "chaos/simulation/test_clients.py",
+    "chaos/simulation/test_simulation.py",
 )
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 

@@ -11,7 +11,7 @@ from tests.changed import related
     ("file", "tests"),
     [
         ("queues/DESIGN.md", {"tests/docs"}),
-        ("api/sqs/forms.py", {"tests/sqs"}),
+        ("api/sqs/query_protocol.py", {"tests/api/sqs"}),
         ("client/deleted.py", {"tests/client"}),
         ("src/raftq/units.py", {"tests/test_units.py", "tests/release/test_worker_services.py"}),
         ("pyproject.toml", {"tests"}),
@@ -23,5 +23,5 @@ def test_a_changed_file_has_these_tests(file: str, tests: set[str]) -> None:
 
 def test_a_changed_module_runs_tests_elsewhere_that_import_it() -> None:
     found = related({"queues/commands.py"})
-    assert {"tests/queues", "tests/api/test_leases.py"} < found
+    assert {"tests/queues", "tests/api/routes/messages/test_leases.py"} < found
     assert "tests/queues/test_leases.py" not in found

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from raftq import free_ports
-from raftq.free_ports import free_first, free_port
+from raftq.free_ports import free_port, free_port_range
 
 FROM = 21_100
 
@@ -27,7 +27,7 @@ def test_two_processes_are_not_given_one(monkeypatch: pytest.MonkeyPatch) -> Non
 from raftq import free_ports
 free_ports._RANGE = range({FROM}, {FROM + 60})
 print(*(free_ports.free_first(2, 100) for _ in range(5)))"""
-    mine = {free_first(2, 100) + up for _ in range(5) for up in (0, 1)}
+    mine = {free_port_range(2, 100) + up for _ in range(5) for up in (0, 1)}
     drawn = subprocess.run([sys.executable, "-c", draws], capture_output=True, check=True).stdout
     others = {int(first) + up for first in drawn.split() for up in (0, 1)}
     assert len(mine) == len(others) == 10

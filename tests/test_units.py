@@ -116,7 +116,7 @@ def test_what_is_not_a_size_is_refused_with_the_forms(text):
         ("12.345", "12345 or 12.3450"),
     ],
 )
-@pytest.mark.parametrize("read", [units.size, units.number, units.whole])
+@pytest.mark.parametrize("read", [units.size, units.number, units.integer])
 def test_a_separator_of_thousands_or_of_decimals_is_refused_with_both_forms(read, text, forms):
     with pytest.raises(units.Ambiguous) as caught:
         read(text)
@@ -133,7 +133,7 @@ def test_durations_and_sizes_with_a_unit_may_have_three_decimals():
 
 
 @pytest.mark.parametrize("text", ["1 000", "1.000.000", "1,000,000", "1'000", "1,5", "1 000 kB", "1,5h"])
-@pytest.mark.parametrize("read", [units.seconds, units.size, units.number, units.whole])
+@pytest.mark.parametrize("read", [units.seconds, units.size, units.number, units.integer])
 def test_any_other_separator_is_refused_with_the_right_one(read, text):
     with pytest.raises(ValueError, match="write a point before decimals and nothing between thousands"):
         read(text)
@@ -145,10 +145,10 @@ def test_minutes_with_a_colon_may_be_hours():
 
 
 def test_a_number_may_have_decimals_unless_it_is_whole():
-    assert (units.number("1.5"), units.whole("1e3"), units.whole(" 1000 ")) == (1.5, 1000, 1000)
+    assert (units.number("1.5"), units.integer("1e3"), units.integer(" 1000 ")) == (1.5, 1000, 1000)
     for text in ("1.5", "10k", "-1", "many"):
         with pytest.raises(ValueError, match="is not a whole number: write digits only, as 1000"):
-            units.whole(text)
+            units.integer(text)
 
 
 def test_a_switch_is_a_word_in_any_case_a_digit_or_a_truth_value():

@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 import msgspec
 
-from raftq.api.http import token_text
-from raftq.api.http.answers import Answer
+from raftq.api.http import token_format
+from raftq.api.http.responses import Response
 from raftq.replication import replica
 
 #: A problem's `type` is this and its slug. Types never change, and are the addresses of documents.
@@ -105,8 +105,8 @@ class Problem(Exception):
             "applied": self.applied or "no",
         } | {name: _clean(value) if isinstance(value, str) else value for name, value in self.fields.items()}
 
-    def answer(self) -> Answer:
-        return Answer(self.body(), self.status, CONTENT_TYPE, self.headers(), self.close)
+    def response(self) -> Response:
+        return Response(self.body(), self.status, CONTENT_TYPE, self.headers(), self.close)
 
     def headers(self) -> list[tuple[str, str]]:
         headers = []
@@ -120,7 +120,7 @@ class Problem(Exception):
 
 
 def _clean(text: str) -> str:
-    return token_text.redacted(text.encode("utf-8", "replace").decode())
+    return token_format.redacted(text.encode("utf-8", "replace").decode())
 
 
 def invalid(field: str, detail: str) -> Problem:
@@ -131,7 +131,7 @@ def too_large(field: str, detail: str, *, close: bool = False) -> Problem:
     return Problem("too-large", detail, close=close, field=field)
 
 
-def refused(reason: str, detail: str, queue: str) -> Problem:
+def from_refusal(reason: str, detail: str, queue: str) -> Problem:
     """Return the problem for a `Refused` reply of the state machine."""
     match reason:
         case "unknown_queue" | "unknown_topic" | "unknown_schedule" | "unknown_batch":
@@ -160,8 +160,8 @@ def unknown(kind: str, key: str) -> Problem:
     """kind: queue, topic, schedule or batch. key: names it, as `default/jobs`."""
     name = key.partition("/")[2]
     fields: dict[str, Any] = {kind: name}
-    several = "batches" if kind == "batch" else f"{kind}s"
-    return Problem(f"unknown-{kind}", f"There is no {kind} {name}: create it with PUT /v1/{several}/{name}.", **fields)
+    plural = "batches" if kind == "batch" else f"{kind}s"
+    return Problem(f"unknown-{kind}", f"There is no {kind} {name}: create it with PUT /v1/{plural}/{name}.", **fields)
 
 
 def unknown_message(advice: str = "") -> Problem:
@@ -210,7 +210,7 @@ def not_formed() -> Problem:
     return Problem("not-formed", detail, retry_after=1)
 
 
-def of_replica(error: replica.ReplicaError) -> Problem:
+def from_replica_error(error: replica.ReplicaError) -> Problem:
     """Return the problem for an error of the replica."""
     match error:
         case replica.NotLeader(leader=str(leader)):
@@ -247,13 +247,13 @@ def of_replica(error: replica.ReplicaError) -> Problem:
             return Problem("internal", str(error), applied="unknown")
 
 
-def done_in_part(rest: Problem) -> Problem:
+def partially_applied(cause_problem: Problem) -> Problem:
     """Return the problem for a request that has changed something before `rest` was raised."""
-    detail = f"A part of this request was done, but maybe not all of it: {rest.detail}"
-    return Problem("outcome-unknown", detail, applied="unknown", retry_after=1, close=rest.close)
+    detail = f"A part of this request was done, but maybe not all of it: {cause_problem.detail}"
+    return Problem("outcome-unknown", detail, applied="unknown", retry_after=1, close=cause_problem.close)
 
 
-def failed(error: BaseException) -> Problem:
+def internal_error(error: BaseException) -> Problem:
     """Return the problem for an error that no part of the API expects."""
     detail = f"This is a defect of raftq ({type(error).__name__}); the node logged it."
     if isinstance(error, MemoryError):
@@ -261,7 +261,7 @@ def failed(error: BaseException) -> Problem:
     return Problem("internal", detail, applied="unknown", close=True)
 
 
-def logged(error: BaseException) -> dict[str, Any]:
+def log_fields(error: BaseException) -> dict[str, Any]:
     """Return the fields of the log that explain such an error: its traceback, if it is a defect."""
     if isinstance(error, MemoryError):
         return {"reason": "the system gave this node no memory: give it more, or lower held_bytes_max"}

@@ -15,23 +15,23 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.exposition import generate_latest
 from prometheus_client.registry import Collector
 
-from raftq.api.monitoring.causes.cause import KINDS, Level, Type
-from raftq.api.request.shared import Shared
+from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
+from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.replication.replica import NotLeader, Status
-from raftq.replication.stages import BOUNDS, Histogram
+from raftq.replication.stage_metrics import BOUNDS, Histogram
 
 
 class Scrape(NamedTuple):
     """The data of one answer of `/metrics`."""
 
-    shared: Shared
+    shared: SharedState
     status: Status
     #: `View.sums`, and the age of the oldest ready message. None while a snapshot replaces the tables.
     sums: dict[str, int] | None
     oldest_seconds: float | None
     #: (type, level) -> number of causes. None: they are unknown.
-    causes: Mapping[tuple[Type, Level], int] | None
+    causes: Mapping[tuple[CauseType, Level], int] | None
 
 
 #: Settings whose limits are counted when they are met.
@@ -64,19 +64,19 @@ class Family(NamedTuple):
     samples: Callable[[Scrape], Iterable[Sample]]
     labels: tuple[str, ...] = ()
 
-    def collected(self, scrape: Scrape) -> Metric | None:
+    def collect(self, scrape: Scrape) -> Metric | None:
         """Return None when the metric has no samples."""
         samples = list(self.samples(scrape))
         if not samples:
             return None
-        metric: Any = _KINDS[self.kind](self.name, self.help, labels=self.labels)
+        metric: Any = _METRIC_CLASSES[self.kind](self.name, self.help, labels=self.labels)
         for labels, value in samples:
-            found = (_buckets(value), value.sum) if isinstance(value, Histogram) else (value,)
-            metric.add_metric(labels, *found)
+            sample = (_buckets(value), value.sum) if isinstance(value, Histogram) else (value,)
+            metric.add_metric(labels, *sample)
         return metric  # type: ignore[no-any-return]
 
 
-_KINDS: dict[str, Any] = {
+_METRIC_CLASSES: dict[str, Any] = {
     "counter": CounterMetricFamily,
     "gauge": GaugeMetricFamily,
     "histogram": HistogramMetricFamily,
@@ -88,13 +88,13 @@ def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
     return list(zip(_BOUNDS, accumulate(histogram.counts), strict=True))
 
 
-def _one(value: Callable[[Scrape], Any]) -> Callable[[Scrape], Iterator[Sample]]:
+def _unlabelled(value: Callable[[Scrape], Any]) -> Callable[[Scrape], Iterator[Sample]]:
     """Return a function that makes one sample without labels, or none when `value` returns None."""
 
     def samples(scrape: Scrape) -> Iterator[Sample]:
-        found = value(scrape)
-        if found is not None:
-            yield (), found
+        sample = value(scrape)
+        if sample is not None:
+            yield (), sample
 
     return samples
 
@@ -105,7 +105,7 @@ def _roles(scrape: Scrape) -> Iterator[Sample]:
         yield (status.node_id, role), float(status.role == role)
 
 
-def _lags(scrape: Scrape) -> Iterator[Sample]:
+def _peer_lag_entries(scrape: Scrape) -> Iterator[Sample]:
     status = scrape.status
     if status.role == "leader":
         for peer in status.peers:
@@ -113,7 +113,7 @@ def _lags(scrape: Scrape) -> Iterator[Sample]:
                 yield (peer.id,), max(status.last_index - peer.match_index, 0)
 
 
-def _peer_lags(scrape: Scrape) -> Iterator[Sample]:
+def _peer_lag_seconds(scrape: Scrape) -> Iterator[Sample]:
     return (((peer,), lag) for peer, lag in sorted(scrape.shared.node.replica.stages.peer_lags.items()))
 
 
@@ -123,8 +123,8 @@ def _reachable(scrape: Scrape) -> Iterator[Sample]:
 
 def _stages(scrape: Scrape) -> Iterator[Sample]:
     stages = scrape.shared.node.replica.stages
-    yield ("turn",), scrape.shared.admission.refusals
-    yield ("parse",), scrape.shared.counts.parsed
+    yield ("turn",), scrape.shared.admission.refusal_delays
+    yield ("parse",), scrape.shared.counters.parse_seconds
     yield ("wait",), stages.waited
     yield ("replicate",), stages.replicated
     yield ("commit",), stages.committed
@@ -132,21 +132,21 @@ def _stages(scrape: Scrape) -> Iterator[Sample]:
 
 
 def _requests(scrape: Scrape) -> Iterator[Sample]:
-    for (method, pattern, status), count in scrape.shared.counts.answered.items():
+    for (method, pattern, status), count in scrape.shared.counters.responses.items():
         yield (method, pattern, str(status)), count
 
 
-def _met(scrape: Scrape) -> Iterator[Sample]:
-    return (((limit,), scrape.shared.counts.limits_met[limit]) for limit in LIMITS)
+def _limits_met(scrape: Scrape) -> Iterator[Sample]:
+    return (((limit,), scrape.shared.counters.limit_hits[limit]) for limit in LIMITS)
 
 
-def _offset(scrape: Scrape) -> float | None:
+def _clock_offset(scrape: Scrape) -> float | None:
     offset_ms = scrape.status.clock_offset_ms
     return None if offset_ms is None else offset_ms / 1000
 
 
-def _sum(name: str) -> Callable[[Scrape], Iterator[Sample]]:
-    return _one(lambda scrape: None if scrape.sums is None else scrape.sums[name])
+def _cluster_sum(name: str) -> Callable[[Scrape], Iterator[Sample]]:
+    return _unlabelled(lambda scrape: None if scrape.sums is None else scrape.sums[name])
 
 
 #: Counts of a queue, and of all queues together: name in the tables -> (metric, help).
@@ -184,10 +184,10 @@ def total_name(total: str) -> str:
 
 
 def _gauge(name: str, text: str, value: Callable[[Scrape], float | None]) -> Family:
-    return Family(name, "gauge", text, _one(value))
+    return Family(name, "gauge", text, _unlabelled(value))
 
 
-def _of_node() -> Iterator[Family]:
+def _node_families() -> Iterator[Family]:
     yield Family(
         "raftq_build_info",
         "gauge",
@@ -203,39 +203,43 @@ def _of_node() -> Iterator[Family]:
     )
     yield Family("raftq_requests_total", "counter", "Requests answered.", _requests, ("method", "route", "status"))
     text = "Operations of streams refused because the token lacks the scope. For requests, see raftq_requests_total."
-    yield Family("raftq_stream_forbidden_total", "counter", text, _one(lambda s: s.shared.counts.forbidden))
-    yield _gauge("raftq_requests_in_flight", "Requests being answered.", lambda s: s.shared.counts.in_flight)
+    yield Family("raftq_stream_forbidden_total", "counter", text, _unlabelled(lambda s: s.shared.counters.forbidden))
+    yield _gauge("raftq_requests_in_flight", "Requests being answered.", lambda s: s.shared.counters.in_flight)
     yield _gauge("raftq_waiters", "Leases that wait for a message.", lambda s: s.shared.waiters.waiting())
-    yield _gauge("raftq_connections", "Open connections of clients.", lambda s: s.shared.counts.connections)
+    yield _gauge("raftq_connections", "Open connections of clients.", lambda s: s.shared.counters.connections)
     text = "Maximum number of connections: `connections_max`, or less if the system allows fewer open files."
     yield _gauge("raftq_connections_limit", text, lambda s: s.shared.node.limits.connections)
-    yield _gauge("raftq_streams", "Open WebSockets.", lambda s: len(s.shared.sockets))
+    yield _gauge("raftq_streams", "Open WebSockets.", lambda s: len(s.shared.websockets))
     text = "Commands and reads of this node's clients that wait for the leader."
     yield _gauge("raftq_forwards", text, lambda s: s.shared.node.replica.forwards)
     text = "Requests refused and connections closed by a limit, by its setting."
-    yield Family("raftq_limits_met_total", "counter", text, _met, ("limit",))
+    yield Family("raftq_limits_met_total", "counter", text, _limits_met, ("limit",))
     text = "Time spent in each stage. parse: from the head of a request until its command is given to the replica. "
     text += "wait: how long the first command of an entry waits for it (leader only). replicate: until a majority "
     text += "has the entry (leader only). commit: a record of the log on this node's disk. apply: the entries of one "
     text += "cycle."
     yield Family("raftq_request_stage_seconds", "histogram", text, _stages, ("stage",))
     text = "Time to write a record of the log to disk."
-    yield Family("raftq_commit_seconds", "histogram", text, _one(lambda s: s.shared.node.replica.stages.committed))
+    yield Family(
+        "raftq_commit_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.committed)
+    )
     text = "Time to write the changed tables to disk, in the background."
     yield Family(
-        "raftq_checkpoint_seconds", "histogram", text, _one(lambda s: s.shared.node.replica.stages.checkpointed)
+        "raftq_checkpoint_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.checkpointed)
     )
     text = "Delay of a timer that is due every 10 ms: how busy the event loop is."
-    yield Family("raftq_loop_lag_seconds", "histogram", text, _one(lambda s: s.shared.node.replica.stages.lag))
+    yield Family("raftq_loop_lag_seconds", "histogram", text, _unlabelled(lambda s: s.shared.node.replica.stages.lag))
     yield _gauge(
-        "raftq_clock_offset_seconds", "Difference between this node's clock and the median of the cluster.", _offset
+        "raftq_clock_offset_seconds",
+        "Difference between this node's clock and the median of the cluster.",
+        _clock_offset,
     )
     text = "How far cluster time is ahead of the nodes' clocks, because these were ahead. Until they have caught up, "
     text += "it runs at half speed."
     yield _gauge("raftq_cluster_time_ahead_seconds", text, lambda s: s.shared.node.replica.ahead_ms() / 1000)
 
 
-def _of_raft() -> Iterator[Family]:
+def _raft_families() -> Iterator[Family]:
     yield _gauge("raftq_raft_term", "Raft term.", lambda s: s.status.term)
     text = "Last entry that a majority is known to have."
     yield _gauge("raftq_raft_commit_index", text, lambda s: s.status.commit_index)
@@ -244,31 +248,31 @@ def _of_raft() -> Iterator[Family]:
     yield _gauge("raftq_raft_first_index", "First entry that is still in the log.", lambda s: s.status.first_index)
     yield _gauge("raftq_raft_log_bytes", "Approximate size of the log.", lambda s: s.status.log_bytes)
     text = "Time from the first command of an entry until a majority has the entry on disk. Leader only."
-    latency = _one(lambda s: s.shared.node.replica.stages.latency)
+    latency = _unlabelled(lambda s: s.shared.node.replica.stages.latency)
     yield Family("raftq_raft_commit_latency_seconds", "histogram", text, latency)
     text = "Entries that the peer is not known to have. Leader only."
-    yield Family("raftq_raft_peer_lag_entries", "gauge", text, _lags, ("peer",))
+    yield Family("raftq_raft_peer_lag_entries", "gauge", text, _peer_lag_entries, ("peer",))
     text = "Time until the peer confirms that it has an append on disk. Leader only."
-    yield Family("raftq_raft_peer_lag_seconds", "histogram", text, _peer_lags, ("peer",))
+    yield Family("raftq_raft_peer_lag_seconds", "histogram", text, _peer_lag_seconds, ("peer",))
     text = "1 when this node is connected to the peer, and heard of it within the last 3 seconds."
     yield Family("raftq_raft_peer_reachable", "gauge", text, _reachable, ("peer",))
 
 
-def _of_queues() -> Iterator[Family]:
-    of_all = " All queues together"
-    yield Family("raftq_queues", "gauge", "Number of queues.", _sum("queues"))
+def _queue_families() -> Iterator[Family]:
+    suffix = " All queues together"
+    yield Family("raftq_queues", "gauge", "Number of queues.", _cluster_sum("queues"))
     for count, (name, text) in QUEUE_COUNTS.items():
-        yield Family(name, "gauge", f"{text}{of_all}.", _sum(count))
-    text = f"{OLDEST[1]}{of_all}. With more than 100 queues, it may be out of date for a while."
+        yield Family(name, "gauge", f"{text}{suffix}.", _cluster_sum(count))
+    text = f"{OLDEST[1]}{suffix}. With more than 100 queues, it may be out of date for a while."
     yield _gauge(OLDEST[0], text, lambda s: s.oldest_seconds)
     for total, text in QUEUE_TOTALS.items():
-        yield Family(total_name(total), "counter", f"{text}{of_all}, including deleted ones.", _sum(total))
+        yield Family(total_name(total), "counter", f"{text}{suffix}, including deleted ones.", _cluster_sum(total))
 
 
 def _causes(scrape: Scrape) -> Iterator[Sample]:
     """Yield the number of causes of each type, with 0 for those that are absent."""
     if scrape.causes is not None:
-        counts = dict.fromkeys(((kind, row.level) for kind, row in KINDS.items()), 0)
+        counts = dict.fromkeys(((kind, template.level) for kind, template in TEMPLATES.items()), 0)
         yield from {**counts, **scrape.causes}.items()
 
 
@@ -277,41 +281,41 @@ CAUSES = ("raftq_causes", "Causes why work is stuck, or deserves a look: `raftq 
 
 #: The metrics of `/metrics`, without those of the node (`Node.measures`) and of the process.
 FAMILIES = (
-    *_of_node(),
-    *_of_raft(),
-    *_of_queues(),
+    *_node_families(),
+    *_raft_families(),
+    *_queue_families(),
     Family(CAUSES[0], "gauge", CAUSES[1], _causes, ("type", "level")),
 )
 
 
-def text(shared: Shared, causes: Mapping[tuple[Type, Level], int] | None) -> bytes:
+def render(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> bytes:
     """Return the answer of `/metrics`. causes: (type, level) -> their number, or None if they are unknown."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Collected(shared, causes))
+    registry.register(_NodeCollector(shared, causes))
     ProcessCollector(registry=registry)
     return generate_latest(registry)
 
 
-class _Collected(Collector):
-    def __init__(self, shared: Shared, causes: Mapping[tuple[Type, Level], int] | None) -> None:
+class _NodeCollector(Collector):
+    def __init__(self, shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> None:
         self._shared, self._causes = shared, causes
 
     def describe(self) -> Iterable[Metric]:
         return ()
 
     def collect(self) -> Iterator[Metric]:
-        scrape = _scrape(self._shared, self._causes)
+        scrape = _take_scrape(self._shared, self._causes)
         for family in FAMILIES:
-            metric = family.collected(scrape)
+            metric = family.collect(scrape)
             if metric is not None:
                 yield metric
         for name, text, kind, value in self._shared.node.measures():
-            metric = _KINDS[kind](name, text)
+            metric = _METRIC_CLASSES[kind](name, text)
             metric.add_metric((), value)
             yield metric
 
 
-def _scrape(shared: Shared, causes: Mapping[tuple[Type, Level], int] | None) -> Scrape:
+def _take_scrape(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> Scrape:
     replica = shared.node.replica
     status = replica.status()
     try:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from functools import cache
 
-from raftq.api.http import static
-from raftq.api.http.answers import Answer
+from raftq.api.http import static_files
 from raftq.api.http.headers import FORWARD
 from raftq.api.http.problems import Problem
-from raftq.api.request.call import Call
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
 
 _PACKAGE = "openapi_ui_bundles.swagger_ui"
 #: File of the package -> its content type.
@@ -47,7 +47,7 @@ _PAGE = b"""<!doctype html>
 #: Where tokens are required, the browser cannot load the files that the page names. Then this script takes the token
 #: that the dashboard got in this tab, or asks for one. It loads the files with it, and sends it with every request that
 #: people try out.
-_BEGIN = f"""const show = (token) => SwaggerUIBundle({{
+_START_SCRIPT = f"""const show = (token) => SwaggerUIBundle({{
   dom_id: "#page",
   url: "openapi.json",
   deepLinking: true,
@@ -84,22 +84,22 @@ else unlock().catch((error) => {{
 """.encode()
 
 
-async def read(call: Call) -> Answer:
+async def read(ctx: RequestContext) -> Response:
     """GET /docs: Browse this API, and try it out."""
-    return static.answer(call.request, _PAGE, "text/html; charset=utf-8", ("Content-Security-Policy", _POLICY))
+    return static_files.respond(ctx.request, _PAGE, "text/html; charset=utf-8", ("Content-Security-Policy", _POLICY))
 
 
-async def begin(call: Call) -> Answer:
+async def begin(ctx: RequestContext) -> Response:
     """GET /docs/begin.js: Load the script that begins the page."""
-    return static.answer(call.request, _BEGIN, "text/javascript; charset=utf-8")
+    return static_files.respond(ctx.request, _START_SCRIPT, "text/javascript; charset=utf-8")
 
 
-async def asset(call: Call) -> Answer:
+async def asset(ctx: RequestContext) -> Response:
     """GET /docs/{asset}: Load a file of that page."""
-    name = call.parameters[0]
+    name = ctx.parameters[0]
     if name not in ASSETS:
         raise Problem("not-found", f"The page has no such file: it has {', '.join(ASSETS)}.")
-    return static.answer(call.request, _content(name), ASSETS[name])
+    return static_files.respond(ctx.request, _content(name), ASSETS[name])
 
 
 @cache

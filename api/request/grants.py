@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftq.api.http import names
-from raftq.api.ports import Node
+from raftq.api.http import identifiers
+from raftq.api.interfaces import Node
 from raftq.queues.commands import Grant, Scope
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import NotLeader
@@ -12,7 +12,7 @@ from raftq.replication.replica import NotLeader
 ALL = "*"
 
 
-def may(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, name: str) -> bool:
+def allows(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, name: str) -> bool:
     """Return whether the token has the scope (None: any scope) on this queue, topic or schedule.
 
     A grant on a queue with partitions covers each of its partitions, but no other queue with a similar name."""
@@ -20,15 +20,17 @@ def may(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, nam
         return False
     if _covers(token, scope, name):
         return True
-    whole = partitioned_name(token, scope, name)
-    count = None if whole is None else node.replica.stale().partitions(f"{namespace}/{whole}")
+    parent = partitioned_name(token, scope, name)
+    count = None if parent is None else node.replica.stale().partitions(f"{namespace}/{parent}")
     return count is not None and name.rpartition(".")[2] in map(str, range(count))
 
 
 def partitioned_name(token: TokenRecord, scope: Scope | None, name: str) -> str | None:
     """Return the queue of which `name` may be a partition, if the token has the scope on that queue."""
-    whole, dot, number = name.rpartition(".")
-    return whole if dot and number.isdecimal() and names.is_name(whole) and _covers(token, scope, whole) else None
+    parent, dot, number = name.rpartition(".")
+    return (
+        parent if dot and number.isdecimal() and identifiers.is_name(parent) and _covers(token, scope, parent) else None
+    )
 
 
 def covers_all(token: TokenRecord, scope: Scope | None) -> bool:
@@ -39,10 +41,10 @@ def covers_all(token: TokenRecord, scope: Scope | None) -> bool:
 def is_valid(node: Node, token: TokenRecord) -> bool:
     """Return whether the token was neither revoked nor has expired."""
     try:
-        now = node.replica.stale().token(token.id)
+        stored = node.replica.stale().token(token.id)
     except NotLeader:
         return True  # A snapshot is replacing the tables. The caller asks again later.
-    return now is not None and now.digest == token.digest and not has_expired(node, token)
+    return stored is not None and stored.digest == token.digest and not has_expired(node, token)
 
 
 def has_expired(node: Node, token: TokenRecord) -> bool:

@@ -11,31 +11,31 @@ from typing import Any, Protocol, cast
 from aiohttp.web_request import BaseRequest
 from aiohttp.web_server import Server
 
-from raftq.api.http.answers import SMALL_BYTES, Answer
-from raftq.api.http.whole import Request
-from raftq.api.ports import ClientConnection, ClientProtocol
-from raftq.api.request.shared import Shared
+from raftq.api.http.fast_parser import Request
+from raftq.api.http.responses import SMALL_BYTES, Response
+from raftq.api.interfaces import ClientConnection, ClientProtocol
+from raftq.api.request.shared_state import SharedState
 
 #: The longest time between two looks for connections whose time is over.
-_LOOK_SECONDS = 1.0
+_SWEEP_SECONDS = 1.0
 
 
 #: Answers a request that came on a connection.
-Handle = Callable[[ClientConnection, Request], Awaitable[Answer]]
+RequestCallback = Callable[[ClientConnection, Request], Awaitable[Response]]
 
 
 class OpenConnection(Protocol):
     address: str
     #: Loop time at which `cut` is called.
-    due: float
+    deadline: float
     task: asyncio.Task[None] | None
 
-    def cut(self) -> None: ...
+    def time_out(self) -> None: ...
     def close(self) -> None: ...
 
 
 class OpenConnections:
-    def __init__(self, shared: Shared, handle: Handle) -> None:
+    def __init__(self, shared: SharedState, handle: RequestCallback) -> None:
         self.shared, self.handle = shared, handle
         self.limits = limits = shared.node.limits
         self.loop = asyncio.get_running_loop()
@@ -45,7 +45,7 @@ class OpenConnections:
         self.options: dict[str, Any] = {
             "access_log": None,
             "auto_decompress": False,
-            "keepalive_timeout": 2 * limits.keepalive_seconds + _LOOK_SECONDS,
+            "keepalive_timeout": 2 * limits.keepalive_seconds + _SWEEP_SECONDS,
             # Otherwise all WebSockets that were opened within a second would get their pings at the same time.
             "timeout_ceil_threshold": inf,
             "lingering_time": limits.linger_seconds,
@@ -54,47 +54,47 @@ class OpenConnections:
             "max_headers": limits.head_bytes,
         }
         #: A head of this size is within all limits but that of the number of headers.
-        self.whole_head_bytes = min(limits.target_bytes, limits.field_bytes, limits.head_bytes)
+        self.fast_path_head_bytes = min(limits.target_bytes, limits.field_bytes, limits.head_bytes)
         #: A head of this size is within all limits: a header has 5 bytes at least.
-        self.small_head_bytes = min(self.whole_head_bytes, 5 * limits.fields)
+        self.small_head_bytes = min(self.fast_path_head_bytes, 5 * limits.fields)
         #: A body of this size is within the limits of all routes.
         self.small_body_bytes = min(SMALL_BYTES, limits.request_bytes, limits.batch_bytes, limits.body_bytes)
         #: A head that has no end within these bytes is too large, whatever its separators take.
         self.head_bytes_max = limits.head_bytes + 4 * limits.fields + 64
-        self.of_address: Counter[str] = Counter()
+        self.count_by_address: Counter[str] = Counter()
         self.all: set[OpenConnection] = set()
-        self._look_seconds = min(_LOOK_SECONDS, limits.head_seconds / 10, limits.keepalive_seconds / 10)
+        self._sweep_seconds = min(_SWEEP_SECONDS, limits.head_seconds / 10, limits.keepalive_seconds / 10)
         self._timer: asyncio.TimerHandle | None = None
 
-    def _handle_http(self, request: BaseRequest) -> Awaitable[Answer]:
+    def _handle_http(self, request: BaseRequest) -> Awaitable[Response]:
         return self.handle(cast("ClientProtocol", request.protocol).connection, request)
 
     def add(self, connection: OpenConnection) -> None:
-        self.shared.counts.connections += 1
-        self.of_address[connection.address] += 1
+        self.shared.counters.connections += 1
+        self.count_by_address[connection.address] += 1
         self.all.add(connection)
         if self._timer is None:
-            self._timer = self.loop.call_later(self._look_seconds, self.cut_late)
+            self._timer = self.loop.call_later(self._sweep_seconds, self.sweep_timeouts)
 
-    def forget(self, connection: OpenConnection) -> None:
+    def remove(self, connection: OpenConnection) -> None:
         """The connection is closed."""
-        self.shared.counts.connections -= 1
-        self.of_address[connection.address] -= 1
-        if not self.of_address[connection.address]:
-            del self.of_address[connection.address]
+        self.shared.counters.connections -= 1
+        self.count_by_address[connection.address] -= 1
+        if not self.count_by_address[connection.address]:
+            del self.count_by_address[connection.address]
         self.all.discard(connection)
 
-    def cut_late(self) -> None:
+    def sweep_timeouts(self) -> None:
         """End the wait for clients that have not sent in time what was due."""
         now = self.loop.time()
-        for connection in [one for one in self.all if one.due <= now]:
-            connection.cut()
-        self._timer = self.loop.call_later(self._look_seconds, self.cut_late) if self.all else None
+        for connection in [candidate for candidate in self.all if candidate.deadline <= now]:
+            connection.time_out()
+        self._timer = self.loop.call_later(self._sweep_seconds, self.sweep_timeouts) if self.all else None
 
     async def close(self, seconds: float) -> None:
         """Close all connections. Requests that are not answered within `seconds` are cut off."""
         self.server.pre_shutdown()
-        working = [one.task for one in self.all if one.task is not None and not one.task.done()]
+        working = [candidate.task for candidate in self.all if candidate.task is not None and not candidate.task.done()]
         if working:
             await asyncio.wait(working, timeout=seconds)
         await self.server.shutdown(seconds)

@@ -10,15 +10,15 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from raftq.api.http import names, problems
-from raftq.api.http.schemas import milliseconds
-from raftq.api.request import retries
-from raftq.api.request.call import Call
-from raftq.api.request.reads import current
+from raftq.api.http import identifiers, problems
+from raftq.api.http.request_schemas import milliseconds
+from raftq.api.request import leader_retries
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import up_to_date_view
 from raftq.api.state.admission import LARGE_BYTES
 from raftq.api.state.producer_records import Producer
 from raftq.queues import commands, replies
-from raftq.queues.views import View
+from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, NotLeader, ReplicaError
 
 Reply = TypeVar("Reply")
@@ -28,41 +28,43 @@ T = TypeVar("T")
 REQUEST_SECONDS = 300.0
 
 
-async def propose(call: Call, command: commands.QueueCommand, kind: type[Reply], queue: str) -> tuple[Reply, Committed]:
+async def propose(
+    ctx: RequestContext, command: commands.QueueCommand, kind: type[Reply], queue: str
+) -> tuple[Reply, Committed]:
     """Propose the command. When a majority has it on disk, return its reply, which is of type `kind`.
 
     Raises ReplicaError and, for a refusal, Problem."""
-    if command.since > call.shared.version:
-        await confirm_version(call, command.since)
-        command = known(call, command)
-    if call.came:
-        call.shared.counts.parsed.observe(monotonic() - call.came)
-        call.came = 0.0
-    commit: Callable[[], Awaitable[Committed]] = partial(call.node.replica.propose, command, call.client, call.token)
-    if len(call.body) > LARGE_BYTES:
-        commit = partial(_in_turn, call, command, commit)
+    if command.since > ctx.shared.version:
+        await confirm_version(ctx, command.since)
+        command = downgrade_command(ctx, command)
+    if ctx.arrived_at:
+        ctx.shared.counters.parse_seconds.observe(monotonic() - ctx.arrived_at)
+        ctx.arrived_at = 0.0
+    commit: Callable[[], Awaitable[Committed]] = partial(ctx.node.replica.propose, command, ctx.client, ctx.token)
+    if len(ctx.body) > LARGE_BYTES:
+        commit = partial(_commit_large, ctx, command, commit)
     else:
-        call.shared.admission.large.small += 1
+        ctx.shared.admission.large_commands.small_commands += 1
     try:
         committed = await commit()
     except NotLeader as error:
-        committed = await retries.again(call, commit, error)
+        committed = await leader_retries.retry(ctx, commit, error)
     reply = committed.reply
     if isinstance(reply, replies.Refused):
-        raise problems.refused(reply.reason, reply.detail, reply.queue or queue)
+        raise problems.from_refusal(reply.reason, reply.detail, reply.queue or queue)
     assert isinstance(reply, kind), reply
     if isinstance(reply, replies.Enqueued):
-        call.changed = True
-        count_sent(call, queue, reply, committed.wall_ms)
+        ctx.changed = True
+        record_producer(ctx, queue, reply, committed.wall_ms)
     else:
-        call.changed = call.changed or _has_changed(reply)
+        ctx.changed = ctx.changed or _has_changed(reply)
     return reply, committed
 
 
-def count_sent(call: Call, queue: str, reply: replies.Enqueued, wall_ms: int) -> None:
+def record_producer(ctx: RequestContext, queue: str, reply: replies.Enqueued, wall_ms: int) -> None:
     """Remember which program has enqueued these messages."""
-    producer = Producer(queue, call.worker, None if call.token is None else call.token.name)
-    call.shared.producers.sent(producer, reply.count, wall_ms)
+    producer = Producer(queue, ctx.worker, None if ctx.token is None else ctx.token.name)
+    ctx.shared.producers.record(producer, reply.count, wall_ms)
 
 
 def _has_changed(reply: object) -> bool:
@@ -73,87 +75,91 @@ def _has_changed(reply: object) -> bool:
         case replies.Settled():
             return replies.DONE in b"".join(reply.results)
         case replies.Transacted():
-            return not reply.obstacles
+            return not reply.failures
         case _:
             return True
 
 
-def before(call: Call, read: Callable[[View], T]) -> T | None:
+def read_before_change(ctx: RequestContext, read: Callable[[View], T]) -> T | None:
     """Return what this node knows before a change, to find what the change does. None while it loads a snapshot.
 
     read: returns a value that the change does not alter, not a record."""
     with suppress(ReplicaError):
-        return read(call.node.replica.stale())
+        return read(ctx.node.replica.stale())
     return None
 
 
-async def confirm_version(call: Call, least: int) -> None:
+async def confirm_version(ctx: RequestContext, min_version: int) -> None:
     """Make sure that this node's machine version is lower than `least` only if the cluster's is. A follower that is
     catching up has a lower one, down to 1 if its folder was empty. Raises like `reads.newest`."""
-    shared = call.shared
-    if shared.version < least:
-        shared.version = before(call, lambda view: view.version) or shared.version
-    if shared.version < least:
-        shared.version = (await current(call)).version
+    shared = ctx.shared
+    if shared.version < min_version:
+        shared.version = read_before_change(ctx, lambda view: view.version) or shared.version
+    if shared.version < min_version:
+        shared.version = (await up_to_date_view(ctx)).version
 
 
-def known(call: Call, command: Any) -> Any:
+def downgrade_command(ctx: RequestContext, command: Any) -> Any:
     """Return the command, or the older one that it extends while the cluster runs an older version. Raises Problem 409
     if users must wait for that version. Call `confirm_version` first."""
-    shared = call.shared
+    shared = ctx.shared
     if command.since > shared.version:
-        shared.version = call.node.replica.stale().version
+        shared.version = ctx.node.replica.stale().version
     if command.since <= shared.version:
         return command
-    if command.needed_for:
-        check_version(call, command.since, command.needed_for)
+    if command.feature_name:
+        check_version(ctx, command.since, command.feature_name)
     older: Any = type(command).__base__
-    return known(call, older(*[getattr(command, name) for name in older.__struct_fields__]))
+    return downgrade_command(ctx, older(*[getattr(command, name) for name in older.__struct_fields__]))
 
 
-async def _in_turn(call: Call, command: commands.QueueCommand, commit: Callable[[], Awaitable[Committed]]) -> Committed:
+async def _commit_large(
+    ctx: RequestContext, command: commands.QueueCommand, commit: Callable[[], Awaitable[Committed]]
+) -> Committed:
     """Commit a large command. Raises ReplicaError, and ConnectionResetError if the client left before its turn.
 
     A client that got no answer in time sends the request again. So the log must not get those that nobody waits for,
     nor the messages of a request a second time: under load, nodes would do nothing else."""
-    repetition = _repetition(command)
+    probe = _reply_cache_probe(command)
 
     def is_known() -> bool:
-        return repetition is not None and bool(before(call, lambda view: view.knows(repetition)))
+        return probe is not None and bool(read_before_change(ctx, lambda view: view.has_cached_reply(probe)))
 
-    with call.resting():
-        async with call.shared.admission.large.turn(lambda: not (call.gone or is_known())):
-            if call.gone:
+    with ctx.suspended():
+        async with ctx.shared.admission.large_commands.turn(lambda: not (ctx.disconnected or is_known())):
+            if ctx.disconnected:
                 raise ConnectionResetError("the client closed the connection")
-            if repetition is not None and is_known():
-                committed = await call.node.replica.propose(repetition, call.client, call.token)
+            if probe is not None and is_known():
+                committed = await ctx.node.replica.propose(probe, ctx.client, ctx.token)
                 if not isinstance(committed.reply, replies.Refused):
                     return committed
             return await commit()
 
 
-def _repetition(command: commands.QueueCommand) -> commands.Enqueue | commands.Publish | None:
+def _reply_cache_probe(command: commands.QueueCommand) -> commands.Enqueue | commands.Publish | None:
     """Return a small command that gets the first reply to the same request, and is refused if there is none."""
     if isinstance(command, commands.Enqueue | commands.Publish) and command.request is not None:
-        return replace(command, parts=[commands.Part(0, None, b"")])
+        return replace(command, parts=[commands.EnqueuePart(0, None, b"")])
     return None
 
 
-def check_version(call: Call, least: int, what: str) -> None:
+def check_version(ctx: RequestContext, min_version: int, feature: str) -> None:
     """Raises Problem 409 while the cluster runs an older version of the state machine's rules than `least`.
     Call `confirm_version` first, unless the route has `catches_up`.
 
     what: names, in the plural, what needs that version."""
-    if call.node.replica.stale().version < least:
-        detail = f"{what} need this version on every node: upgrade the older nodes, and start the nodes that are down."
+    if ctx.node.replica.stale().version < min_version:
+        detail = (
+            f"{feature} need this version on every node: upgrade the older nodes, and start the nodes that are down."
+        )
         raise problems.Problem("conflict", detail, reason="version", retry_after=1)
 
 
-def request_of(request_id: str | None, request_seconds: float | None) -> commands.RequestKey | None:
+def request_key(request_id: str | None, request_seconds: float | None) -> commands.RequestKey | None:
     """Raises Problem 422."""
     if request_id is None:
         if request_seconds is not None:
             raise problems.invalid("request_seconds", "says how long a request_id is kept: give one")
         return None
-    keep = REQUEST_SECONDS if request_seconds is None else request_seconds
-    return commands.RequestKey(names.checked_id("request_id", request_id), milliseconds(keep))
+    keep_seconds = REQUEST_SECONDS if request_seconds is None else request_seconds
+    return commands.RequestKey(identifiers.checked_id("request_id", request_id), milliseconds(keep_seconds))

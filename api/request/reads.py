@@ -7,10 +7,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from raftq import units
-from raftq.api.http import names, problems
-from raftq.api.request import auth, retries
-from raftq.api.request.call import Call
-from raftq.queues.views import QueueInfo, View
+from raftq.api.http import identifiers, problems
+from raftq.api.request import auth, leader_retries
+from raftq.api.request.context import RequestContext
+from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
 
 PAGE_MAX = 500
@@ -18,63 +18,63 @@ PAGE_MAX = 500
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
-async def view_of(call: Call) -> View:
+async def requested_view(ctx: RequestContext) -> View:
     """Return a view of the tables: linearizable, unless the client asks for a stale one. Use it before the next await.
     Raises what `Replica.read` raises, and Problem 422."""
-    consistency = call.query.get("consistency", "linearizable")
+    consistency = ctx.query.get("consistency", "linearizable")
     if consistency == "stale":
-        return call.node.replica.stale()
+        return ctx.node.replica.stale()
     if consistency != "linearizable":
         raise problems.invalid("query.consistency", "give linearizable or stale")
-    return await newest(call)
+    return await linearizable_view(ctx)
 
 
-async def newest(call: Call) -> View:
+async def linearizable_view(ctx: RequestContext) -> View:
     """Return a linearizable view. Raises what `Replica.read` raises, and Problem 401: a follower may learn only now
     that the token was revoked."""
-    view = await retries.ask(call, call.node.replica.read)
-    auth.check_still(call)
+    view = await leader_retries.run_with_retry(ctx, ctx.node.replica.read)
+    auth.check_token_still_valid(ctx)
     return view
 
 
-async def current(call: Call) -> View:
+async def up_to_date_view(ctx: RequestContext) -> View:
     """Return a view that has all acknowledged changes, for a request that goes on to propose a command. Only a follower
     needs a round trip for it: the command of a deposed leader fails. Raises like `newest`."""
-    return call.node.replica.stale() if call.node.leads() else await newest(call)
+    return ctx.node.replica.stale() if ctx.node.leads() else await linearizable_view(ctx)
 
 
-async def catch_up_for_targets(call: Call, queues: Iterable[str]) -> None:
+async def catch_up_for_targets(ctx: RequestContext, queues: Iterable[str]) -> None:
     """Call this before checking `produce` on queues: one may be a partition that this follower does not know yet.
     Raises like `current`."""
-    if auth.lacks_partition(call, "produce", queues):
-        await current(call)
+    if auth.lacks_partition(ctx, "produce", queues):
+        await up_to_date_view(ctx)
 
 
-async def try_to_catch_up(call: Call) -> None:
+async def try_to_catch_up(ctx: RequestContext) -> None:
     """Wait until this node has applied all acknowledged changes, unless no leader confirms which these are."""
     with suppress(ReplicaError):
-        await call.node.replica.read()
+        await ctx.node.replica.read()
 
 
-async def apply_earlier_terms(call: Call) -> None:
+async def apply_earlier_terms(ctx: RequestContext) -> None:
     """Wait until this newly elected node has applied what earlier leaders acknowledged, or is deposed."""
-    shared = call.shared
+    shared = ctx.shared
     term = shared.elected_term
     with suppress(ReplicaError):
-        await call.node.replica.read()
+        await ctx.node.replica.read()
         if shared.elected_term == term:
             shared.elected_term = 0
 
 
-async def local_view(call: Call) -> View:
+async def local_view(ctx: RequestContext) -> View:
     """Return this node's own view, for a route that also works without a leader. If the view lacks the queue of the
     path, the node first catches up: the queue may be new. Raises NotLeader while a snapshot replaces the tables."""
-    if call.node.replica.stale().settings(call.queue) is None:
-        await try_to_catch_up(call)
-    return call.node.replica.stale()
+    if ctx.node.replica.stale().settings(ctx.queue) is None:
+        await try_to_catch_up(ctx)
+    return ctx.node.replica.stale()
 
 
-def queue_of(view: View, queue: str) -> QueueInfo:
+def require_queue(view: View, queue: str) -> QueueInfo:
     """Raises Problem 404."""
     info = view.queue(queue)
     if info is None:
@@ -82,58 +82,58 @@ def queue_of(view: View, queue: str) -> QueueInfo:
     return info
 
 
-def plain_queue_of(view: View, queue: str) -> QueueInfo:
+def require_unpartitioned_queue(view: View, queue: str) -> QueueInfo:
     """Like `queue_of`, for a route that reads one partition only. Raises Problem 409 for a queue with partitions."""
-    info = queue_of(view, queue)
+    info = require_queue(view, queue)
     if info.partitions is not None:
-        name = names.queue_name(queue)
+        name = identifiers.queue_name(queue)
         detail = f"{name} has {info.partitions} partitions: name one of them, as {name}.0."
         raise problems.Problem("conflict", detail, reason="partitioned")
     return info
 
 
-def name_text(call: Call, parameter: str) -> str | None:
+def name_parameter(ctx: RequestContext, parameter: str) -> str | None:
     """Return a parameter that is the name of a queue, or the beginning of one. Raises Problem 422."""
-    text = call.query.get(parameter)
+    text = ctx.query.get(parameter)
     if text:
         # `.` and `..` are invalid names, but valid beginnings of names.
-        names.queue_key(f"{text}_" if text in (".", "..") else text, f"query.{parameter}")
+        identifiers.queue_key(f"{text}_" if text in (".", "..") else text, f"query.{parameter}")
     return text or None
 
 
-def whole_number(call: Call, name: str, default: int, *, least: int, most: int) -> int:
+def int_parameter(ctx: RequestContext, name: str, default: int, *, minimum: int, maximum: int) -> int:
     """Return a parameter that is a whole number. Raises Problem 422."""
-    text = call.query.get(name)
+    text = ctx.query.get(name)
     if text is None:
         return default
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and least <= int(text) <= most):
-        raise problems.invalid(f"query.{name}", f"give a whole number from {least} to {most:,}")
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and minimum <= int(text) <= maximum):
+        raise problems.invalid(f"query.{name}", f"give a whole number from {minimum} to {maximum:,}")
     return int(text)
 
 
-def truth(call: Call, name: str, *, default: bool = False) -> bool:
+def bool_parameter(ctx: RequestContext, name: str, *, default: bool = False) -> bool:
     """Return a parameter such as `true` or `yes`. Raises Problem 422."""
     try:
-        return units.switch(call.query.get(name, default))
+        return units.switch(ctx.query.get(name, default))
     except ValueError as error:
         raise problems.invalid(f"query.{name}", str(error)) from error
 
 
-def seconds(call: Call, name: str, *, least: float, most: float) -> float | None:
+def seconds_parameter(ctx: RequestContext, name: str, *, minimum: float, maximum: float) -> float | None:
     """Return a duration such as `10` or `10s` in seconds. Raises Problem 422."""
-    text = call.query.get(name)
+    text = ctx.query.get(name)
     if text is None:
         return None
     try:
-        value = units.seconds(_plain(text)) if text.isascii() and "_" not in text else -1.0
+        value = units.seconds(_parse_decimal(text)) if text.isascii() and "_" not in text else -1.0
     except ValueError:
         value = -1.0
-    if not least <= value <= most:
-        detail = f"{text[:40]!r} is not a duration from {least:g} to {most:,.0f} seconds: write 10 or 10s"
+    if not minimum <= value <= maximum:
+        detail = f"{text[:40]!r} is not a duration from {minimum:g} to {maximum:,.0f} seconds: write 10 or 10s"
         raise problems.invalid(f"query.{name}", detail)
     return value
 
 
-def _plain(text: str) -> str | float:
+def _parse_decimal(text: str) -> str | float:
     """Return a number in seconds as such: programs send any number of decimals, and never separate thousands."""
     return float(text) if re.fullmatch(r"\d+\.\d+", text) else text

@@ -15,20 +15,20 @@ from urllib.parse import unquote
 
 from aiohttp import hdrs
 
-from raftq.api.http import formats, names
-from raftq.api.http.answer_schemas import Media
-from raftq.api.http.answers import Answer
+from raftq.api.http import content_types, identifiers
+from raftq.api.http.fast_parser import BufferedRequest, Request
 from raftq.api.http.headers import FOR, FORWARD, NAMESPACE
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import Schema
-from raftq.api.http.whole import Request, WholeRequest
-from raftq.api.request.audit import Does
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.response_schemas import MediaBody
+from raftq.api.http.responses import Response
+from raftq.api.request.audit import RouteActivity
 
 #: Takes the `Call`.
-Handler = Callable[[Any], Awaitable[Answer]]
+Handler = Callable[[Any], Awaitable[Response]]
 
 
-class Need(Enum):
+class Permission(Enum):
     """The rights that a route needs, in the words of the documents. "Name" is the first parameter of the path."""
 
     NOTHING = "nothing, not even a token"
@@ -47,9 +47,9 @@ class Need(Enum):
 
 
 #: Needs of the GETs that HEAD may not do: they take a message or open a WebSocket.
-_NO_HEAD = (Need.CONSUME, Need.EACH)
+_NO_HEAD = (Permission.CONSUME, Permission.EACH)
 #: Similarity, as `difflib` measures it, from which an unknown segment counts as a misspelt known one.
-_SIMILAR = 0.8
+_TYPO_SIMILARITY = 0.8
 #: Header by which a browser says whose page sends a request.
 FETCH_SITE = "Sec-Fetch-Site"
 
@@ -60,11 +60,11 @@ class Route:
     pattern: str
     handler: Handler
     #: It has no default, so that nobody forgets it for a new route.
-    needs: Need
+    needs: Permission
     #: For the OpenAPI document: the schema with which the handler decodes the body.
-    takes: Schema[Any] | Media | None
+    request_schema: Schema[Any] | MediaBody | None
     #: For the OpenAPI document: status of success -> the struct of `answer_schemas` in the body of the answer.
-    gives: Mapping[int, Any]
+    responses: Mapping[int, Any]
     #: The query parameters that the route takes. Any other gets 422.
     query: frozenset[str] = frozenset()
     #: The leader decides about it: other nodes redirect the request, or ask the leader. Always true, except for GET and
@@ -73,13 +73,13 @@ class Route:
     #: Other nodes never redirect the request, for clients that cannot follow, such as curl.
     proxied: bool = False
     #: The body may be as large as a batch of messages.
-    large: bool = False
+    large_body: bool = False
     #: A node that is stopping, or has too many connections, answers, too.
-    always: bool = False
+    always_served: bool = False
     #: An overloaded node answers, too: clients find the leader with it, or ask for the node's health.
-    light: bool = False
+    skips_admission: bool = False
     #: For the activity, if the route changes something.
-    does: Does | None = None
+    activity: RouteActivity | None = None
     #: The group of the route in the OpenAPI document. The operation id is the tag and the handler's name.
     tag: str = ""
     #: The handler decides by the tables, so a follower first applies all acknowledged changes. Always true for
@@ -89,13 +89,13 @@ class Route:
     audited: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        self.leader = self.leader or (self.method not in ("GET", "HEAD") and self.needs is not Need.NOTHING)
-        self.catches_up = self.catches_up or (self.needs is Need.ADMIN and self.method in ("PUT", "PATCH"))
-        self.light = self.light or self.always
-        self.audited = self.needs in (Need.ADMIN, Need.CLUSTER) or self.does is not None
+        self.leader = self.leader or (self.method not in ("GET", "HEAD") and self.needs is not Permission.NOTHING)
+        self.catches_up = self.catches_up or (self.needs is Permission.ADMIN and self.method in ("PUT", "PATCH"))
+        self.skips_admission = self.skips_admission or self.always_served
+        self.audited = self.needs in (Permission.ADMIN, Permission.CLUSTER) or self.activity is not None
 
     @property
-    def takes_head(self) -> bool:
+    def allows_head(self) -> bool:
         """The route is a GET that only reads, so HEAD may do the same."""
         return self.method == "GET" and self.needs not in _NO_HEAD
 
@@ -104,7 +104,7 @@ class Route:
         return self.leader or ("consistency" in self.query and query.get("consistency") != "stale")
 
 
-class Plan(NamedTuple):
+class RequestPlan(NamedTuple):
     """Route, formats and namespace of a request. Found out once for all that `whole.Repeated` stands for."""
 
     route: Route
@@ -112,125 +112,125 @@ class Plan(NamedTuple):
     parameters: list[str]
     #: The format of the body (empty: unknown) and of the answer: JSON or MSGPACK.
     content_type: str
-    answer_type: str
+    response_type: str
     namespace: str
     #: The client for which another node sends the request.
-    sent_for: str | None
+    forwarded_for: str | None
     #: A web page sends the request, so its origin is checked.
-    of_page: bool
+    from_web_page: bool
 
 
-def plan_of(request: Request, route: Route, parameters: list[str]) -> Plan:
+def plan_request(request: Request, route: Route, parameters: list[str]) -> RequestPlan:
     """Raises Problem 422 for a header that the API does not understand."""
     headers = request.headers
-    if not isinstance(request, WholeRequest):  # `whole` leaves unknown headers to aiohttp
-        names.check_headers(headers)
+    if not isinstance(request, BufferedRequest):  # `whole` leaves unknown headers to aiohttp
+        identifiers.check_headers(headers)
     if headers.get(FORWARD, "proxy") != "proxy":
         raise Problem("invalid", f"{FORWARD} can only be proxy: send that, or leave the header out.")
     namespace = headers.get(NAMESPACE)
-    return Plan(
+    return RequestPlan(
         route,
         parameters,
-        *formats.negotiate(headers.get(hdrs.CONTENT_TYPE), headers.get(hdrs.ACCEPT)),
-        names.NAMESPACE if namespace is None else names.checked_name(NAMESPACE, namespace),
+        *content_types.negotiate(headers.get(hdrs.CONTENT_TYPE), headers.get(hdrs.ACCEPT)),
+        identifiers.NAMESPACE if namespace is None else identifiers.checked_name(NAMESPACE, namespace),
         headers.get(FOR),
         hdrs.ORIGIN in headers or FETCH_SITE in headers,
     )
 
 
-class _Branch:
+class _TrieNode:
     __slots__ = ("methods", "parameter", "segments")
 
     def __init__(self) -> None:
-        self.segments: dict[str, _Branch] = {}
-        self.parameter: _Branch | None = None
+        self.segments: dict[str, _TrieNode] = {}
+        self.parameter: _TrieNode | None = None
         self.methods: dict[str, Route] = {}
 
 
-class Routes:
+class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self.all = tuple(routes)
-        self._root = _Branch()
+        self._root = _TrieNode()
         #: The first segments of all paths.
-        self.first: Container[str] = self._root.segments
+        self.first_segments: Container[str] = self._root.segments
         for route in self.all:
             self._add(route)
 
     def _add(self, route: Route) -> None:
-        branch = self._root
+        node = self._root
         for segment in route.pattern.split("/")[1:]:
             if segment.startswith("{"):
-                branch.parameter = branch.parameter or _Branch()
-                branch = branch.parameter
+                node.parameter = node.parameter or _TrieNode()
+                node = node.parameter
             else:
-                branch = branch.segments.setdefault(segment, _Branch())
-        assert route.method not in branch.methods, route
-        branch.methods[route.method] = route
+                node = node.segments.setdefault(segment, _TrieNode())
+        assert route.method not in node.methods, route
+        node.methods[route.method] = route
 
     def find(self, method: str, path: str) -> tuple[Route, list[str]]:
         """Return the route, and the parameters of the path in order. Raises Problem 404 or 405."""
-        branch = self._root
+        node = self._root
         parameters = []
         for segment in path.split("/")[1:]:
-            below = branch.segments.get(segment)
-            if below is None:
-                below = branch.parameter
-                if below is None:
+            child = node.segments.get(segment)
+            if child is None:
+                child = node.parameter
+                if child is None:
                     raise self._not_found(path)
-                parameters.append(_decoded(segment) if "%" in segment else segment)
-            branch = below
-        route = branch.methods.get(method)
-        if route is None and method == "HEAD" and "GET" in branch.methods and branch.methods["GET"].takes_head:
-            route = branch.methods["GET"]
+                parameters.append(_percent_decode(segment) if "%" in segment else segment)
+            node = child
+        route = node.methods.get(method)
+        if route is None and method == "HEAD" and "GET" in node.methods and node.methods["GET"].allows_head:
+            route = node.methods["GET"]
         if route is None:
-            raise _not_allowed(method, path, branch) if branch.methods else self._not_found(path)
+            raise _not_allowed(method, path, node) if node.methods else self._not_found(path)
         return route, parameters
 
     def _not_found(self, path: str) -> Problem:
         path = path[:200]
         segments = [segment for segment in path.split("/") if segment]
-        for meant in (segments, ["v1", *segments]):
-            if (found := self._nearest(meant)) is not None:
-                return Problem("not-found", f"There is nothing at {path}: did you mean {found}?")
-        branch, known = self._root, ""
+        for candidate in (segments, ["v1", *segments]):
+            if (suggestion := self._nearest(candidate)) is not None:
+                return Problem("not-found", f"There is nothing at {path}: did you mean {suggestion}?")
+        node, known = self._root, ""
         for segment in segments:
-            below = branch.segments.get(segment) or branch.parameter
-            if below is None:
+            child = node.segments.get(segment) or node.parameter
+            if child is None:
                 break
-            branch, known = below, f"{known}/{segment}"
-        there = sorted(filter(None, branch.segments)) or ["a name"]
-        detail = f"There is nothing at {path}. {known or '/'} continues with: {', '.join(there)}. A name has no slash."
+            node, known = child, f"{known}/{segment}"
+        continuations = sorted(filter(None, node.segments)) or ["a name"]
+        detail = f"There is nothing at {path}. {known or '/'} continues with: {', '.join(continuations)}. A name has no slash."
         return Problem("not-found", detail)
 
     def _nearest(self, segments: list[str]) -> str | None:
         """Return the path with misspelt segments corrected; None when no route is similar."""
-        branch, path = self._root, ""
+        node, path = self._root, ""
         for segment in segments:
-            close = [segment] if segment in branch.segments else []
-            close = close or get_close_matches(segment.lower(), branch.segments, 1, _SIMILAR)
-            below = branch.segments[close[0]] if close else branch.parameter
-            if below is None:
+            close = [segment] if segment in node.segments else []
+            close = close or get_close_matches(segment.lower(), node.segments, 1, _TYPO_SIMILARITY)
+            child = node.segments[close[0]] if close else node.parameter
+            if child is None:
                 return None
-            branch, path = below, f"{path}/{close[0] if close else segment}"
-        return path if branch.methods else None
+            node, path = child, f"{path}/{close[0] if close else segment}"
+        return path if node.methods else None
 
 
-def _decoded(segment: str) -> str:
+def _percent_decode(segment: str) -> str:
     try:
         return unquote(segment, errors="strict")
     except UnicodeDecodeError as error:
         raise Problem("malformed", "The path has percent-escapes that are not UTF-8.") from error
 
 
-def _not_allowed(method: str, path: str, branch: _Branch) -> Problem:
-    allow = ", ".join(sorted(branch.methods))
+def _not_allowed(method: str, path: str, node: _TrieNode) -> Problem:
+    allow = ", ".join(sorted(node.methods))
     detail = f"{path[:200]} takes {allow}, not {method[:20]}."
-    below = [f"/{name}" for name, one in branch.segments.items() if method in one.methods]
-    if below:
-        detail += f" {method} goes to a path below it: {', '.join(below)}."
+    subpaths = [f"/{name}" for name, child in node.segments.items() if method in child.methods]
+    if subpaths:
+        detail += f" {method} goes to a path below it: {', '.join(subpaths)}."
     if path.endswith("/"):
         detail += " Leave out the slash at the end."
-    elif branch.parameter is not None and "PUT" in branch.parameter.methods:
+    elif node.parameter is not None and "PUT" in node.parameter.methods:
         detail += f" To create one, send PUT {path[:200]}/NAME."
     if method == "OPTIONS":
         detail += " A web page of another origin cannot use this API: let the page's own server send the request."

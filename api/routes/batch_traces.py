@@ -11,46 +11,48 @@ from typing import Any
 
 import msgspec
 
-from raftq.api.http.answers import JSON
-from raftq.api.http.schemas import BatchGiven, NextGiven
-from raftq.api.request.call import Call
-from raftq.api.request.reads import current
-from raftq.queues import commands, packing
-from raftq.queues.features.batches.part_reads import flattened
+from raftq.api.http.request_schemas import BatchRequest, FollowUpRequest
+from raftq.api.http.responses import JSON
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import up_to_date_view
+from raftq.queues import commands, message_format
+from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.requests import TRACE_FIELDS
 
 #: Older nodes would refuse the repeated request, so traces are ignored until every node has this machine version.
 TRACE_VERSION = 11
 
 
-def requested(call: Call, given: BatchGiven) -> dict[str, Any]:
-    if given.trace is None or call.node.replica.stale().version < TRACE_VERSION:
+def requested_trace(ctx: RequestContext, payload: BatchRequest) -> dict[str, Any]:
+    if payload.trace is None or ctx.node.replica.stale().version < TRACE_VERSION:
         return {}
-    return _trace_in(msgspec.to_builtins(given.trace))
+    return _trace_in(msgspec.to_builtins(payload.trace))
 
 
-async def stored(call: Call, key: str, untraced: Sequence[commands.Later]) -> dict[str, Any]:
+async def stored_trace(ctx: RequestContext, key: str, untraced: Sequence[commands.FollowUp]) -> dict[str, Any]:
     """Return the trace that was added to the batch with this key. Empty if there is none, or no such batch."""
-    for given, kept in zip(flattened(untraced), (await current(call)).following(key), strict=False):
-        if not _trace_of(given):
-            return _trace_of(kept)
+    for message, stored_message in zip(
+        flatten_follow_ups(untraced), (await up_to_date_view(ctx)).follow_ups(key), strict=False
+    ):
+        if not _trace_of(message):
+            return _trace_of(stored_message)
     return {}
 
 
-def added(call: Call, then: Sequence[NextGiven], trace: Mapping[str, Any]) -> list[NextGiven]:
+def with_trace(ctx: RequestContext, then: Sequence[FollowUpRequest], trace: Mapping[str, Any]) -> list[FollowUpRequest]:
     """Return the messages with the trace, except those that have their own. Their attributes must be valid."""
-    coding: Any = msgspec.json if call.content_type is JSON else msgspec.msgpack
+    coding: Any = msgspec.json if ctx.content_type is JSON else msgspec.msgpack
     traced = []
     for message in then:
         own = {} if message.attributes is msgspec.UNSET else coding.decode(message.attributes) or {}
         attributes = message.attributes if _trace_in(own) else msgspec.Raw(coding.encode({**trace, **own}))
-        later = message.then and added(call, message.then, trace)
+        later = message.then and with_trace(ctx, message.then, trace)
         traced.append(msgspec.structs.replace(message, attributes=attributes, then=later))
     return traced
 
 
-def _trace_of(later: commands.Later) -> dict[str, Any]:
-    [message] = map(packing.unpack_message, packing.unpack(later.part.blob))
+def _trace_of(later: commands.FollowUp) -> dict[str, Any]:
+    [message] = map(message_format.unpack_message, message_format.unpack(later.part.blob))
     return _trace_in(msgspec.json.decode(message.attributes or b"{}"))
 
 

@@ -11,14 +11,14 @@ import msgspec
 import structlog
 from aiohttp import hdrs
 
-from raftq.api.http import answer_schemas as shown
-from raftq.api.http import names, problems, schemas
-from raftq.api.http.answers import Answer, Streamed
+from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http import response_schemas as shown
 from raftq.api.http.problems import Problem
-from raftq.api.ports import BackupRefused
-from raftq.api.request import advertised, reads, retries
-from raftq.api.request.audit import Done
-from raftq.api.request.call import Call
+from raftq.api.http.responses import Response, StreamedResponse
+from raftq.api.interfaces import BackupRefused
+from raftq.api.request import advertised_urls, leader_retries, reads
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
 from raftq.api.routes import stats
 from raftq.replication.replica import NotLeader, OutcomeUnknown
 
@@ -45,136 +45,138 @@ The HTTP API is at http://HOST/docs, and as OpenAPI at http://HOST/openapi.json.
 """
 
 
-async def welcome(_call: Call) -> Answer:
+async def welcome(_ctx: RequestContext) -> Response:
     """GET /: Say what this is."""
-    return Answer(_WELCOME, content_type=TEXT)
+    return Response(_WELCOME, content_type=TEXT)
 
 
-async def describe(call: Call) -> Answer:
+async def describe(ctx: RequestContext) -> Response:
     """GET /v1/cluster: Describe the cluster as this node sees it. Any node answers."""
-    status, host = call.node.replica.status(), call.request.headers.get(hdrs.HOST)
-    own = advertised.own(status)
-    urls = [advertised.reached(peer.api_url, own, host) for peer in status.peers]
+    status, host = ctx.node.replica.status(), ctx.request.headers.get(hdrs.HOST)
+    own = advertised_urls.own_urls(status)
+    urls = [advertised_urls.url_for_client(peer.api_url, own, host) for peer in status.peers]
     nodes = [
         # Released clients cannot decode a `stopping` of null.
         shown.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
-    return call.answer(shown.Cluster(status.cluster_id, status.leader, status.term, nodes))
+    return ctx.respond(shown.Cluster(status.cluster_id, status.leader, status.term, nodes))
 
 
-async def transfer(call: Call) -> Answer:
+async def transfer(ctx: RequestContext) -> Response:
     """POST /v1/cluster/leader: Hand leadership over to another node."""
-    given = await call.decode(schemas.TRANSFER)
-    known = [peer.id for peer in call.node.replica.status().peers]
-    if given.node is not None and given.node not in known:
-        raise problems.invalid("node", f"is one of {', '.join(known)}")
-    leader = await _changed(call, lambda: call.node.replica.transfer(given.node, token=call.token))
-    call.done = Done(name=leader)
-    return call.answer(shown.Transferred(leader))
+    payload = await ctx.decode(request_schemas.TRANSFER)
+    node_ids = [peer.id for peer in ctx.node.replica.status().peers]
+    if payload.node is not None and payload.node not in node_ids:
+        raise problems.invalid("node", f"is one of {', '.join(node_ids)}")
+    leader = await _change_cluster(ctx, lambda: ctx.node.replica.transfer(payload.node, token=ctx.token))
+    ctx.activity = RequestActivity(name=leader)
+    return ctx.respond(shown.TransferResponse(leader))
 
 
-async def add(call: Call) -> Answer:
+async def add(ctx: RequestContext) -> Response:
     """POST /v1/cluster/nodes: Add a node. It begins as a learner, and becomes a voter when it has caught up."""
-    given = await call.decode(schemas.NODE)
-    node, address = names.checked_name("id", given.id), _address(given.peer_address)
-    replaces = None if given.replaces is None else names.checked_name("replaces", given.replaces)
-    index = await _changed(call, lambda: call.node.replica.add(node, address, replaces=replaces, token=call.token))
-    call.done = Done(name=node, changes={} if replaces is None else {"replaces": replaces})
+    payload = await ctx.decode(request_schemas.NODE)
+    node, address = identifiers.checked_name("id", payload.id), _checked_address(payload.peer_address)
+    replaces = None if payload.replaces is None else identifiers.checked_name("replaces", payload.replaces)
+    index = await _change_cluster(ctx, lambda: ctx.node.replica.add(node, address, replaces=replaces, token=ctx.token))
+    ctx.activity = RequestActivity(name=node, changes={} if replaces is None else {"replaces": replaces})
     added = shown.Learner(node, address, role="learner", voter=False, replaces=replaces)
-    return call.answer(shown.NodeAdded(index, added), 202)
+    return ctx.respond(shown.AddNodeResponse(index, added), 202)
 
 
-async def remove(call: Call) -> Answer:
+async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/cluster/nodes/{node}: Remove a node. A leader that is removed hands leadership over, and
     redirects the request."""
-    replica, node = call.node.replica, names.checked_name("node", call.parameters[0])
-    known = [peer.id for peer in replica.status().peers]
-    if node not in known:
-        raise problems.unknown_node(node, known)
-    removed = shown.NodeRemoved(await _changed(call, lambda: replica.remove(node, token=call.token)))
-    call.done = Done()
-    return call.answer(removed)
+    replica, node = ctx.node.replica, identifiers.checked_name("node", ctx.parameters[0])
+    node_ids = [peer.id for peer in replica.status().peers]
+    if node not in node_ids:
+        raise problems.unknown_node(node, node_ids)
+    removed = shown.RemoveNodeResponse(await _change_cluster(ctx, lambda: replica.remove(node, token=ctx.token)))
+    ctx.activity = RequestActivity()
+    return ctx.respond(removed)
 
 
-def _address(text: str) -> str:
+def _checked_address(text: str) -> str:
     """Raises Problem 422."""
-    found = _ADDRESS.fullmatch(text)
-    if found is None or int(found[2]) > 65535:
+    match = _ADDRESS.fullmatch(text)
+    if match is None or int(match[2]) > 65535:
         raise problems.invalid("peer_address", f"give host:port, where the other nodes reach it, not {text[:100]!r}")
-    if found[1] in _WILDCARDS:
-        raise problems.invalid("peer_address", f"the other nodes cannot dial {found[1]}: name the host")
+    if match[1] in _WILDCARDS:
+        raise problems.invalid("peer_address", f"the other nodes cannot dial {match[1]}: name the host")
     return text
 
 
-async def _changed(call: Call, change: Callable[[], Awaitable[T]]) -> T:
+async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]]) -> T:
     """Make the change. Raises ReplicaError, and Problem 503 when the outcome is unknown: there is no request id to
     retry it with."""
     try:
-        return await retries.ask(call, change)
+        return await leader_retries.run_with_retry(ctx, change)
     except OutcomeUnknown as error:
         detail = f"The change may have happened ({error}): check GET /v1/cluster before you repeat it."
         raise Problem("outcome-unknown", detail, applied="unknown", retry_after=1) from error
 
 
-async def snapshot(call: Call) -> Answer:
+async def snapshot(ctx: RequestContext) -> Response:
     """GET /v1/cluster/snapshot: Download a backup. Any node answers, once it has applied all acknowledged changes.
     A node without a leader sends what it has applied."""
-    await _catch_up(call)
+    await _catch_up(ctx)
     try:
-        async with call.node.backup() as backup:
+        async with ctx.node.backup() as backup:
             name = f"{backup.cluster_id}-{backup.index}.snapshot"
             headers = [
                 ("Raftq-Index", str(backup.index)),
                 ("Content-Disposition", f'attachment; filename="{name}"'),
             ]
-            answer = Streamed(content_type="application/octet-stream", headers=headers)
-            await answer.begin(call.connection, call.request, backup.size_bytes)
+            response = StreamedResponse(content_type="application/octet-stream", headers=headers)
+            await response.begin(ctx.connection, ctx.request, backup.size_bytes)
             try:
-                while piece := await backup.read():
-                    async with asyncio.timeout(call.node.limits.read_seconds):
-                        await answer.send(piece)
+                while chunk := await backup.read():
+                    async with asyncio.timeout(ctx.node.limits.read_seconds):
+                        await response.send(chunk)
             except Exception as error:  # Part of the body was sent, so it is too late for a problem.
                 _log.warning("a backup was not sent whole", reason=str(error) or type(error).__name__)
-            return answer
+            return response
     except BackupRefused as error:
         raise Problem("conflict", f"{error}.") from error
 
 
-async def _catch_up(call: Call) -> None:
+async def _catch_up(ctx: RequestContext) -> None:
     """Wait until this node has applied all acknowledged changes, unless it has no leader. Raises Problem 409 if it has
     one and stays behind, and like `reads.newest`."""
-    replica = call.node.replica
-    call.leader_seconds = retries.LEADER_SECONDS  # a node that has just started does not know its leader yet
+    replica = ctx.node.replica
+    ctx.leader_wait_seconds = (
+        leader_retries.LEADER_WAIT_SECONDS
+    )  # a node that has just started does not know its leader yet
     for _ in range(_CATCH_UP_ATTEMPTS):
         applied_index = replica.status().applied_index
         try:
-            await reads.newest(call)
+            await reads.linearizable_view(ctx)
             return
         except NotLeader:  # A node that is busy catching up may not hear its leader for a moment.
             if replica.status().applied_index == applied_index:
                 break
-    if replica.takes_commands():
+    if replica.accepts_commands():
         raise Problem("conflict", "This node is still catching up: wait, or ask another node.")
 
 
-async def digest(call: Call) -> Answer:
+async def digest(ctx: RequestContext) -> Response:
     """GET /v1/cluster/digest: Compute a digest of each node's tables at one index of the log."""
-    index, digests = await retries.ask(call, lambda: call.node.replica.digest(token=call.token))
-    return call.answer(shown.Digests(index, digests))
+    index, digests = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.digest(token=ctx.token))
+    return ctx.respond(shown.Digests(index, digests))
 
 
-async def health(call: Call) -> Answer:
+async def health(ctx: RequestContext) -> Response:
     """GET /healthz?queues=&prefix=&limit=&cursor=: Check that the process answers. With queues=true, also return the
     number of messages in each queue, as this node has applied them: a page of at most 500 queues, by name."""
-    if stats.wants_queues(call):
-        return await stats.of_each(call)
-    return Answer(b"ok\n", content_type=TEXT)
+    if stats.wants_queues(ctx):
+        return await stats.queue_counts_page(ctx)
+    return Response(b"ok\n", content_type=TEXT)
 
 
-async def readiness(call: Call) -> Answer:
+async def readiness(ctx: RequestContext) -> Response:
     """GET /readyz: Check that this node votes, and can serve writes, itself or through the leader."""
-    node = call.node
+    node = ctx.node
     if node.stopping:
         raise problems.stopping()
     status = node.replica.status()
@@ -184,4 +186,4 @@ async def readiness(call: Call) -> Answer:
     # Until then, the cluster may tolerate no failure, and Kubernetes must not stop another node.
     if not any(peer.voter for peer in status.peers if peer.id == status.node_id):
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
-    return Answer(b"ready\n", content_type=TEXT)
+    return Response(b"ready\n", content_type=TEXT)

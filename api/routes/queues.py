@@ -10,181 +10,196 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from raftq.api.http import answer_schemas as shown
-from raftq.api.http import names, problems, schemas
-from raftq.api.http.answers import Answer
-from raftq.api.http.schemas import QueueGiven, milliseconds
+from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http import response_schemas as shown
+from raftq.api.http.request_schemas import QueueRequest, milliseconds
+from raftq.api.http.responses import Response
 from raftq.api.request import auth
-from raftq.api.request.audit import Done, done_to
-from raftq.api.request.call import Call
-from raftq.api.request.proposals import before, check_version, propose, request_of
-from raftq.api.request.reads import PAGE_MAX, name_text, queue_of, truth, view_of, whole_number
+from raftq.api.request.audit import RequestActivity, activity_for_messages
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import check_version, propose, read_before_change, request_key
+from raftq.api.request.reads import (
+    PAGE_MAX,
+    bool_parameter,
+    int_parameter,
+    name_parameter,
+    requested_view,
+    require_queue,
+)
 from raftq.api.routes import stats
 from raftq.queues import commands, replies
 from raftq.queues.commands import Backoff, QueueSettings
-from raftq.queues.features.options import OPTIONS_SINCE, RATE_MS
-from raftq.queues.views import QueueInfo
+from raftq.queues.features.queue_options import OPTIONS_SINCE, RATE_MS
+from raftq.queues.views.view import QueueInfo
 from raftq.replication.replica import ReplicaError
-from raftq.requests import NAME_CHARACTERS_MAX, BackoffGiven
+from raftq.requests import NAME_CHARACTERS_MAX, BackoffFields
 
 
-async def define(call: Call) -> Answer:
+async def define(ctx: RequestContext) -> Response:
     """PUT /v1/queues/{queue}: Define a queue. Settings that are left out get their defaults. A request without a
     body creates the queue if necessary, and changes no settings. A pause made with the pause route stays, unless
     `paused` is given."""
-    queue, if_missing = call.queue, truth(call, "if_missing")
-    given = await call.decode(schemas.QUEUE)
-    if_missing = if_missing or not call.body
-    settings, _ = _settings(call, given)
+    queue, if_missing = ctx.queue, bool_parameter(ctx, "if_missing")
+    payload = await ctx.decode(request_schemas.QUEUE)
+    if_missing = if_missing or not ctx.body
+    settings, _ = _settings(ctx, payload)
     # The settings that change in an existing queue. None: all.
     only: list[str] | None = [] if if_missing else None
-    command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, given))
-    options = dict.fromkeys(_OPTIONS.values()) | _options(given)
-    resumes = not if_missing and given.paused in (False, None)
+    command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, payload))
+    options = dict.fromkeys(_OPTIONS.values()) | _options(payload)
+    resumes = not if_missing and payload.paused in (False, None)
     try:
-        return await _define(call, _with_options(call, command, options), resumes=resumes)
+        return await _define(ctx, _with_options(ctx, command, options), resumes=resumes)
     except problems.Problem as problem:
         if if_missing and problem.kind == "conflict":  # The queue has another number of partitions.
             with suppress(problems.Problem):  # The queue does not exist: the conflict is with another one.
-                return await read(call)
+                return await read(ctx)
         raise
 
 
-def _with_options(call: Call, command: commands.DefineQueue, options: Mapping[str, int | None]) -> commands.DefineQueue:
+def _with_options(
+    ctx: RequestContext, command: commands.DefineQueue, options: Mapping[str, int | None]
+) -> commands.DefineQueue:
     """Return the command that also changes the options. While the cluster is too old for them, no queue has any."""
     if options.get("fair"):
-        check_version(call, OPTIONS_SINCE["fair"], "Fair queues")
-    is_known = call.node.replica.stale().version >= commands.SetUpQueue.since
-    if not any(options.values()) and not (options and is_known):
+        check_version(ctx, OPTIONS_SINCE["fair"], "Fair queues")
+    supports_options = ctx.node.replica.stale().version >= commands.DefineQueueWithOptions.since
+    if not any(options.values()) and not (options and supports_options):
         return command
     fields = {name: getattr(command, name) for name in command.__struct_fields__}
-    return commands.SetUpQueue(**fields, options=dict(options))
+    return commands.DefineQueueWithOptions(**fields, options=dict(options))
 
 
-async def _define(call: Call, command: commands.DefineQueue, *, resumes: bool = False) -> Answer:
+async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes: bool = False) -> Response:
     """Define the queue, and create its dead-letter queue.
 
     The first dead letter would create it, too. But a client that reads it earlier expects an empty queue, not 404.
 
     resumes: also lift an operator's pause, which the definition itself keeps."""
     queue = command.queue
-    known = before(call, lambda view: view.queue(queue))
-    reply, _ = await propose(call, command, replies.QueueDefined, queue)
+    previous = read_before_change(ctx, lambda view: view.queue(queue))
+    reply, _ = await propose(ctx, command, replies.QueueDefined, queue)
     if resumes and reply.settings is not None and reply.settings.paused:
-        resumed, _ = await propose(call, _resuming(queue), replies.QueueDefined, queue)
+        resumed, _ = await propose(ctx, _resume_command(queue), replies.QueueDefined, queue)
         reply = replace(reply, settings=resumed.settings)
     dead = command.settings.dead_letter_queue
-    taken = reply.settings is not None and reply.settings.dead_letter_queue == dead
+    dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
     # The queue is defined, even if the leader is lost now, or this node ends.
     with suppress(ReplicaError):
-        await call.node.replica.read()  # a follower may not have applied the change yet
+        await ctx.node.replica.read()  # a follower may not have applied the change yet
     with suppress(ReplicaError):
-        view = call.node.replica.stale()
+        view = ctx.node.replica.stale()
         info = view.queue(queue)
-        if dead is not None and taken and view.queue(dead) is None:
-            made = commands.DefineQueue(dead, QueueSettings(), only=[])
-            await call.node.replica.propose(made, call.client, call.token)
-    options = reply.options if isinstance(reply, replies.QueueSetUp) else {} if info is None else info.options
+        if dead is not None and dlq_applied and view.queue(dead) is None:
+            create_dlq = commands.DefineQueue(dead, QueueSettings(), only=[])
+            await ctx.node.replica.propose(create_dlq, ctx.client, ctx.token)
+    options = (
+        reply.options if isinstance(reply, replies.QueueDefinedWithOptions) else {} if info is None else info.options
+    )
     if reply.settings is not None:
-        call.done = done(known, reply.settings, options, created=reply.created)
+        ctx.activity = settings_activity(previous, reply.settings, options, created=reply.created)
     partitions = command.partitions if info is None else info.partitions
-    answer = described(queue, reply.settings or command.settings, options, partitions)
-    return call.answer(answer, 201 if reply.created else 200)
+    response = queue_response(queue, reply.settings or command.settings, options, partitions)
+    return ctx.respond(response, 201 if reply.created else 200)
 
 
-def done(known: QueueInfo | None, after: QueueSettings, options: Mapping[str, int], *, created: bool) -> Done:
+def settings_activity(
+    previous: QueueInfo | None, after: QueueSettings, options: Mapping[str, int], *, created: bool
+) -> RequestActivity:
     """Return what a change of settings did. It often does nothing: many programs define their queues at each start.
 
     known: the queue before. None if this node did not know it yet; then only a pause counts as a change."""
-    old = QueueSettings() if created else replace(after, paused=False) if known is None else known.settings
-    had = {} if created else options if known is None else known.options
-    shown_before, shown_after = (msgspec.to_builtins(described("", *of)) for of in ((old, had), (after, options)))
-    changes = {name: value for name, value in shown_after.items() if value != shown_before[name]}
+    old = QueueSettings() if created else replace(after, paused=False) if previous is None else previous.settings
+    old_options = {} if created else options if previous is None else previous.options
+    fields_before, fields_after = (
+        msgspec.to_builtins(queue_response("", *state)) for state in ((old, old_options), (after, options))
+    )
+    changes = {name: value for name, value in fields_after.items() if value != fields_before[name]}
     if created:
-        return Done("created", changes)
+        return RequestActivity("created", changes)
     if changes.keys() == {"paused"}:
-        return Done("paused" if after.paused else "resumed", changes)
-    return Done("changed" if changes else "", changes)
+        return RequestActivity("paused" if after.paused else "resumed", changes)
+    return RequestActivity("changed" if changes else "", changes)
 
 
-def _partitions(queue: str, given: QueueGiven) -> int | None:
+def _partitions(queue: str, payload: QueueRequest) -> int | None:
     """Raises Problem 422."""
-    if isinstance(given.partitions, int) and len(f"{names.queue_name(queue)}.63") > NAME_CHARACTERS_MAX:
+    if isinstance(payload.partitions, int) and len(f"{identifiers.queue_name(queue)}.63") > NAME_CHARACTERS_MAX:
         raise problems.invalid("queue", "partitions add up to three characters to the name: choose a shorter one")
-    return given.partitions if isinstance(given.partitions, int) else None
+    return payload.partitions if isinstance(payload.partitions, int) else None
 
 
-async def change(call: Call) -> Answer:
+async def change(ctx: RequestContext) -> Response:
     """PATCH /v1/queues/{queue}: Change the given settings, and keep the others."""
-    given = await call.decode(schemas.QUEUE)
-    settings, only = _settings(call, given)
-    command = commands.DefineQueue(call.queue, settings, False, only, _partitions(call.queue, given))
-    return await _define(call, _with_options(call, command, _options(given)))
+    payload = await ctx.decode(request_schemas.QUEUE)
+    settings, only = _settings(ctx, payload)
+    command = commands.DefineQueue(ctx.queue, settings, False, only, _partitions(ctx.queue, payload))
+    return await _define(ctx, _with_options(ctx, command, _options(payload)))
 
 
-async def pause(call: Call) -> Answer:
+async def pause(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/pause: Stop leasing messages until the queue is resumed. Existing leases continue. A
     definition that omits `paused` does not resume the queue."""
-    await call.decode(schemas.NOTHING)
-    return await _define(call, commands.PauseQueue(call.queue, QueueSettings(paused=True), False, ["paused"]))
+    await ctx.decode(request_schemas.EMPTY)
+    return await _define(ctx, commands.PauseQueue(ctx.queue, QueueSettings(paused=True), False, ["paused"]))
 
 
-async def resume(call: Call) -> Answer:
+async def resume(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/resume: Lease messages again."""
-    await call.decode(schemas.NOTHING)
-    return await _define(call, _resuming(call.queue))
+    await ctx.decode(request_schemas.EMPTY)
+    return await _define(ctx, _resume_command(ctx.queue))
 
 
-def _resuming(queue: str) -> commands.DefineQueue:
+def _resume_command(queue: str) -> commands.DefineQueue:
     return commands.DefineQueue(queue, QueueSettings(paused=False), False, ["paused"])
 
 
-def _settings(call: Call, given: QueueGiven) -> tuple[QueueSettings, list[str]]:
+def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings, list[str]]:
     """Return the settings, with defaults for those not given, and the names of those given. Raises Problem 403 and
     422."""
     values: dict[str, Any] = {}
-    for name in given.__struct_fields__:
-        value = getattr(given, name)
+    for name in payload.__struct_fields__:
+        value = getattr(payload, name)
         if value is not UNSET and name != "partitions" and name not in _OPTIONS:
-            field, read = _READ.get(name, (name, _same))
+            field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
-    if isinstance(given.dead_letter_queue, str):
+    if isinstance(payload.dead_letter_queue, str):
         # Otherwise a token could send messages to any queue by way of dead letters.
-        auth.require(call, "produce", given.dead_letter_queue)
-    if values.get("dead_letter_queue") == call.queue:
+        auth.require(ctx, "produce", payload.dead_letter_queue)
+    if values.get("dead_letter_queue") == ctx.queue:
         raise problems.invalid("dead_letter_queue", "name another queue: this one cannot be its own")
-    given_ones = {field: value for field, value in values.items() if value is not None}
-    return QueueSettings(**given_ones), list(values)
+    non_null = {field: value for field, value in values.items() if value is not None}
+    return QueueSettings(**non_null), list(values)
 
 
-def _options(given: QueueGiven) -> dict[str, int | None]:
+def _options(payload: QueueRequest) -> dict[str, int | None]:
     """Return the options that were given."""
-    found = {option: getattr(given, name) for name, option in _OPTIONS.items()}
+    values = {option: getattr(payload, name) for name, option in _OPTIONS.items()}
     return {
         option: (milliseconds(value) if option.endswith("_ms") else int(value)) if value else None
-        for option, value in found.items()
+        for option, value in values.items()
         if value is not UNSET
     }
 
 
-def _same(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
 def _dead_letter_queue(name: str) -> str:
-    return names.queue_key(name, "dead_letter_queue")
+    return identifiers.queue_key(name, "dead_letter_queue")
 
 
-def _backoff(given: BackoffGiven) -> Backoff:
-    if given.max_seconds < given.initial_seconds:
+def _backoff(payload: BackoffFields) -> Backoff:
+    if payload.max_seconds < payload.initial_seconds:
         raise problems.invalid("backoff.max_seconds", "is at least initial_seconds")
-    factor_milli = milliseconds(given.factor)
-    return Backoff(milliseconds(given.initial_seconds), factor_milli, milliseconds(given.max_seconds))
+    factor_milli = milliseconds(payload.factor)
+    return Backoff(milliseconds(payload.initial_seconds), factor_milli, milliseconds(payload.max_seconds))
 
 
 #: Name of a setting -> field of `QueueSettings`, and conversion. Settings not listed here are the same in both.
-_READ: dict[str, tuple[str, Callable[[Any], Any]]] = {
+_CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "lease_seconds": ("lease_ms", milliseconds),
     "delay_seconds": ("delay_ms", milliseconds),
     "dedup_window_seconds": ("dedup_window_ms", milliseconds),
@@ -202,24 +217,24 @@ _OPTIONS = {
 }
 
 
-def described(
+def queue_response(
     queue: str,
     settings: QueueSettings,
     options: Mapping[str, int],
     partitions: int | None = None,
     counts: shown.Counts | UnsetType = UNSET,
-) -> shown.QueueListed:
+) -> shown.QueueListItem:
     target, backoff = settings.dead_letter_queue, settings.backoff
-    return shown.QueueListed(
-        name=names.queue_name(queue),
+    return shown.QueueListItem(
+        name=identifiers.queue_name(queue),
         lease_seconds=settings.lease_ms / 1000,
         delay_seconds=settings.delay_ms / 1000,
         dedup_window_seconds=settings.dedup_window_ms / 1000,
         paused=settings.paused,
         retention_seconds=None if settings.retention_ms is None else settings.retention_ms / 1000,
-        dead_letter_queue=None if target is None else names.queue_name(target),
+        dead_letter_queue=None if target is None else identifiers.queue_name(target),
         max_failures=settings.failures_max(),
-        backoff=None if backoff is None else _backoff_shown(backoff),
+        backoff=None if backoff is None else _backoff_response(backoff),
         max_messages=settings.max_messages,
         max_bytes=settings.max_bytes,
         max_leased_per_group=settings.max_leased_per_group,
@@ -233,51 +248,56 @@ def described(
     )
 
 
-def _backoff_shown(backoff: Backoff) -> shown.Backoff:
+def _backoff_response(backoff: Backoff) -> shown.Backoff:
     return shown.Backoff(backoff.initial_ms / 1000, backoff.factor_milli / 1000, backoff.max_ms / 1000)
 
 
-async def read(call: Call) -> Answer:
+async def read(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}: Read the settings."""
-    queue = call.queue
-    info = queue_of(await view_of(call), queue)
-    return call.answer(described(queue, info.settings, info.options, info.partitions))
+    queue = ctx.queue
+    info = require_queue(await requested_view(ctx), queue)
+    return ctx.respond(queue_response(queue, info.settings, info.options, info.partitions))
 
 
-async def purge(call: Call) -> Answer:
+async def purge(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/purge: Delete all messages of a queue, including delayed and leased ones."""
-    queue = call.queue
-    given = await call.decode(schemas.PURGE)
-    request = request_of(given.request_id, given.request_seconds)
-    reply, _ = await propose(call, commands.PurgeQueue(queue, request), replies.Purged, queue)
-    call.done = done_to(reply.messages)
-    return call.answer(shown.Purged(reply.messages))
+    queue = ctx.queue
+    payload = await ctx.decode(request_schemas.PURGE)
+    request = request_key(payload.request_id, payload.request_seconds)
+    reply, _ = await propose(ctx, commands.PurgeQueue(queue, request), replies.Purged, queue)
+    ctx.activity = activity_for_messages(reply.messages)
+    return ctx.respond(shown.PurgeResponse(reply.messages))
 
 
-async def remove(call: Call) -> Answer:
+async def remove(ctx: RequestContext) -> Response:
     """DELETE /v1/queues/{queue}: Delete a queue and its messages."""
-    queue = call.queue
-    reply, _ = await propose(call, commands.DeleteQueue(queue), replies.QueueDeleted, queue)
-    call.done = Done(changes={"messages": reply.messages})
-    return call.answer(shown.QueueRemoved(reply.messages))
+    queue = ctx.queue
+    reply, _ = await propose(ctx, commands.DeleteQueue(queue), replies.QueueDeleted, queue)
+    ctx.activity = RequestActivity(changes={"messages": reply.messages})
+    return ctx.respond(shown.RemoveQueueResponse(reply.messages))
 
 
-async def list_all(call: Call) -> Answer:
+async def list_all(ctx: RequestContext) -> Response:
     """GET /v1/queues?prefix=&limit=&cursor=&stats=: List the queues by name."""
-    prefix, cursor = name_text(call, "prefix"), name_text(call, "cursor")
-    limit = whole_number(call, "limit", 100, least=1, most=PAGE_MAX)
-    counted = truth(call, "stats")
-    replica = call.node.replica
+    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
+    with_stats = bool_parameter(ctx, "stats")
+    replica = ctx.node.replica
 
-    def read_some(count: int, cursor: str | None) -> tuple[list[shown.QueueListed], str | None]:
+    def read_page(count: int, cursor: str | None) -> tuple[list[shown.QueueListItem], str | None]:
         view, now_ms = replica.stale(), replica.wall_ms()
-        found, cursor = view.queues(names.namespace(), prefix or "", count, cursor, oldest=counted)
+        infos, cursor = view.queues(identifiers.namespace(), prefix or "", count, cursor, oldest=with_stats)
         page = [
-            described(one.key, one.settings, one.options, counts=stats.counted(view, one, now_ms) if counted else UNSET)
-            for one in found
+            queue_response(
+                info.key,
+                info.settings,
+                info.options,
+                counts=stats.queue_counts(view, info, now_ms) if with_stats else UNSET,
+            )
+            for info in infos
         ]
         return page, cursor
 
-    await view_of(call)
-    queues, cursor = await call.shared.walks.page(call, limit, cursor, read_some)
-    return call.answer(shown.QueuePage(queues, cursor))
+    await requested_view(ctx)
+    queues, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read_page)
+    return ctx.respond(shown.QueuePage(queues, cursor))

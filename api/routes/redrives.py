@@ -6,67 +6,73 @@ from typing import Literal, cast
 
 import msgspec
 
-from raftq.api.http import names, problems, schemas
-from raftq.api.http.answer_schemas import Redrive
-from raftq.api.http.answers import Answer
+from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http.response_schemas import Redrive
+from raftq.api.http.responses import Response
 from raftq.api.request import auth
-from raftq.api.request.call import Call
-from raftq.api.request.proposals import propose, request_of
-from raftq.api.request.reads import current, plain_queue_of, queue_of, truth, view_of
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose, request_key
+from raftq.api.request.reads import (
+    bool_parameter,
+    requested_view,
+    require_queue,
+    require_unpartitioned_queue,
+    up_to_date_view,
+)
 from raftq.api.routes import topics
-from raftq.api.routes.messages.chosen import check_target
+from raftq.api.routes.messages.bulk_actions import check_target
 from raftq.queues import commands, replies
 
 
-async def begin(call: Call) -> Answer:
+async def begin(ctx: RequestContext) -> Response:
     """POST /v1/queues/{queue}/redrive: Begin to move dead letters back to the queues that they come from, or to
     another queue."""
-    queue = call.queue
-    given = await call.decode(schemas.REDRIVE)
-    if given.to is not None:
-        auth.require(call, "produce", given.to)
+    queue = ctx.queue
+    payload = await ctx.decode(request_schemas.REDRIVE)
+    if payload.to is not None:
+        auth.require(ctx, "produce", payload.to)
     command = commands.Redrive(
         queue,
-        None if given.to is None else names.queue_key(given.to, "to"),
-        topics.filter_text(call, given.filter),
-        given.messages_per_second,
-        given.max_redrives,
-        given.limit,
-        request_of(given.request_id, given.request_seconds),
+        None if payload.to is None else identifiers.queue_key(payload.to, "to"),
+        topics.filter_text(ctx, payload.filter),
+        payload.messages_per_second,
+        payload.max_redrives,
+        payload.limit,
+        request_key(payload.request_id, payload.request_seconds),
     )
-    view = await current(call)
+    view = await up_to_date_view(ctx)
     if view.partitions(queue) is not None:
-        plain_queue_of(view, queue)  # raises; the state machine would say that there is no such queue
+        require_unpartitioned_queue(view, queue)  # raises; the state machine would say that there is no such queue
     check_target(view, command.target)
-    reply, _ = await propose(call, command, replies.Redriving, queue)
-    return call.answer(_answer(reply), 202)
+    reply, _ = await propose(ctx, command, replies.RedriveProgress, queue)
+    return ctx.respond(_to_response(reply), 202)
 
 
-async def read(call: Call) -> Answer:
+async def read(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/redrive?if_any=&consistency=: Read the progress of the last redrive. Without one, the
     status is 204 if `if_any` is true, else 404."""
-    queue, if_any = call.queue, truth(call, "if_any")
-    view = await view_of(call)
-    info = (queue_of if if_any else plain_queue_of)(view, queue)
-    found = view.redrive(queue) if info.partitions is None else None
-    if found is None and if_any:
-        return Answer(status=204, content_type="")
-    if found is None:
+    queue, if_any = ctx.queue, bool_parameter(ctx, "if_any")
+    view = await requested_view(ctx)
+    info = (require_queue if if_any else require_unpartitioned_queue)(view, queue)
+    redrive = view.redrive(queue) if info.partitions is None else None
+    if redrive is None and if_any:
+        return Response(status=204, content_type="")
+    if redrive is None:
         raise problems.unknown_redrive()
-    return call.answer(_answer(found))
+    return ctx.respond(_to_response(redrive))
 
 
-async def cancel(call: Call) -> Answer:
+async def cancel(ctx: RequestContext) -> Response:
     """DELETE /v1/queues/{queue}/redrive: Cancel the redrive. Messages that were moved stay there."""
-    queue = call.queue
-    reply, _ = await propose(call, commands.CancelRedrive(queue), replies.Redriving, queue)
-    return call.answer(_answer(reply))
+    queue = ctx.queue
+    reply, _ = await propose(ctx, commands.CancelRedrive(queue), replies.RedriveProgress, queue)
+    return ctx.respond(_to_response(reply))
 
 
-def _answer(redrive: replies.Redriving) -> Redrive:
+def _to_response(redrive: replies.RedriveProgress) -> Redrive:
     return Redrive(
         state=cast("Literal['running', 'done', 'cancelled', 'failed']", redrive.state),
-        to=None if redrive.target is None else names.queue_name(redrive.target),
+        to=None if redrive.target is None else identifiers.queue_name(redrive.target),
         filter=msgspec.json.decode(redrive.filter),
         messages_per_second=redrive.per_second,
         max_redrives=redrive.redrives_max,

@@ -7,13 +7,20 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from raftq.api.http import answer_schemas as shown
-from raftq.api.http import names, problems
-from raftq.api.http.answers import Answer
-from raftq.api.request.call import Call
-from raftq.api.request.reads import PAGE_MAX, name_text, queue_of, truth, view_of, whole_number
-from raftq.queues.tallies import COUNTS, TOTALS
-from raftq.queues.views import QueueInfo, Tally, View
+from raftq.api.http import identifiers, problems
+from raftq.api.http import response_schemas as shown
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import (
+    PAGE_MAX,
+    bool_parameter,
+    int_parameter,
+    name_parameter,
+    requested_view,
+    require_queue,
+)
+from raftq.queues.counters import COUNTS, TOTALS
+from raftq.queues.views.view import QueueCounters, QueueInfo, View
 
 #: Periods in seconds of the rates, in the order of `Rates`.
 PERIODS = (10, 60)
@@ -21,48 +28,48 @@ PERIODS = (10, 60)
 _ACTIONS_MAX = 200
 
 
-async def of_queue(call: Call) -> Answer:
+async def of_queue(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/stats: Count the messages of a queue."""
-    queue = call.queue
-    view = await view_of(call)
-    info = queue_of(view, queue)
-    counts = _fields(view, info.key, _values(info), info.oldest_ready_ms, call.node.replica.wall_ms())
-    return call.answer(shown.QueueStats(**counts, name=names.queue_name(queue), paused=info.settings.paused))
+    queue = ctx.queue
+    view = await requested_view(ctx)
+    info = require_queue(view, queue)
+    counts = _fields(view, info.key, _values(info), info.oldest_ready_ms, ctx.node.replica.wall_ms())
+    return ctx.respond(shown.QueueStats(**counts, name=identifiers.queue_name(queue), paused=info.settings.paused))
 
 
-async def of_all(call: Call) -> Answer:
+async def of_all(ctx: RequestContext) -> Response:
     """GET /v1/stats: Count the messages of all queues together."""
-    await view_of(call)
-    return call.answer(await call.shared.walks.step(partial(_all, call)))
+    await requested_view(ctx)
+    return ctx.respond(await ctx.shared.scanner.step(partial(_total_stats, ctx)))
 
 
-def _all(call: Call) -> shown.AllStats:
-    replica = call.node.replica
+def _total_stats(ctx: RequestContext) -> shown.AllStats:
+    replica = ctx.node.replica
     view = replica.stale()
     sums = view.sums()
-    counts = _fields(view, None, sums, call.shared.oldest.ready_ms(replica), replica.wall_ms())
+    counts = _fields(view, None, sums, ctx.shared.oldest.ready_ms(replica), replica.wall_ms())
     return shown.AllStats(**counts, queues=sums["queues"])
 
 
-async def of_each(call: Call) -> Answer:
+async def queue_counts_page(ctx: RequestContext) -> Response:
     """GET /healthz?queues=true: a page of queues with the number of their messages, as this node has applied them."""
-    prefix, cursor = name_text(call, "prefix"), name_text(call, "cursor")
-    limit = whole_number(call, "limit", 100, least=1, most=PAGE_MAX)
-    replica = call.node.replica
+    prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
+    limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
+    replica = ctx.node.replica
 
-    def read(count: int, cursor: str | None) -> tuple[list[Tally], str | None]:
-        return replica.stale().tallies(names.namespace(), prefix or "", count, cursor, oldest=False)
+    def read(count: int, cursor: str | None) -> tuple[list[QueueCounters], str | None]:
+        return replica.stale().counters_page(identifiers.namespace(), prefix or "", count, cursor, oldest=False)
 
-    page, cursor = await call.shared.walks.page(call, limit, cursor, read)
+    page, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read)
     queues = {}
-    for tally in page:
-        ready, leased, delayed, _ = tally.values[: len(COUNTS)]
+    for counters in page:
+        ready, leased, delayed, _ = counters.values[: len(COUNTS)]
         counts = {"messages": ready + leased + delayed, "ready": ready, "leased": leased, "delayed": delayed}
-        queues[names.queue_name(tally.key)] = counts
-    return call.answer({"status": "ok", "queues": queues, "cursor": cursor})
+        queues[identifiers.queue_name(counters.key)] = counts
+    return ctx.respond({"status": "ok", "queues": queues, "cursor": cursor})
 
 
-def counted(view: View, info: QueueInfo, now_ms: int) -> shown.Counts:
+def queue_counts(view: View, info: QueueInfo, now_ms: int) -> shown.Counts:
     return shown.Counts(**_fields(view, info.key, _values(info), info.oldest_ready_ms, now_ms))
 
 
@@ -81,8 +88,8 @@ def _fields(view: View, key: str | None, values: dict[str, int], oldest_ms: int 
 
 def _rate(view: View, key: str | None, seconds: int, now_ms: int) -> shown.Rate:
     """Return the rates per second over about `seconds`, and the exact period."""
-    grown, took_ms = view.growth(key, seconds * 1000, now_ms)
-    rates = {name: round(count * 1000 / took_ms, 3) if count else 0.0 for name, count in grown.items()}
+    growth, took_ms = view.growth(key, seconds * 1000, now_ms)
+    rates = {name: round(count * 1000 / took_ms, 3) if count else 0.0 for name, count in growth.items()}
     return shown.Rate(seconds=took_ms / 1000, **rates)
 
 
@@ -91,9 +98,9 @@ def age_seconds(since_ms: int | None, now_ms: int) -> float | None:
     return None if since_ms is None else max(0, now_ms - since_ms) / 1000
 
 
-def wants_queues(call: Call) -> bool:
+def wants_queues(ctx: RequestContext) -> bool:
     """Return whether the query has `queues=true`, or a parameter that implies it. Raises Problem 422."""
-    wanted = truth(call, "queues", default=bool(call.query))
-    if not wanted and len(call.query) > 1:
+    wanted = bool_parameter(ctx, "queues", default=bool(ctx.query))
+    if not wanted and len(ctx.query) > 1:
         raise problems.invalid("query.queues", "is true with prefix, limit or cursor")
     return wanted

@@ -5,110 +5,112 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from raftq.api.http import names, problems, schemas, token_text
-from raftq.api.http.answer_schemas import GrantShown, Rights, TokenMade, TokenPage, TokenShown
-from raftq.api.http.answers import Answer
+from raftq.api.http import identifiers, problems, request_schemas, token_format
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import milliseconds
-from raftq.api.request.audit import Done
-from raftq.api.request.call import Call
+from raftq.api.http.request_schemas import milliseconds
+from raftq.api.http.response_schemas import CreateTokenResponse, GrantInfo, Rights, TokenInfo, TokenPage
+from raftq.api.http.responses import Response
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
 from raftq.api.request.grants import ALL
-from raftq.api.request.proposals import before, check_version, confirm_version, propose
-from raftq.api.request.reads import PAGE_MAX, view_of, whole_number
+from raftq.api.request.proposals import check_version, confirm_version, propose, read_before_change
+from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view
 from raftq.queues import commands, replies
-from raftq.queues.commands import READ_VERSION, Grant, version_of
+from raftq.queues.commands import READ_VERSION, Grant, required_version
 from raftq.queues.features.tokens import GRANTS_MAX, TokenRecord
 from raftq.replication.replica import OutcomeUnknown
 
 _ID = re.compile(r"[0-9a-f]{12}", re.ASCII)
 
 
-async def create(call: Call) -> Answer:
+async def create(ctx: RequestContext) -> Response:
     """POST /v1/tokens: Create a token. Only this answer has its text: the cluster keeps a digest."""
-    given = await call.decode(schemas.TOKEN)
-    name, grants = names.checked_name("name", given.name), _grants(given.grants)
-    if version_of(grants) == READ_VERSION:
-        await confirm_version(call, READ_VERSION)
-        check_version(call, READ_VERSION, "Tokens with the scope read")
-    namespace = given.namespace if given.namespace == ALL else names.checked_name("namespace", given.namespace)
-    lifetime = given.expires_seconds
-    expires_ms = None if lifetime is None else call.node.replica.wall_ms() + milliseconds(lifetime)
-    made = token_text.new()
-    command = commands.CreateToken(made.id, token_text.digest(made.secret), name, namespace, grants, expires_ms)
+    payload = await ctx.decode(request_schemas.TOKEN)
+    name, grants = identifiers.checked_name("name", payload.name), _grants(payload.grants)
+    if required_version(grants) == READ_VERSION:
+        await confirm_version(ctx, READ_VERSION)
+        check_version(ctx, READ_VERSION, "Tokens with the scope read")
+    namespace = (
+        payload.namespace if payload.namespace == ALL else identifiers.checked_name("namespace", payload.namespace)
+    )
+    lifetime = payload.expires_seconds
+    expires_ms = None if lifetime is None else ctx.node.replica.wall_ms() + milliseconds(lifetime)
+    token = token_format.new()
+    command = commands.CreateToken(token.id, token_format.digest(token.secret), name, namespace, grants, expires_ms)
     try:
-        _, committed = await propose(call, command, replies.TokenCreated, "")
+        _, committed = await propose(ctx, command, replies.TokenCreated, "")
     except OutcomeUnknown as error:
         detail = (
-            f"The token may exist, with the id {made.id}: if GET /v1/tokens lists it, revoke it. Then create another."
+            f"The token may exist, with the id {token.id}: if GET /v1/tokens lists it, revoke it. Then create another."
         )
         raise Problem("outcome-unknown", detail, applied="unknown", retry_after=1) from error
-    call.done = Done(name=name, changes={"id": made.id})
+    ctx.activity = RequestActivity(name=name, changes={"id": token.id})
     record = TokenRecord(
-        made.id, command.digest, name, namespace, grants, committed.wall_ms, committed.index, expires_ms
+        token.id, command.digest, name, namespace, grants, committed.wall_ms, committed.index, expires_ms
     )
-    return call.answer(TokenMade(token=token_text.text(made), **_fields(record)), 201)
+    return ctx.respond(CreateTokenResponse(token=token_format.text(token), **_fields(record)), 201)
 
 
-def _grants(given: list[schemas.GrantGiven]) -> list[Grant]:
+def _grants(payload: list[request_schemas.GrantRequest]) -> list[Grant]:
     """Raises Problem 422."""
-    if not 1 <= len(given) <= GRANTS_MAX:
+    if not 1 <= len(payload) <= GRANTS_MAX:
         raise problems.invalid("grants", f"give 1 to {GRANTS_MAX}")
-    return [Grant(grant.scope, _names(f"grants[{at}].names", grant.names)) for at, grant in enumerate(given)]
+    return [Grant(grant.scope, _names(f"grants[{index}].names", grant.names)) for index, grant in enumerate(payload)]
 
 
 def _names(field: str, text: str) -> str:
     """Raises Problem 422."""
     if text.endswith(ALL):
         # `.` and `..` are invalid names, but valid beginnings of names.
-        names.checked_name(field, f"{text[:-1]}_")
+        identifiers.checked_name(field, f"{text[:-1]}_")
     else:
-        names.checked_name(field, text)
+        identifiers.checked_name(field, text)
     return text
 
 
-async def list_all(call: Call) -> Answer:
+async def list_all(ctx: RequestContext) -> Response:
     """GET /v1/tokens?limit=&cursor=: List the tokens by id, including expired ones, without their secrets."""
-    limit = whole_number(call, "limit", 100, least=1, most=PAGE_MAX)
-    cursor = call.query.get("cursor")
+    limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
+    cursor = ctx.query.get("cursor")
     if cursor is not None and not _ID.fullmatch(cursor):
         raise problems.invalid("query.cursor", "give the cursor of an earlier page, unchanged")
-    found, cursor = (await view_of(call)).tokens(limit, cursor)
-    return call.answer(TokenPage([_answer(one) for one in found], cursor))
+    records, cursor = (await requested_view(ctx)).tokens(limit, cursor)
+    return ctx.respond(TokenPage([_to_response(record) for record in records], cursor))
 
 
-async def read_own(call: Call) -> Answer:
+async def read_own(ctx: RequestContext) -> Response:
     """GET /v1/token: Read what the token of this request may do."""
-    return call.answer(Rights(None if call.token is None else _answer(call.token)))
+    return ctx.respond(Rights(None if ctx.token is None else _to_response(ctx.token)))
 
 
-async def read(call: Call) -> Answer:
+async def read(ctx: RequestContext) -> Response:
     """GET /v1/tokens/{id}: Read the grants of a token, and when it expires."""
-    token_id = _id(call)
-    found = (await view_of(call)).token(token_id)
-    if found is None:
+    token_id = _id(ctx)
+    record = (await requested_view(ctx)).token(token_id)
+    if record is None:
         raise problems.unknown_token()
-    return call.answer(_answer(found))
+    return ctx.respond(_to_response(record))
 
 
-async def revoke(call: Call) -> Answer:
+async def revoke(ctx: RequestContext) -> Response:
     """DELETE /v1/tokens/{id}: Revoke a token. Its streams end."""
-    token_id = _id(call)
-    known = before(call, lambda view: view.token(token_id))
-    await propose(call, commands.RevokeToken(token_id), replies.TokenRevoked, "")
-    call.done = Done(name=token_id if known is None else known.name, changes={"id": token_id})
-    return Answer(status=204, content_type="")
+    token_id = _id(ctx)
+    previous = read_before_change(ctx, lambda view: view.token(token_id))
+    await propose(ctx, commands.RevokeToken(token_id), replies.TokenRevoked, "")
+    ctx.activity = RequestActivity(name=token_id if previous is None else previous.name, changes={"id": token_id})
+    return Response(status=204, content_type="")
 
 
-def _id(call: Call) -> str:
+def _id(ctx: RequestContext) -> str:
     """Return the id in the path. Raises Problem 404 when it cannot be an id."""
-    token_id = call.parameters[0]
+    token_id = ctx.parameters[0]
     if not _ID.fullmatch(token_id):
         raise problems.unknown_token()
     return token_id
 
 
-def _answer(record: TokenRecord) -> TokenShown:
-    return TokenShown(**_fields(record))
+def _to_response(record: TokenRecord) -> TokenInfo:
+    return TokenInfo(**_fields(record))
 
 
 def _fields(record: TokenRecord) -> dict[str, Any]:
@@ -116,7 +118,7 @@ def _fields(record: TokenRecord) -> dict[str, Any]:
         "id": record.id,
         "name": record.name,
         "namespace": record.namespace,
-        "grants": [GrantShown(grant.scope, grant.names) for grant in record.grants],
+        "grants": [GrantInfo(grant.scope, grant.names) for grant in record.grants],
         "created_at_ms": record.created_ms,
         "expires_at_ms": record.expires_ms,
     }

@@ -7,17 +7,24 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, NamedTuple, NoReturn
 
-from raftq.api.http import names, problems, schemas
-from raftq.api.http.answer_schemas import OperationDone, SettledOne, Transacted
-from raftq.api.http.answers import Answer
+from raftq.api.http import identifiers, problems, request_schemas
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import EnqueueOperation
+from raftq.api.http.request_schemas import EnqueueOperation
+from raftq.api.http.response_schemas import OperationResult, SettleResult, TransactionResponse
+from raftq.api.http.responses import Response
 from raftq.api.request import auth
-from raftq.api.request.call import Call
-from raftq.api.request.proposals import confirm_version, known, propose, request_of
-from raftq.api.request.reads import catch_up_for_targets, current
-from raftq.api.routes.messages import batch_access, enqueue, given_values, message_content, message_options, settlements
-from raftq.api.routes.messages.parts import parts_of, sender
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import confirm_version, downgrade_command, propose, request_key
+from raftq.api.request.reads import catch_up_for_targets, up_to_date_view
+from raftq.api.routes.messages import (
+    batch_access,
+    enqueue,
+    message_content,
+    message_options,
+    settlements,
+    value_conversion,
+)
+from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
 from raftq.queues import commands, replies
 from raftq.queues.commands import Operation, QueueKey
 from raftq.requests import SettleOperation
@@ -32,7 +39,7 @@ _PROBLEM_TYPES = {
 }
 
 
-class _Planned(NamedTuple):
+class _PlannedOperation(NamedTuple):
     """One operation of the request."""
 
     #: More than one if the receipts belong to several queues. Then the transaction will be refused.
@@ -43,104 +50,106 @@ class _Planned(NamedTuple):
     messages: int
 
 
-async def transact(call: Call) -> Answer:
+async def transact(ctx: RequestContext) -> Response:
     """POST /v1/transactions: Do several operations on queues of one namespace: all or none. A refusal names
     the operations that could not be done."""
-    given = await call.decode(schemas.TRANSACT)
-    if not given.operations:
+    payload = await ctx.decode(request_schemas.TRANSACT)
+    if not payload.operations:
         raise problems.invalid("operations", "give at least one")
-    _check_limits(call, given.operations)
-    if len(call.body) > given_values.STEP_BYTES:
-        await given_values.prepare([_kind_of(one)[1] for one in given.operations], call.content_type)
-    messages = [message for one in given.operations if one.enqueue is not None for message in one.enqueue.messages]
-    await message_options.confirm_version_for(call, [later for one in messages for later in one.then or ()])
-    if call.token is not None and _lacks_partition(call, given.operations):
-        await current(call)
-    await catch_up_for_targets(call, message_options.target_queues(messages))
-    plans = [_plan(call, f"operations[{position}]", one) for position, one in enumerate(given.operations)]
-    if call.token is not None:
-        await batch_access.authorize(call, messages)
-    request = _request_of(call, given)
-    planned = [one for plan in plans for one in plan.commands]
-    await confirm_version(call, max([one.since for one in planned], default=1))
-    operations = [known(call, one) for one in planned]
-    command = commands.Transact(names.namespace(), operations, request)
-    reply, committed = await propose(call, command, replies.Transacted, "")
-    if reply.obstacles:
+    _check_limits(ctx, payload.operations)
+    if len(ctx.body) > value_conversion.STEP_BYTES:
+        await value_conversion.convert_in_steps([_kind_of(item)[1] for item in payload.operations], ctx.content_type)
+    messages = [message for item in payload.operations if item.enqueue is not None for message in item.enqueue.messages]
+    await message_options.confirm_version_for(ctx, [later for item in messages for later in item.then or ()])
+    if ctx.token is not None and _lacks_partition(ctx, payload.operations):
+        await up_to_date_view(ctx)
+    await catch_up_for_targets(ctx, message_options.target_queues(messages))
+    plans = [_plan(ctx, f"operations[{position}]", item) for position, item in enumerate(payload.operations)]
+    if ctx.token is not None:
+        await batch_access.authorize(ctx, messages)
+    request = _request_key(ctx, payload)
+    planned = [item for plan in plans for item in plan.commands]
+    await confirm_version(ctx, max([item.since for item in planned], default=1))
+    operations = [downgrade_command(ctx, item) for item in planned]
+    command = commands.Transact(identifiers.namespace(), operations, request)
+    reply, committed = await propose(ctx, command, replies.Transacted, "")
+    if reply.failures:
         _refuse(plans, reply)
-    return call.answer(Transacted(_done(plans, reply), committed.index))
+    return ctx.respond(TransactionResponse(_operation_results(plans, reply), committed.index))
 
 
-def _request_of(call: Call, given: schemas.TransactGiven) -> commands.RequestKey | None:
+def _request_key(ctx: RequestContext, payload: request_schemas.TransactionRequest) -> commands.RequestKey | None:
     """Return the request id. Raises Problem 422.
 
     If tokens are required, the id also depends on the queues and on what is done with each. So a client never gets the
     first answer to a request that it has no right to send."""
-    request = request_of(given.request_id, given.request_seconds)
-    if request is None or not call.node.tokens_required:
+    request = request_key(payload.request_id, payload.request_seconds)
+    if request is None or not ctx.node.tokens_required:
         return request
-    uses = sorted({f"{kind} {one.queue}" for kind, one in map(_kind_of, given.operations)})
+    uses = sorted({f"{kind} {item.queue}" for kind, item in map(_kind_of, payload.operations)})
     used = hashlib.sha256("\n".join(uses).encode()).hexdigest()[:32]
     return commands.RequestKey(f"{request.id}\0{used}", request.keep_ms)
 
 
-def _kind_of(operation: schemas.OperationGiven, field: str = "") -> tuple[str, EnqueueOperation | SettleOperation]:
+def _kind_of(
+    operation: request_schemas.OperationRequest, field: str = ""
+) -> tuple[str, EnqueueOperation | SettleOperation]:
     """Return the name and the contents of the operation. Raises Problem 422 unless there is exactly one."""
-    found = [(kind, one) for kind in schemas.OPERATIONS if (one := getattr(operation, kind)) is not None]
+    found = [(kind, item) for kind in request_schemas.OPERATIONS if (item := getattr(operation, kind)) is not None]
     if len(found) != 1:
-        raise problems.invalid(field, f"give one of {', '.join(schemas.OPERATIONS)}, not {len(found)}")
+        raise problems.invalid(field, f"give one of {', '.join(request_schemas.OPERATIONS)}, not {len(found)}")
     return found[0]
 
 
-def _lacks_partition(call: Call, operations: list[schemas.OperationGiven]) -> bool:
+def _lacks_partition(ctx: RequestContext, operations: list[request_schemas.OperationRequest]) -> bool:
     """Return whether a follower has to catch up before it checks the grants: a partitioned queue may be new."""
-    named = {(kind, given.queue) for kind, given in map(_kind_of, operations)}
-    return any(auth.lacks_partition(call, _scope_of(kind), [queue]) for kind, queue in named)
+    referenced = {(kind, payload.queue) for kind, payload in map(_kind_of, operations)}
+    return any(auth.lacks_partition(ctx, _scope_of(kind), [queue]) for kind, queue in referenced)
 
 
 def _scope_of(kind: str) -> commands.Scope:
     return "produce" if kind == "enqueue" else "consume"
 
 
-def _check_limits(call: Call, operations: list[schemas.OperationGiven]) -> None:
-    limits = call.node.limits
+def _check_limits(ctx: RequestContext, operations: list[request_schemas.OperationRequest]) -> None:
+    limits = ctx.node.limits
     kinds = [_kind_of(operation, f"operations[{position}]")[1] for position, operation in enumerate(operations)]
-    for name, most in (("messages", limits.batch_messages), ("receipts", limits.lease_messages)):
-        count = sum(len(getattr(one, name, ())) for one in kinds)
-        if count > most:
-            detail = f"A transaction takes at most {most:,} {name} over all operations, this has {count:,}."
+    for name, maximum in (("messages", limits.batch_messages), ("receipts", limits.lease_messages)):
+        count = sum(len(getattr(item, name, ())) for item in kinds)
+        if count > maximum:
+            detail = f"A transaction takes at most {maximum:,} {name} over all operations, this has {count:,}."
             raise problems.too_large("operations", detail)
-    message_options.check_following([message.then for one in kinds for message in getattr(one, "messages", ())])
+    message_options.check_follow_up_count([message.then for item in kinds for message in getattr(item, "messages", ())])
 
 
-def _plan(call: Call, field: str, operation: schemas.OperationGiven) -> _Planned:
+def _plan(ctx: RequestContext, field: str, operation: request_schemas.OperationRequest) -> _PlannedOperation:
     """field: where the operation is in the request, for problems. Raises Problem 403, 413 or 422."""
-    kind, given = _kind_of(operation, field)
-    with _within(f"{field}.{kind}"):
-        queue = names.queue_key(given.queue)
-        auth.require(call, _scope_of(kind), given.queue)
-        if isinstance(given, EnqueueOperation):
-            return _Planned([_enqueue(call, queue, given)], [], len(given.messages))
-        if not given.receipts:
+    kind, payload = _kind_of(operation, field)
+    with _prefix_field(f"{field}.{kind}"):
+        queue = identifiers.queue_key(payload.queue)
+        auth.require(ctx, _scope_of(kind), payload.queue)
+        if isinstance(payload, EnqueueOperation):
+            return _PlannedOperation([_enqueue(ctx, queue, payload)], [], len(payload.messages))
+        if not payload.receipts:
             raise problems.invalid("receipts", "give at least one")
-        queues = names.parse_receipts(list(dict.fromkeys(given.receipts)))
-        make = settlements.MAKES[kind](queue, given, call.content_type)
-        return _Planned([make(number, leases) for number, leases in queues.items()], given.receipts, 0)
+        queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)))
+        factory = settlements.FACTORY_BUILDERS[kind](queue, payload, ctx.content_type)
+        return _PlannedOperation([factory(number, leases) for number, leases in queues.items()], payload.receipts, 0)
 
 
-def _enqueue(call: Call, queue: QueueKey, given: EnqueueOperation) -> commands.Enqueue:
-    if not given.messages:
+def _enqueue(ctx: RequestContext, queue: QueueKey, payload: EnqueueOperation) -> commands.Enqueue:
+    if not payload.messages:
         raise problems.invalid("messages", "give at least one")
     packed = [
-        message_content.packed(message, call.content_type, f"messages[{position}].", call.node.limits)
-        for position, message in enumerate(given.messages)
+        message_content.pack(message, ctx.content_type, f"messages[{position}].", ctx.node.limits)
+        for position, message in enumerate(payload.messages)
     ]
-    parts = parts_of(given.messages, packed, sender(call))
-    return message_options.enqueue(call, queue, given.messages, parts, None, given.auto_create)
+    parts = split_into_parts(payload.messages, packed, sender_name(ctx))
+    return message_options.enqueue_command(ctx, queue, payload.messages, parts, None, payload.auto_create)
 
 
 @contextmanager
-def _within(where: str) -> Iterator[None]:
+def _prefix_field(where: str) -> Iterator[None]:
     """Put `where` before the field that a problem names."""
     try:
         yield
@@ -152,35 +161,35 @@ def _within(where: str) -> Iterator[None]:
         raise
 
 
-def _done(plans: list[_Planned], reply: replies.Transacted) -> list[OperationDone]:
+def _operation_results(plans: list[_PlannedOperation], reply: replies.Transacted) -> list[OperationResult]:
     """Return the result of each operation. Raises Problem 409 if the reply was to an earlier request with the same id
     and other operations."""
     enqueued = iter(reply.enqueued)
-    operations: list[OperationDone] = []
+    operations: list[OperationResult] = []
     for plan in plans:
         if not plan.messages:
-            operations.append(OperationDone(results=[SettledOne(receipt, "done") for receipt in plan.receipts]))
+            operations.append(OperationResult(results=[SettleResult(receipt, "done") for receipt in plan.receipts]))
             continue
         found = next(enqueued, None)
         stored = [] if found is None else found.messages()
         if len(stored) != plan.messages:
             detail = "This request_id was used before, with other operations: choose another."
             raise Problem("conflict", detail, applied="no")
-        operations.append(OperationDone(messages=enqueue.enqueued_messages(stored)))
+        operations.append(OperationResult(messages=enqueue.enqueue_results(stored)))
     return operations
 
 
-def _refuse(plans: list[_Planned], reply: replies.Transacted) -> NoReturn:
+def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoReturn:
     """Raise the problem that names each operation that could not be done."""
     proposed = [(position, command) for position, plan in enumerate(plans) for command in plan.commands]
     refused: dict[int, dict[str, Any]] = {}
-    for obstacle in reply.obstacles:
+    for obstacle in reply.failures:
         position, command = proposed[obstacle.operation]
         kind = _PROBLEM_TYPES.get(obstacle.reason, "conflict")
         operation = refused.setdefault(position, {"operation": position, "type": kind})
         if obstacle.reason == "gone" and not isinstance(command, commands.Enqueue):
             operation["detail"] = "These receipts hold no message any more, or an earlier operation names them too."
-            operation.setdefault("receipts", []).extend(_gone(command, obstacle.results))
+            operation.setdefault("receipts", []).extend(_gone_receipts(command, obstacle.results))
         elif obstacle.reason == "unknown_queue":
             operation["detail"] = problems.unknown("queue", command.queue).detail
         else:
@@ -190,13 +199,13 @@ def _refuse(plans: list[_Planned], reply: replies.Transacted) -> NoReturn:
     raise Problem("transaction-refused", detail, operations=list(refused.values()))
 
 
-def _gone(
+def _gone_receipts(
     command: commands.Ack | commands.Nack | commands.Release | commands.Reject, results: list[bytes]
 ) -> list[str]:
     """Return the receipts that hold no message."""
     return [
-        f"{command.queue_number}.{named.lease_id}.{slot}"
-        for named, statuses in zip(command.leases, results, strict=True)
-        for slot, status in zip(named.slots, statuses, strict=True)
+        f"{command.queue_number}.{referenced.lease_id}.{slot}"
+        for referenced, statuses in zip(command.leases, results, strict=True)
+        for slot, status in zip(referenced.slots, statuses, strict=True)
         if status == replies.GONE
     ]

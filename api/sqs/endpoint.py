@@ -15,69 +15,90 @@ import msgspec
 from aiohttp import hdrs
 
 from raftq.api.http import problems
-from raftq.api.http.answers import JSON, Answer
-from raftq.api.http.formats import FORM
+from raftq.api.http.content_types import FORM
 from raftq.api.http.problems import Problem
-from raftq.api.request import auth, retries
-from raftq.api.request.audit import Does
-from raftq.api.request.call import Call
-from raftq.api.request.reads import current
+from raftq.api.http.responses import JSON, Response
+from raftq.api.request import auth, leader_retries
+from raftq.api.request.audit import RouteActivity
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import up_to_date_view
 from raftq.api.request.routing import FETCH_SITE
-from raftq.api.sqs import forms, messages, moves, naming, queues, sending, shapes, signature
-from raftq.api.sqs.asked import TARGET, Asked
-from raftq.api.sqs.errors import SqsError, code_in_topics, missing, of_problem
-from raftq.api.sqs.naming import REGION
+from raftq.api.sqs import (
+    aws_identifiers,
+    move_tasks,
+    query_protocol,
+    queue_operations,
+    receiving,
+    sending,
+    shapes,
+    signature,
+)
+from raftq.api.sqs.aws_identifiers import DEFAULT_REGION
+from raftq.api.sqs.errors import SqsError, from_problem, missing, sns_code
 from raftq.api.sqs.operation import Operation
+from raftq.api.sqs.request import TARGET_HEADER, SqsRequest
 from raftq.api.sqs.sns import operations as sns
-from raftq.api.sqs.sns.operations import TOPICS
-from raftq.queues.views import View
+from raftq.api.sqs.sns.operations import SNS_OPERATIONS
+from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader, ReplicaError
 
-_PREFIX: Final = "AmazonSQS."
+_TARGET_PREFIX: Final = "AmazonSQS."
 _JSON: Final = "application/x-amz-json-1.0"
 _XML: Final = "text/xml"
-_XMLNS: Final = "http://queue.amazonaws.com/doc/2012-11-05/"
-_XMLNS_OF_TOPICS: Final = "http://sns.amazonaws.com/doc/2010-03-31/"
+_SQS_XMLNS: Final = "http://queue.amazonaws.com/doc/2012-11-05/"
+_SNS_XMLNS: Final = "http://sns.amazonaws.com/doc/2010-03-31/"
 
 
 OPERATIONS: Final = {
-    "AddPermission": Operation(shapes.AddPermissionRequest, queues.add_permission, Does("changed", "queue")),
+    "AddPermission": Operation(
+        shapes.AddPermissionRequest, queue_operations.add_permission, RouteActivity("changed", "queue")
+    ),
     "CancelMessageMoveTask": Operation(
-        shapes.CancelMessageMoveTaskRequest, moves.cancel_message_move_task, Does("redrive cancelled", "queue")
+        shapes.CancelMessageMoveTaskRequest,
+        move_tasks.cancel_message_move_task,
+        RouteActivity("redrive cancelled", "queue"),
     ),
-    "ChangeMessageVisibility": Operation(shapes.ChangeMessageVisibilityRequest, messages.change_message_visibility),
+    "ChangeMessageVisibility": Operation(shapes.ChangeMessageVisibilityRequest, receiving.change_message_visibility),
     "ChangeMessageVisibilityBatch": Operation(
-        shapes.ChangeMessageVisibilityBatchRequest, messages.change_message_visibility_batch
+        shapes.ChangeMessageVisibilityBatchRequest, receiving.change_message_visibility_batch
     ),
-    "CreateQueue": Operation(shapes.CreateQueueRequest, queues.create_queue, Does("created", "queue")),
-    "DeleteMessage": Operation(shapes.DeleteMessageRequest, messages.delete_message),
-    "DeleteMessageBatch": Operation(shapes.DeleteMessageBatchRequest, messages.delete_message_batch),
-    "DeleteQueue": Operation(shapes.DeleteQueueRequest, queues.delete_queue, Does("deleted", "queue")),
-    "GetQueueAttributes": Operation(shapes.GetQueueAttributesRequest, queues.get_queue_attributes),
-    "GetQueueUrl": Operation(shapes.GetQueueUrlRequest, queues.get_queue_url),
+    "CreateQueue": Operation(
+        shapes.CreateQueueRequest, queue_operations.create_queue, RouteActivity("created", "queue")
+    ),
+    "DeleteMessage": Operation(shapes.DeleteMessageRequest, receiving.delete_message),
+    "DeleteMessageBatch": Operation(shapes.DeleteMessageBatchRequest, receiving.delete_message_batch),
+    "DeleteQueue": Operation(
+        shapes.DeleteQueueRequest, queue_operations.delete_queue, RouteActivity("deleted", "queue")
+    ),
+    "GetQueueAttributes": Operation(shapes.GetQueueAttributesRequest, queue_operations.get_queue_attributes),
+    "GetQueueUrl": Operation(shapes.GetQueueUrlRequest, queue_operations.get_queue_url),
     "ListDeadLetterSourceQueues": Operation(
-        shapes.ListDeadLetterSourceQueuesRequest, queues.list_dead_letter_source_queues
+        shapes.ListDeadLetterSourceQueuesRequest, queue_operations.list_dead_letter_source_queues
     ),
-    "ListMessageMoveTasks": Operation(shapes.ListMessageMoveTasksRequest, moves.list_message_move_tasks),
-    "ListQueueTags": Operation(shapes.ListQueueTagsRequest, queues.list_queue_tags),
-    "ListQueues": Operation(shapes.ListQueuesRequest, queues.list_queues),
-    "PurgeQueue": Operation(shapes.PurgeQueueRequest, queues.purge_queue, Does("purged", "queue")),
-    "ReceiveMessage": Operation(shapes.ReceiveMessageRequest, messages.receive_message),
-    "RemovePermission": Operation(shapes.RemovePermissionRequest, queues.remove_permission, Does("changed", "queue")),
+    "ListMessageMoveTasks": Operation(shapes.ListMessageMoveTasksRequest, move_tasks.list_message_move_tasks),
+    "ListQueueTags": Operation(shapes.ListQueueTagsRequest, queue_operations.list_queue_tags),
+    "ListQueues": Operation(shapes.ListQueuesRequest, queue_operations.list_queues),
+    "PurgeQueue": Operation(shapes.PurgeQueueRequest, queue_operations.purge_queue, RouteActivity("purged", "queue")),
+    "ReceiveMessage": Operation(shapes.ReceiveMessageRequest, receiving.receive_message),
+    "RemovePermission": Operation(
+        shapes.RemovePermissionRequest, queue_operations.remove_permission, RouteActivity("changed", "queue")
+    ),
     "SendMessage": Operation(shapes.SendMessageRequest, sending.send_message),
     "SendMessageBatch": Operation(shapes.SendMessageBatchRequest, sending.send_message_batch),
     "SetQueueAttributes": Operation(
-        shapes.SetQueueAttributesRequest, queues.set_queue_attributes, Does("changed", "queue")
+        shapes.SetQueueAttributesRequest, queue_operations.set_queue_attributes, RouteActivity("changed", "queue")
     ),
     "StartMessageMoveTask": Operation(
-        shapes.StartMessageMoveTaskRequest, moves.start_message_move_task, Does("redrive started", "queue")
+        shapes.StartMessageMoveTaskRequest,
+        move_tasks.start_message_move_task,
+        RouteActivity("redrive started", "queue"),
     ),
-    "TagQueue": Operation(shapes.TagQueueRequest, queues.tag_queue, Does("changed", "queue")),
-    "UntagQueue": Operation(shapes.UntagQueueRequest, queues.untag_queue, Does("changed", "queue")),
+    "TagQueue": Operation(shapes.TagQueueRequest, queue_operations.tag_queue, RouteActivity("changed", "queue")),
+    "UntagQueue": Operation(shapes.UntagQueueRequest, queue_operations.untag_queue, RouteActivity("changed", "queue")),
 }
 #: Operations that concern no queue: AWS refuses them at the URL of one.
-_OF_NO_QUEUE: Final = ("CreateQueue", "ListQueues")
-_DECODERS: Final = {name: msgspec.json.Decoder(one.takes, strict=False) for name, one in OPERATIONS.items()}
+_ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
+_DECODERS: Final = {name: msgspec.json.Decoder(one.input_type, strict=False) for name, one in OPERATIONS.items()}
 
 
 class _Protocol:
@@ -86,160 +107,160 @@ class _Protocol:
     #: The operations that the protocol has.
     operations: Mapping[str, Operation] = OPERATIONS
 
-    def __init__(self, call: Call, operation: str) -> None:
+    def __init__(self, ctx: RequestContext, operation: str) -> None:
         self.operation = operation
-        self.request_id = naming.dashed(f"{getrandbits(128):032x}")
-        self._headers = call.request.headers
+        self.request_id = aws_identifiers.format_uuid(f"{getrandbits(128):032x}")
+        self._headers = ctx.request.headers
 
-    def answer(self, result: msgspec.Struct | None) -> Answer:
+    def respond(self, result: msgspec.Struct | None) -> Response:
         raise NotImplementedError
 
-    def failed(self, error: SqsError) -> Answer:
+    def respond_error(self, error: SqsError) -> Response:
         raise NotImplementedError
 
 
-class _Json(_Protocol):
+class _JsonProtocol(_Protocol):
     def decode(self, body: bytes) -> msgspec.Struct:
         return _DECODERS[self.operation].decode(body or b"{}")
 
-    def answer(self, result: msgspec.Struct | None) -> Answer:
+    def respond(self, result: msgspec.Struct | None) -> Response:
         body = b"" if result is None else msgspec.json.encode(result)
-        return Answer(body, 200, _JSON, [("x-amzn-RequestId", self.request_id)])
+        return Response(body, 200, _JSON, [("x-amzn-RequestId", self.request_id)])
 
-    def failed(self, error: SqsError) -> Answer:
+    def respond_error(self, error: SqsError) -> Response:
         # An SDK with this header still shows the codes of the query protocol. Others take a client error for 400.
         knows_codes = self._headers.get("x-amzn-query-mode", "").lower() == "true"
         status = error.status if knows_codes or error.status >= 500 else 400
-        fault = "Sender" if error.is_senders else "Receiver"
+        fault = "Sender" if error.is_sender_fault else "Receiver"
         headers = [("x-amzn-RequestId", self.request_id), ("x-amzn-query-error", f"{error.code};{fault}")]
         body = {"__type": f"com.amazonaws.sqs#{error.name}", "message": error.message}
-        return Answer(msgspec.json.encode(body), status, _JSON, headers)
+        return Response(msgspec.json.encode(body), status, _JSON, headers)
 
 
-class _Query(_Protocol):
-    def __init__(self, call: Call, pairs: list[tuple[str, str]]) -> None:
-        super().__init__(call, next((value for name, value in pairs if name == "Action"), ""))
+class _QueryProtocol(_Protocol):
+    def __init__(self, ctx: RequestContext, pairs: list[tuple[str, str]]) -> None:
+        super().__init__(ctx, next((value for name, value in pairs if name == "Action"), ""))
         #: The client reads JSON, with the names of this protocol. API gateways do.
-        self._in_json = self._headers.get(hdrs.ACCEPT) == JSON
+        self._accepts_json = self._headers.get(hdrs.ACCEPT) == JSON
         self._pairs = pairs
-        of_sns = ("Version", sns.VERSION) in pairs or self.operation not in OPERATIONS
-        self._of_topics = of_sns and self.operation in TOPICS
-        self.operations = TOPICS if self._of_topics else OPERATIONS
+        may_be_sns = ("Version", sns.VERSION) in pairs or self.operation not in OPERATIONS
+        self._is_sns = may_be_sns and self.operation in SNS_OPERATIONS
+        self.operations = SNS_OPERATIONS if self._is_sns else OPERATIONS
 
     def decode(self, path: str) -> msgspec.Struct:
         """path: of the request. Some clients name the queue only there."""
-        pairs = self._pairs if path == "/" or self._of_topics else [("QueueUrl", path), *self._pairs]
-        return forms.decode(pairs, self.operations[self.operation].takes, nested=self._of_topics)
+        pairs = self._pairs if path == "/" or self._is_sns else [("QueueUrl", path), *self._pairs]
+        return query_protocol.decode(pairs, self.operations[self.operation].input_type, nested=self._is_sns)
 
-    def answer(self, result: msgspec.Struct | None) -> Answer:
+    def respond(self, result: msgspec.Struct | None) -> Response:
         name = self.operation
-        if self._in_json:
-            found = {} if result is None else {f"{name}Result": forms.to_json(result)}
-            answered = {f"{name}Response": found | {"ResponseMetadata": {"RequestId": self.request_id}}}
-            return self._answer(msgspec.json.encode(answered), 200, JSON)
-        fields = forms.encode(result, nested=self._of_topics)
+        if self._accepts_json:
+            payload = {} if result is None else {f"{name}Result": query_protocol.to_json(result)}
+            response = {f"{name}Response": payload | {"ResponseMetadata": {"RequestId": self.request_id}}}
+            return self._response(msgspec.json.encode(response), 200, JSON)
+        fields = query_protocol.encode(result, nested=self._is_sns)
         inner = f"<{name}Result>{fields}</{name}Result>" if fields else f"<{name}Result/>"
         inner = "" if result is None else inner
         inner += f"<ResponseMetadata><RequestId>{self.request_id}</RequestId></ResponseMetadata>"
-        return self._xml(f"{name}Response", inner, 200)
+        return self._xml_response(f"{name}Response", inner, 200)
 
-    def failed(self, error: SqsError) -> Answer:
-        fault = "Sender" if error.is_senders else "Receiver"
-        code = code_in_topics(error, self.operation) if self._of_topics else error.code
+    def respond_error(self, error: SqsError) -> Response:
+        fault = "Sender" if error.is_sender_fault else "Receiver"
+        code = sns_code(error, self.operation) if self._is_sns else error.code
         message = error.message
         if error.name == "QueueDoesNotExist":
             message = f"{message.removesuffix('.')} for this wsdl version."
-        if self._in_json:
-            answered = {"Error": {"Code": code, "Message": message, "Type": fault}, "RequestId": self.request_id}
-            return self._answer(msgspec.json.encode(answered), error.status, JSON)
-        inner = f"<Error><Type>{fault}</Type><Code>{code}</Code><Message>{forms.plain(message)}</Message>"
-        detail = "" if self._of_topics else "<Detail/>"
+        if self._accepts_json:
+            response = {"Error": {"Code": code, "Message": message, "Type": fault}, "RequestId": self.request_id}
+            return self._response(msgspec.json.encode(response), error.status, JSON)
+        inner = f"<Error><Type>{fault}</Type><Code>{code}</Code><Message>{query_protocol.escape_xml(message)}</Message>"
+        detail = "" if self._is_sns else "<Detail/>"
         inner += f"{detail}</Error><RequestId>{self.request_id}</RequestId>"
-        return self._xml("ErrorResponse", inner, error.status)
+        return self._xml_response("ErrorResponse", inner, error.status)
 
-    def _xml(self, name: str, inner: str, status: int) -> Answer:
-        xmlns = _XMLNS_OF_TOPICS if self._of_topics else _XMLNS
+    def _xml_response(self, name: str, inner: str, status: int) -> Response:
+        xmlns = _SNS_XMLNS if self._is_sns else _SQS_XMLNS
         text = f'<?xml version="1.0"?><{name} xmlns="{xmlns}">{inner}</{name}>'
-        return self._answer(text.encode(), status, _XML)
+        return self._response(text.encode(), status, _XML)
 
-    def _answer(self, body: bytes, status: int, content_type: str) -> Answer:
-        return Answer(body, status, content_type, [("x-amzn-RequestId", self.request_id)])
+    def _response(self, body: bytes, status: int, content_type: str) -> Response:
+        return Response(body, status, content_type, [("x-amzn-RequestId", self.request_id)])
 
 
-async def answer(call: Call) -> Answer:
-    """Answer any request for which `is_asked`."""
-    headers = call.request.headers
-    is_get, has_target = call.request.method == "GET", TARGET in headers
-    target = headers.get(TARGET, "").removeprefix(_PREFIX)
+async def handle(ctx: RequestContext) -> Response:
+    """Answer any request for which `is_aws_request`."""
+    headers = ctx.request.headers
+    is_get, has_target = ctx.request.method == "GET", TARGET_HEADER in headers
+    target = headers.get(TARGET_HEADER, "").removeprefix(_TARGET_PREFIX)
     is_query = is_get or not has_target or headers.get(hdrs.CONTENT_TYPE, "").startswith(FORM)
-    protocol: _Json | _Query = _Query(call, []) if is_query else _Json(call, target)
+    protocol: _JsonProtocol | _QueryProtocol = _QueryProtocol(ctx, []) if is_query else _JsonProtocol(ctx, target)
     try:
-        given = signature.parse(call)
-        if call.node.tokens_required:
-            await _verify(call, given)
+        signed = signature.parse(ctx)
+        if ctx.node.tokens_required:
+            await _authenticate(ctx, signed)
         elif is_get:
-            _refuse_pages(call, given)
-        body = call.body if call.received else await call.read(call.node.limits.batch_bytes)
-        path = call.target.partition("?")[0] if is_query else "/"
+            _refuse_cross_site(ctx, signed)
+        body = ctx.body if ctx.received else await ctx.read(ctx.node.limits.batch_bytes)
+        path = ctx.target.partition("?")[0] if is_query else "/"
         if is_query:
-            text = body.decode() if body and not is_get else call.target.partition("?")[2]
-            protocol = _Query(call, parse_qsl(text, keep_blank_values=True))
+            text = body.decode() if body and not is_get else ctx.target.partition("?")[2]
+            protocol = _QueryProtocol(ctx, parse_qsl(text, keep_blank_values=True))
             if not protocol.operation:
-                if is_get and given is not None:
-                    return Answer(b"<UnknownOperationException/>", 404, _XML)
+                if is_get and signed is not None:
+                    return Response(b"<UnknownOperationException/>", 404, _XML)
                 if is_get or not has_target:
-                    return Problem("not-found", f"There is nothing at {path[:200]}.").answer()
-                protocol = _Json(call, target)  # curl says of every body that it is a form
+                    return Problem("not-found", f"There is nothing at {path[:200]}.").response()
+                protocol = _JsonProtocol(ctx, target)  # curl says of every body that it is a form
         operation = protocol.operations.get(protocol.operation)
-        at_queue = isinstance(protocol, _Query) and path.count("/") == 2
-        if operation is None or (at_queue and protocol.operation in _OF_NO_QUEUE):
+        at_queue = isinstance(protocol, _QueryProtocol) and path.count("/") == 2
+        if operation is None or (at_queue and protocol.operation in _ACCOUNT_OPERATIONS):
             raise SqsError("InvalidAction", f"The action {protocol.operation:.100} is not valid for this endpoint.")
-        call.pattern = f"{_PREFIX}{protocol.operation}"
-        decoded = protocol.decode(body) if isinstance(protocol, _Json) else protocol.decode(path)
-        call.leader_seconds = retries.LEADER_SECONDS
+        ctx.pattern = f"{_TARGET_PREFIX}{protocol.operation}"
+        decoded = protocol.decode(body) if isinstance(protocol, _JsonProtocol) else protocol.decode(path)
+        ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
         try:
-            call.node.replica.stale()
+            ctx.node.replica.stale()
         except NotLeader as error:  # a snapshot replaces the tables of this node, which the handlers read
-            await retries.again(call, partial(_tables, call), error)
-        region = REGION if given is None else given.scope.region
-        asked = Asked(call, region, reads_xml=isinstance(protocol, _Query))
-        if operation.does is not None:  # definitions decide by the tables, in which a follower may be behind
-            await current(call)
-        result = await operation.handler(asked, decoded)
-        answered = protocol.answer(result)
+            await leader_retries.retry(ctx, partial(_local_view, ctx), error)
+        region = DEFAULT_REGION if signed is None else signed.scope.region
+        request = SqsRequest(ctx, region, reads_xml=isinstance(protocol, _QueryProtocol))
+        if operation.audit is not None:  # definitions decide by the tables, in which a follower may be behind
+            await up_to_date_view(ctx)
+        result = await operation.handler(request, decoded)
+        response = protocol.respond(result)
     except SqsError as error:
-        answered = protocol.failed(error)
+        response = protocol.respond_error(error)
     except (Problem, ReplicaError) as error:
-        problem = error if isinstance(error, Problem) else problems.of_replica(error)
-        answered = protocol.failed(of_problem(problem))
+        problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
+        response = protocol.respond_error(from_problem(problem))
         if problem.retry_after is not None:
             milliseconds = problem.retry_after * 1000  # which newer SDKs obey
             wait = [("Retry-After", str(problem.retry_after)), ("x-amz-retry-after", str(milliseconds))]
-            answered.headers = [*answered.headers, *wait]
-        answered.close = problem.close
+            response.headers = [*response.headers, *wait]
+        response.close = problem.close
     except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
-        answered = protocol.failed(_undecodable(error))
+        response = protocol.respond_error(_decode_error(error))
     else:
-        if operation.does is not None:
-            call.shared.audit.tell(call, answered.status, protocol.operation, does=operation.does)
-    return answered
+        if operation.audit is not None:
+            ctx.shared.audit.record(ctx, response.status, protocol.operation, route_activity=operation.audit)
+    return response
 
 
-async def _verify(call: Call, given: signature.Signature | None) -> None:
+async def _authenticate(ctx: RequestContext, signed: signature.Signature | None) -> None:
     """Find the token that has signed the request, and enter its namespace. Raises SqsError and Problem."""
-    token = await signature.identify(call, given)
-    assert given is not None
-    signature.verify(call, given, token, await call.read(call.node.limits.batch_bytes))
-    call.token = token
-    auth.enter_namespace(call, token)
+    token = await signature.identify(ctx, signed)
+    assert signed is not None
+    signature.verify(ctx, signed, token, await ctx.read(ctx.node.limits.batch_bytes))
+    ctx.token = token
+    auth.enter_namespace(ctx, token)
 
 
-def _refuse_pages(call: Call, given: signature.Signature | None) -> None:
+def _refuse_cross_site(ctx: RequestContext, signed: signature.Signature | None) -> None:
     """Raises SqsError for a GET that the page of another site may have sent, with an image or a link: it could delete
     queues. Such a page can also make up a signature, which is not verified where no token is required."""
-    if given is None:
+    if signed is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign a GET, or send a POST.")
-    headers = call.request.headers
+    headers = ctx.request.headers
     # Browsers do not name the site to an address that is neither local nor HTTPS.
     site = headers.get(FETCH_SITE, "unknown" if "Mozilla/" in headers.get(hdrs.USER_AGENT, "") else "none")
     if site not in ("none", "same-origin"):
@@ -247,12 +268,12 @@ def _refuse_pages(call: Call, given: signature.Signature | None) -> None:
         raise SqsError("AccessDeniedException", detail)
 
 
-async def _tables(call: Call) -> View:
+async def _local_view(ctx: RequestContext) -> View:
     """Raises NotLeader while a snapshot replaces the tables of this node."""
-    return call.node.replica.stale()
+    return ctx.node.replica.stale()
 
 
-def _undecodable(error: Exception) -> SqsError:
+def _decode_error(error: Exception) -> SqsError:
     text = str(error)
     if text.startswith("Object missing required field `"):
         return missing(text.split("`")[1])

@@ -6,43 +6,43 @@ from typing import Final
 
 from raftq.api.http.problems import Problem
 
-_PREFIX: Final = "AWS.SimpleQueueService."
+_CODE_PREFIX: Final = "AWS.SimpleQueueService."
 #: Name -> (code of the query protocol, status).
 ERRORS: Final = {
     "AccessDeniedException": ("AccessDenied", 403),
-    "BatchEntryIdsNotDistinct": (_PREFIX + "BatchEntryIdsNotDistinct", 400),
-    "BatchRequestTooLong": (_PREFIX + "BatchRequestTooLong", 400),
-    "EmptyBatchRequest": (_PREFIX + "EmptyBatchRequest", 400),
+    "BatchEntryIdsNotDistinct": (_CODE_PREFIX + "BatchEntryIdsNotDistinct", 400),
+    "BatchRequestTooLong": (_CODE_PREFIX + "BatchRequestTooLong", 400),
+    "EmptyBatchRequest": (_CODE_PREFIX + "EmptyBatchRequest", 400),
     "IncompleteSignatureException": ("IncompleteSignature", 400),
     "InternalFailure": ("InternalFailure", 500),
     "InvalidAction": ("InvalidAction", 400),
     "InvalidAttributeName": ("InvalidAttributeName", 400),
     "InvalidAttributeValue": ("InvalidAttributeValue", 400),
-    "InvalidBatchEntryId": (_PREFIX + "InvalidBatchEntryId", 400),
+    "InvalidBatchEntryId": (_CODE_PREFIX + "InvalidBatchEntryId", 400),
     "InvalidClientTokenId": ("InvalidClientTokenId", 403),
     "InvalidMessageContents": ("InvalidMessageContents", 400),
     "InvalidParameterException": ("InvalidParameter", 400),
     "InvalidParameterValueException": ("InvalidParameterValue", 400),
     "InvalidSignatureException": ("SignatureDoesNotMatch", 403),
-    "MessageNotInflight": (_PREFIX + "MessageNotInflight", 400),
+    "MessageNotInflight": (_CODE_PREFIX + "MessageNotInflight", 400),
     "MissingAuthenticationTokenException": ("MissingAuthenticationToken", 403),
     "MissingRequiredParameterException": ("MissingParameter", 400),
     "NotFoundException": ("NotFound", 404),
     "OverLimit": ("OverLimit", 403),
-    "PurgeQueueInProgress": (_PREFIX + "PurgeQueueInProgress", 403),
-    "QueueDoesNotExist": (_PREFIX + "NonExistentQueue", 400),
+    "PurgeQueueInProgress": (_CODE_PREFIX + "PurgeQueueInProgress", 403),
+    "QueueDoesNotExist": (_CODE_PREFIX + "NonExistentQueue", 400),
     "QueueNameExists": ("QueueAlreadyExists", 400),
     "ReceiptHandleIsInvalid": ("ReceiptHandleIsInvalid", 400),
     "ResourceNotFoundException": ("ResourceNotFoundException", 404),
     "ServiceUnavailable": ("ServiceUnavailable", 503),
     "SubscriptionLimitExceededException": ("SubscriptionLimitExceeded", 403),
-    "TooManyEntriesInBatchRequest": (_PREFIX + "TooManyEntriesInBatchRequest", 400),
+    "TooManyEntriesInBatchRequest": (_CODE_PREFIX + "TooManyEntriesInBatchRequest", 400),
     "TopicLimitExceededException": ("TopicLimitExceeded", 403),
     "ValidationException": ("ValidationError", 400),
-    "UnsupportedOperation": (_PREFIX + "UnsupportedOperation", 400),
+    "UnsupportedOperation": (_CODE_PREFIX + "UnsupportedOperation", 400),
 }
 #: Name -> code in SNS, where it differs by more than the prefix.
-_OF_TOPICS: Final = {
+_SNS_CODES: Final = {
     "AccessDeniedException": "AuthorizationError",
     "InternalFailure": "InternalError",
     "InvalidMessageContents": "InvalidParameter",
@@ -52,13 +52,13 @@ _OF_TOPICS: Final = {
     "UnsupportedOperation": "InvalidParameter",
 }
 #: Reason of a conflict -> name of the error, where there is a special one.
-_OF_CONFLICTS: Final = {
+_CONFLICT_ERRORS: Final = {
     "too_many_subscriptions": "SubscriptionLimitExceededException",
     "too_many_topics": "TopicLimitExceededException",
     "version": "ServiceUnavailable",
 }
 #: Kind of a problem -> name of the error that says the same.
-_OF_PROBLEMS: Final = {
+_PROBLEM_ERRORS: Final = {
     "conflict": "UnsupportedOperation",
     "forbidden": "AccessDeniedException",
     "gone": "ReceiptHandleIsInvalid",
@@ -83,30 +83,30 @@ class SqsError(Exception):
         self.code, self.status = ERRORS[name]
 
     @property
-    def is_senders(self) -> bool:
+    def is_sender_fault(self) -> bool:
         """The same request would fail again."""
         return self.status < 500
 
 
-def of_problem(problem: Problem) -> SqsError:
+def from_problem(problem: Problem) -> SqsError:
     """Return the error that says what the problem says. SDKs repeat a request only after 500, 502, 503 and 504: so an
     overload, a full queue and an unknown outcome are all 503."""
     if problem.kind == "unknown-queue":
         return unknown_queue()
     if problem.kind in ("unknown-topic", "unknown-subscription"):
-        return unknown(problem.kind.partition("-")[2])
+        return not_found(problem.kind.partition("-")[2])
     if problem.kind == "internal":
         return SqsError("InternalFailure", problem.detail)
-    if problem.kind == "conflict" and problem.fields.get("reason") in _OF_CONFLICTS:
-        return SqsError(_OF_CONFLICTS[problem.fields["reason"]], problem.detail)
-    return SqsError(_OF_PROBLEMS.get(problem.kind, "ServiceUnavailable"), problem.detail)
+    if problem.kind == "conflict" and problem.fields.get("reason") in _CONFLICT_ERRORS:
+        return SqsError(_CONFLICT_ERRORS[problem.fields["reason"]], problem.detail)
+    return SqsError(_PROBLEM_ERRORS.get(problem.kind, "ServiceUnavailable"), problem.detail)
 
 
-def code_in_topics(error: SqsError, operation: str) -> str:
+def sns_code(error: SqsError, operation: str) -> str:
     """Return the code of SNS for an error of this operation."""
     if error.name == "InvalidParameterValueException" and operation.startswith("Publish"):
         return "ParameterValueInvalid"
-    return _OF_TOPICS.get(error.name, error.code.removeprefix(_PREFIX))
+    return _SNS_CODES.get(error.name, error.code.removeprefix(_CODE_PREFIX))
 
 
 def invalid(parameter: str, value: object, reason: str) -> SqsError:
@@ -124,7 +124,7 @@ def invalid_parameter(detail: str) -> SqsError:
     return SqsError("InvalidParameterException", f"Invalid parameter: {detail}")
 
 
-def unknown(kind: str) -> SqsError:
+def not_found(kind: str) -> SqsError:
     """Return the error of SNS for a missing topic or subscription."""
     return SqsError("NotFoundException", f"{kind.capitalize()} does not exist")
 

@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftq.api.request.audit import Does
-from raftq.api.sqs.asked import Asked
+from raftq.api.request.audit import RouteActivity
+from raftq.api.sqs.request import SqsRequest
 
 
 class Operation(NamedTuple):
-    takes: type[msgspec.Struct]
-    handler: Callable[[Asked, Any], Awaitable[msgspec.Struct | None]]
+    input_type: type[msgspec.Struct]
+    handler: Callable[[SqsRequest, Any], Awaitable[msgspec.Struct | None]]
     #: It changes queues or topics, and goes into the audit log.
-    does: Does | None = None
+    audit: RouteActivity | None = None

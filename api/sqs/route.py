@@ -9,51 +9,51 @@ from typing import Final
 
 from aiohttp import hdrs
 
-from raftq.api.http.answer_schemas import AwsKeys
-from raftq.api.http.answers import Answer
-from raftq.api.http.formats import FORM
+from raftq.api.http.content_types import FORM
+from raftq.api.http.fast_parser import Request
 from raftq.api.http.problems import Problem
-from raftq.api.http.whole import Request
-from raftq.api.request.call import Call
-from raftq.api.request.routing import Need, Route
+from raftq.api.http.response_schemas import AwsKeys
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
+from raftq.api.request.routing import Permission, Route
 from raftq.api.sqs import signature
-from raftq.api.sqs.asked import TARGET
+from raftq.api.sqs.request import TARGET_HEADER
 
 
-async def read_aws(call: Call) -> Answer:
+async def read_aws(ctx: RequestContext) -> Response:
     """GET /v1/token/aws: Read the keys with which AWS clients sign requests as this token."""
-    key = call.node.aws_key
-    if call.token is None:
+    key = ctx.node.aws_key
+    if ctx.token is None:
         raise Problem("conflict", "This node requires no token: AWS clients may use any keys.", reason="tokens")
     if key is None:
         detail = "The cluster has no secret to make keys from: give all nodes a peer_secret_file."
         raise Problem("conflict", detail, reason="secret")
-    return call.answer(AwsKeys(call.token.id, signature.secret_key(key, call.token)))
+    return ctx.respond(AwsKeys(ctx.token.id, signature.secret_key(key, ctx.token)))
 
 
-def is_asked(request: Request, native: Container[str]) -> bool:
+def is_aws_request(request: Request, native_segments: Container[str]) -> bool:
     """Return whether an AWS client sends the request.
 
     native: first segments of paths that are not accounts."""
     headers = request.headers
-    if TARGET in headers:
+    if TARGET_HEADER in headers:
         return True
     path, _, query = request.raw_path.partition("?")
     first, _, name = path[1:].partition("/")
-    if (first and first in native) or "/" in name:
+    if (first and first in native_segments) or "/" in name:
         return False
     if request.method == "POST":
         return headers.get(hdrs.CONTENT_TYPE, "").startswith(FORM) or "Action=" in query
-    is_known = "Action=" in query or "X-Amz-Signature=" in query
-    return request.method == "GET" and (bool(name) or not first) and is_known
+    has_aws_query = "Action=" in query or "X-Amz-Signature=" in query
+    return request.method == "GET" and (bool(name) or not first) and has_aws_query
 
 
-def _answer(call: Call) -> Awaitable[Answer]:
+def _handle_first_request(ctx: RequestContext) -> Awaitable[Response]:
     """Answer the first request. Later ones go to the endpoint at once."""
-    from raftq.api.sqs.endpoint import answer
+    from raftq.api.sqs.endpoint import handle
 
-    ROUTE.handler = answer
-    return answer(call)
+    ROUTE.handler = handle
+    return handle(ctx)
 
 
-ROUTE: Final = Route("POST", "/", _answer, Need.SIGNATURE, None, {}, proxied=True, large=True)
+ROUTE: Final = Route("POST", "/", _handle_first_request, Permission.SIGNATURE, None, {}, proxied=True, large_body=True)

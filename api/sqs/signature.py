@@ -21,23 +21,23 @@ from aiohttp import hdrs
 from msgspec import Struct
 
 from raftq.api.request import grants
-from raftq.api.request.call import Call
+from raftq.api.request.context import RequestContext
 from raftq.api.sqs.errors import SqsError
 from raftq.queues.features.tokens import TokenRecord
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 #: An Authorization header, up to the signature.
 _AUTHORIZATION: Final = re.compile(ALGORITHM + r"\s+Credential=([^,\s]+),\s*SignedHeaders=([^,\s]+),\s*Signature=")
-_DIGITS: Final = 64
-_SIGNATURE: Final = re.compile(f"[0-9a-f]{{{_DIGITS}}}")
+_SIGNATURE_DIGITS: Final = 64
+_SIGNATURE: Final = re.compile(f"[0-9a-f]{{{_SIGNATURE_DIGITS}}}")
 _SCOPE: Final = re.compile(r"([^/]+)/([0-9]{8})/([^/]+)/([^/]+)/aws4_request")
-_TIME: Final = "%Y%m%dT%H%M%SZ"
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _SKEW_SECONDS: Final = 15 * 60
 #: Longest time for which AWS takes a presigned URL.
 _EXPIRES_MAX: Final = 7 * 24 * 3600
 
 
-class Scope(NamedTuple):
+class CredentialScope(NamedTuple):
     """A client signs with the same scope for a day."""
 
     key_id: str
@@ -49,7 +49,7 @@ class Scope(NamedTuple):
 class Signature(Struct):
     """Signature of a request, with the names and times that it covers."""
 
-    scope: Scope
+    scope: CredentialScope
     #: Time of the request, in the format of `X-Amz-Date`.
     time: str
     headers: str
@@ -65,117 +65,124 @@ def secret_key(cluster_key: bytes, token: TokenRecord) -> str:
     return urlsafe_b64encode(digest).decode().rstrip("=")
 
 
-def parse(call: Call) -> Signature | None:
+def parse(ctx: RequestContext) -> Signature | None:
     """Return None for a request without a signature. Raises SqsError."""
-    headers = call.request.headers
-    query = parse_qsl(call.target.partition("?")[2], keep_blank_values=True) if "?" in call.target else []
-    given = dict(query)
-    if "X-Amz-Signature" in given:
+    headers = ctx.request.headers
+    query = parse_qsl(ctx.target.partition("?")[2], keep_blank_values=True) if "?" in ctx.target else []
+    parameters = dict(query)
+    if "X-Amz-Signature" in parameters:
         credential, signed, signature = (
-            given.get(f"X-Amz-{name}", "") for name in ("Credential", "SignedHeaders", "Signature")
+            parameters.get(f"X-Amz-{name}", "") for name in ("Credential", "SignedHeaders", "Signature")
         )
-        time, expires = given.get("X-Amz-Date", ""), given.get("X-Amz-Expires", "")
+        time, expires = parameters.get("X-Amz-Date", ""), parameters.get("X-Amz-Expires", "")
         if not (expires.isascii() and expires.isdecimal() and 0 < int(expires[:9]) <= _EXPIRES_MAX):
             raise _incomplete("X-Amz-Expires")
         expires_seconds = int(expires)
         query = [pair for pair in query if pair[0] != "X-Amz-Signature"]
     elif (text := headers.get(hdrs.AUTHORIZATION, "")).startswith("AWS"):
         text = text.strip()
-        signature = text[-_DIGITS:]
-        named = _named(text[:-_DIGITS])
-        if named is None or not _SIGNATURE.fullmatch(signature):
+        signature = text[-_SIGNATURE_DIGITS:]
+        parsed = _parse_authorization(text[:-_SIGNATURE_DIGITS])
+        if parsed is None or not _SIGNATURE.fullmatch(signature):
             raise _incomplete("Authorization")
-        credential, signed = named
+        credential, signed = parsed
         time, expires_seconds = headers.get("X-Amz-Date", ""), _SKEW_SECONDS
     else:
         return None
-    scope = _scope(credential)
+    scope = _parse_scope(credential)
     if scope is None or scope.date != time[:8]:
         raise _incomplete("Credential")
     return Signature(scope, time, signed, signature, query, expires_seconds)
 
 
 @lru_cache(256)  # a client repeats it for a day
-def _named(text: str) -> tuple[str, str] | None:
+def _parse_authorization(text: str) -> tuple[str, str] | None:
     """Return the credential and the signed headers that an Authorization header names before the signature."""
-    found = _AUTHORIZATION.fullmatch(text)
-    return None if found is None else (found[1], found[2])
+    match = _AUTHORIZATION.fullmatch(text)
+    return None if match is None else (match[1], match[2])
 
 
 @lru_cache(256)
-def _scope(credential: str) -> Scope | None:
-    found = _SCOPE.fullmatch(credential)
-    return None if found is None else Scope(*found.groups())
+def _parse_scope(credential: str) -> CredentialScope | None:
+    match = _SCOPE.fullmatch(credential)
+    return None if match is None else CredentialScope(*match.groups())
 
 
 def _incomplete(name: str) -> SqsError:
     return SqsError("IncompleteSignatureException", f"{name} is missing or malformed in the signature of the request.")
 
 
-async def identify(call: Call, given: Signature | None) -> TokenRecord:
+async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRecord:
     """Return the token that the request claims to be signed with. Raises SqsError."""
-    if given is None:
+    if signature is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign the request: `raftq tokens aws` prints the keys.")
-    if call.node.aws_key is None:
+    if ctx.node.aws_key is None:
         detail = "This cluster has no secret, and cannot check signatures: give all nodes a peer_secret_file."
         raise SqsError("InvalidClientTokenId", detail)
-    _check_time(call, given)
-    replica = call.node.replica
-    token = replica.stale().token(given.scope.key_id)
-    if token is None and not call.node.leads():
-        token = (await replica.read()).token(given.scope.key_id)  # it may be so new that this node did not know it yet
-    if token is None or grants.has_expired(call.node, token):
+    _check_time(ctx, signature)
+    replica = ctx.node.replica
+    token = replica.stale().token(signature.scope.key_id)
+    if token is None and not ctx.node.leads():
+        token = (await replica.read()).token(
+            signature.scope.key_id
+        )  # it may be so new that this node did not know it yet
+    if token is None or grants.has_expired(ctx.node, token):
         raise SqsError("InvalidClientTokenId", "The access key id is not that of a valid token.")
     return token
 
 
-def _check_time(call: Call, given: Signature) -> None:
+def _check_time(ctx: RequestContext, signature: Signature) -> None:
     try:
-        signed = datetime.strptime(given.time, _TIME).replace(tzinfo=UTC).timestamp()
+        signed = datetime.strptime(signature.time, _TIME_FORMAT).replace(tzinfo=UTC).timestamp()
     except ValueError:
         raise _incomplete("X-Amz-Date") from None
-    replica = call.node.replica
+    replica = ctx.node.replica
     age = (replica.wall_ms() - replica.ahead_ms()) / 1000 - signed
-    if not -_SKEW_SECONDS <= age <= given.expires_seconds:
+    if not -_SKEW_SECONDS <= age <= signature.expires_seconds:
         reason = "expired" if age > 0 else "not yet current"
-        detail = f"Signature {reason}: {given.time} is too far from the time of this node. Check the client's clock."
+        detail = (
+            f"Signature {reason}: {signature.time} is too far from the time of this node. Check the client's clock."
+        )
         raise SqsError("InvalidSignatureException", detail)
 
 
-def verify(call: Call, given: Signature, token: TokenRecord, body: bytes) -> None:
+def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: bytes) -> None:
     """Raises SqsError for a wrong signature."""
-    headers = call.request.headers
-    named = given.headers.split(";")
-    if "host" not in named:
+    headers = ctx.request.headers
+    header_names = signature.headers.split(";")
+    if "host" not in header_names:
         raise _incomplete("host")
     hashed = sha256(body).hexdigest()
     if headers.get("X-Amz-Content-Sha256", hashed) != hashed:
         raise SqsError("InvalidSignatureException", "X-Amz-Content-Sha256 is not the SHA-256 of the body.")
     lines = [
-        call.request.method,
-        quote(call.target.partition("?")[0], safe="/~"),
+        ctx.request.method,
+        quote(ctx.target.partition("?")[0], safe="/~"),
         # Sort by name, then by value. Joined pairs would put `AttributeName.10=` before `AttributeName.1=`.
-        "&".join("=".join(pair) for pair in sorted((_quoted(name), _quoted(value)) for name, value in given.query)),
-        *[f"{name}:{_joined(headers.getall(name, []))}" for name in named],
+        "&".join(
+            "=".join(pair)
+            for pair in sorted((_percent_encode(name), _percent_encode(value)) for name, value in signature.query)
+        ),
+        *[f"{name}:{_canonical_header_value(headers.getall(name, []))}" for name in header_names],
         "",
-        given.headers,
+        signature.headers,
         hashed,
     ]
-    _, date, region, service = given.scope
+    _, date, region, service = signature.scope
     scope = f"{date}/{region}/{service}/aws4_request"
-    text = "\n".join([ALGORITHM, given.time, scope, sha256("\n".join(lines).encode()).hexdigest()])
-    assert call.node.aws_key is not None
-    key = _signing_key(secret_key(call.node.aws_key, token), date, region, service)
-    if not hmac.compare_digest(hmac.digest(key, text.encode(), "sha256").hex(), given.signature):
+    text = "\n".join([ALGORITHM, signature.time, scope, sha256("\n".join(lines).encode()).hexdigest()])
+    assert ctx.node.aws_key is not None
+    key = _signing_key(secret_key(ctx.node.aws_key, token), date, region, service)
+    if not hmac.compare_digest(hmac.digest(key, text.encode(), "sha256").hex(), signature.signature):
         detail = "The request signature we calculated does not match the signature you provided. Check your secret key."
         raise SqsError("InvalidSignatureException", detail)
 
 
-def _quoted(text: str) -> str:
+def _percent_encode(text: str) -> str:
     return quote(text, safe="-_.~")
 
 
-def _joined(values: Iterable[str]) -> str:
+def _canonical_header_value(values: Iterable[str]) -> str:
     return ",".join(" ".join(value.split()) for value in values)
 
 

@@ -10,7 +10,7 @@ from msgspec import Struct
 _MINUTE_MS = 60_000
 _MINUTES = 60
 #: Programs that are remembered, counted once for each queue.
-_REMEMBERED_MAX = 2_000
+_TRACKED_MAX = 2_000
 
 
 class Producer(Struct, frozen=True, array_like=True, gc=False):
@@ -22,17 +22,17 @@ class Producer(Struct, frozen=True, array_like=True, gc=False):
     token: str | None
 
 
-class Producers:
+class ProducerTracker:
     def __init__(self) -> None:
         #: Producer -> minute -> messages. Both are in the order in which they were counted last.
         self._sent: OrderedDict[Producer, dict[int, int]] = OrderedDict()
 
-    def sent(self, producer: Producer, messages: int, wall_ms: int) -> None:
+    def record(self, producer: Producer, messages: int, wall_ms: int) -> None:
         """A majority has these messages at `wall_ms`."""
         minutes, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
         if minutes is None:
             minutes = self._sent[producer] = {}
-            if len(self._sent) > _REMEMBERED_MAX:
+            if len(self._sent) > _TRACKED_MAX:
                 self._sent.popitem(last=False)
         else:
             self._sent.move_to_end(producer)

@@ -15,13 +15,13 @@ from aiohttp import WSMsgType
 from msgspec import Meta
 
 from raftq import encoding
-from raftq.api.http import explanations, long_lists
-from raftq.api.http.answers import JSON, MSGPACK
+from raftq.api.http import decode_errors, list_length_check
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import AckGiven, EnqueueGiven, LeaseGiven, ReportGiven
-from raftq.api.routes.messages.given_values import STEP_BYTES
-from raftq.api.state.pace import Steps
-from raftq.requests import LeaseSeconds, NackGiven, RejectGiven, ReleaseGiven
+from raftq.api.http.request_schemas import AckRequest, EnqueueRequest, ExtendWithProgressRequest, LeaseRequest
+from raftq.api.http.responses import JSON, MSGPACK
+from raftq.api.routes.messages.value_conversion import STEP_BYTES
+from raftq.api.state.loop_throttle import Steps
+from raftq.requests import LeaseSeconds, NackRequest, RejectRequest, ReleaseRequest
 
 ID_CHARACTERS_MAX = 128
 #: Chosen by the client, echoed with the answer.
@@ -31,37 +31,39 @@ CREDIT_MAX = 10_000
 Credit = Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
 
 
-class Enqueue(EnqueueGiven, tag_field="op", tag="enqueue", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Enqueue(EnqueueRequest, tag_field="op", tag="enqueue", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Lease(LeaseGiven, tag_field="op", tag="lease", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Lease(LeaseRequest, tag_field="op", tag="lease", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Ack(AckGiven, tag_field="op", tag="ack", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Ack(AckRequest, tag_field="op", tag="ack", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Nack(NackGiven, tag_field="op", tag="nack", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Nack(NackRequest, tag_field="op", tag="nack", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Release(ReleaseGiven, tag_field="op", tag="release", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Release(ReleaseRequest, tag_field="op", tag="release", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Reject(RejectGiven, tag_field="op", tag="reject", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Reject(RejectRequest, tag_field="op", tag="reject", kw_only=True, forbid_unknown_fields=True, gc=False):
     id: Id
     queue: str
 
 
-class Extend(ReportGiven, tag_field="op", tag="extend", kw_only=True, forbid_unknown_fields=True, gc=False):
+class Extend(
+    ExtendWithProgressRequest, tag_field="op", tag="extend", kw_only=True, forbid_unknown_fields=True, gc=False
+):
     id: Id
     queue: str
 
@@ -90,14 +92,14 @@ Settlement = Ack | Nack | Release | Reject | Extend
 Operation = Enqueue | Lease | Ack | Nack | Release | Reject | Extend | Subscribe | AddCredit | Unsubscribe
 
 
-class Bad(msgspec.Struct, gc=False):
+class InvalidOperation(msgspec.Struct, gc=False):
     """An operation that could not be decoded. `id` is None when it could not be decoded either."""
 
     id: int | str | None
     problem: Problem
 
 
-class _Named(msgspec.Struct, gc=False):
+class _IdOnly(msgspec.Struct, gc=False):
     id: Id
 
 
@@ -107,67 +109,67 @@ EXPLAINED_MAX = 100
 INVALID_MAX = 1024
 
 
-class Format:
+class FrameFormat:
     """One of the two encodings. Every frame to the client is a list of items."""
 
     content_type: str
     frame_type: WSMsgType
     _decoder: Any
-    _one: Any
-    _raw: Any
-    _named: Any
+    _single_decoder: Any
+    _raw_decoder: Any
+    _id_decoder: Any
 
-    def decode(self, data: bytes) -> Steps[Sequence[Operation | Bad]]:
+    def decode(self, data: bytes) -> Steps[Sequence[Operation | InvalidOperation]]:
         """Return the operations of a frame. Raises Problem 400 when the frame is not valid JSON or msgpack, or has more
         than INVALID_MAX invalid operations."""
         try:
             if len(data) <= STEP_BYTES:
                 with suppress(msgspec.ValidationError):
-                    found = self._decoder.decode(data)
-                    return found if type(found) is list else [found]
+                    operations = self._decoder.decode(data)
+                    return operations if type(operations) is list else [operations]
             return (yield from self._decode_each(data))
         except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
             raise self._problem(error, data) from error
 
-    def _decode_each(self, data: bytes) -> Steps[list[Operation | Bad]]:
-        found: list[Operation | Bad] = []
-        bad = size = 0
-        for one in self._split(data):
-            size += len(one)
+    def _decode_each(self, data: bytes) -> Steps[list[Operation | InvalidOperation]]:
+        operations: list[Operation | InvalidOperation] = []
+        invalid = size = 0
+        for raw in self._split(data):
+            size += len(raw)
             if size > STEP_BYTES:
                 yield
-                size = len(one)
-            found.append(self._decode_one(one, explain=bad < EXPLAINED_MAX))
-            bad += type(found[-1]) is Bad
-            if bad > INVALID_MAX:
+                size = len(raw)
+            operations.append(self._decode_one(raw, explain=invalid < EXPLAINED_MAX))
+            invalid += type(operations[-1]) is InvalidOperation
+            if invalid > INVALID_MAX:
                 raise Problem("malformed", f"More than {INVALID_MAX:,} operations are invalid: none was done.")
-        return found
+        return operations
 
     def _split(self, data: bytes) -> Sequence[bytes | msgspec.Raw]:
         try:
-            found: list[msgspec.Raw] = self._raw.decode(data)
+            operations: list[msgspec.Raw] = self._raw_decoder.decode(data)
         except msgspec.ValidationError:
             return [data]
-        return found
+        return operations
 
-    def _decode_one(self, data: bytes | msgspec.Raw, *, explain: bool) -> Operation | Bad:
+    def _decode_one(self, data: bytes | msgspec.Raw, *, explain: bool) -> Operation | InvalidOperation:
         try:
-            if len(data) > long_lists.UNCHECKED_BYTES:
-                long_lists.check(data, self.content_type)
-            operation: Operation = self._one.decode(data)
+            if len(data) > list_length_check.UNCHECKED_BYTES:
+                list_length_check.check(data, self.content_type)
+            operation: Operation = self._single_decoder.decode(data)
         except Problem as too_large:
-            return Bad(self._id_of(data), too_large)
+            return InvalidOperation(self._id_of(data), too_large)
         except (msgspec.ValidationError, RecursionError) as error:  # `decode` catches invalid msgpack.
             problem = self._problem(error, data) if explain else Problem("invalid", str(error))
-            return Bad(self._id_of(data), problem)
+            return InvalidOperation(self._id_of(data), problem)
         return operation
 
     def _problem(self, error: Exception, data: bytes | msgspec.Raw) -> Problem:
-        return explanations.undecodable(error, bytes(data) if self.content_type is JSON else None, Operation)
+        return decode_errors.decode_problem(error, bytes(data) if self.content_type is JSON else None, Operation)
 
     def _id_of(self, data: bytes | msgspec.Raw) -> int | str | None:
         try:
-            named: _Named = self._named.decode(data)
+            named: _IdOnly = self._id_decoder.decode(data)
         except (msgspec.ValidationError, RecursionError):
             return None
         return named.id
@@ -178,27 +180,27 @@ class Format:
     def frame(self, items: list[bytes]) -> bytes:
         raise NotImplementedError
 
-    def item(self, name: int | str | None, kind: bytes, body: bytes) -> bytes:
+    def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
         """Encode an item. `kind` is answer, problem, push or ended. `body` is encoded already."""
         raise NotImplementedError
 
-    def enqueued(self, name: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
+    def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
         """Encode the answer to the enqueue of one message."""
         raise NotImplementedError
 
-    def problem(self, name: int | str | None, problem: Problem) -> bytes:
-        return self.item(name, b"problem", self.encode(problem.document()))
+    def problem(self, operation_id: int | str | None, problem: Problem) -> bytes:
+        return self.item(operation_id, b"problem", self.encode(problem.document()))
 
 
-class Json(Format):
+class JsonFormat(FrameFormat):
     content_type = JSON
     frame_type = WSMsgType.TEXT
     _decoder = msgspec.json.Decoder(Operation | list[Operation])
-    _one = msgspec.json.Decoder(Operation)
-    _raw = msgspec.json.Decoder(list[msgspec.Raw])
-    _named = msgspec.json.Decoder(_Named)
+    _single_decoder = msgspec.json.Decoder(Operation)
+    _raw_decoder = msgspec.json.Decoder(list[msgspec.Raw])
+    _id_decoder = msgspec.json.Decoder(_IdOnly)
 
-    def decode(self, data: bytes) -> Steps[Sequence[Operation | Bad]]:
+    def decode(self, data: bytes) -> Steps[Sequence[Operation | InvalidOperation]]:
         # msgspec does not check that the parts which it keeps raw are UTF-8.
         if not data.isascii():
             try:
@@ -213,25 +215,25 @@ class Json(Format):
     def frame(self, items: list[bytes]) -> bytes:
         return b"[%b]" % b",".join(items)
 
-    def item(self, name: int | str | None, kind: bytes, body: bytes) -> bytes:
-        return b'{"id":%b,"%b":%b}' % (msgspec.json.encode(name), kind, body)
+    def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
+        return b'{"id":%b,"%b":%b}' % (msgspec.json.encode(operation_id), kind, body)
 
-    def enqueued(self, name: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
+    def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
         return b'{"id":%b,"answer":{"messages":[{"id":"%b","duplicate":%b}],"index":%d}}' % (
-            b"%d" % name if type(name) is int else msgspec.json.encode(name),
+            b"%d" % operation_id if type(operation_id) is int else msgspec.json.encode(operation_id),
             message_id,
             b"true" if duplicate else b"false",
             index,
         )
 
 
-class Msgpack(Format):
+class MsgpackFormat(FrameFormat):
     content_type = MSGPACK
     frame_type = WSMsgType.BINARY
     _decoder = msgspec.msgpack.Decoder(Operation | list[Operation])
-    _one = msgspec.msgpack.Decoder(Operation)
-    _raw = msgspec.msgpack.Decoder(list[msgspec.Raw])
-    _named = msgspec.msgpack.Decoder(_Named)
+    _single_decoder = msgspec.msgpack.Decoder(Operation)
+    _raw_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
+    _id_decoder = msgspec.msgpack.Decoder(_IdOnly)
 
     def encode(self, value: Any) -> bytes:
         return encoding.as_msgpack(value)
@@ -240,13 +242,13 @@ class Msgpack(Format):
         head = b"\xdd" + len(items).to_bytes(4, "big")
         return head + b"".join(items)
 
-    def item(self, name: int | str | None, kind: bytes, body: bytes) -> bytes:
+    def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
         # The head of `kind` has room for a text of 31 bytes.
-        return b"\x82\xa2id%b%c%b%b" % (_encode(name), 0xA0 | len(kind), kind, body)
+        return b"\x82\xa2id%b%c%b%b" % (_encode(operation_id), 0xA0 | len(kind), kind, body)
 
-    def enqueued(self, name: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
+    def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
         return b"\x82\xa2id%b\xa6answer\x82\xa8messages\x91\x82\xa2id\xd9%c%b\xa9duplicate%b\xa5index%b" % (
-            _encode(name),
+            _encode(operation_id),
             len(message_id),
             message_id,
             b"\xc3" if duplicate else b"\xc2",
@@ -255,4 +257,4 @@ class Msgpack(Format):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-FORMATS: dict[str, Format] = {"raftq.v1.json": Json(), "raftq.v1.msgpack": Msgpack()}
+FORMATS: dict[str, FrameFormat] = {"raftq.v1.json": JsonFormat(), "raftq.v1.msgpack": MsgpackFormat()}

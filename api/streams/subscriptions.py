@@ -9,15 +9,15 @@ from __future__ import annotations
 
 import asyncio
 
-from raftq.api.http import names, problems
+from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import milliseconds
-from raftq.api.request.reads import newest, queue_of
+from raftq.api.http.request_schemas import milliseconds
+from raftq.api.request.reads import linearizable_view, require_queue
 from raftq.api.routes.messages import leases
-from raftq.api.state.pace import wake
+from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import CREDIT_MAX, AddCredit, Extend, Settlement, Subscribe, Unsubscribe
-from raftq.api.streams.stream_call import StreamCall
-from raftq.api.streams.stream_socket import StreamSocket
+from raftq.api.streams.operation_context import OperationContext
+from raftq.api.streams.stream_writer import StreamWriter
 from raftq.queues import commands
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded
 
@@ -31,89 +31,89 @@ PUSHED_MAX = CREDIT_MAX
 
 
 class Subscription:
-    __slots__ = ("call", "credit", "id", "more", "rest", "task")
+    __slots__ = ("backoff_over", "credit", "credit_added", "ctx", "id", "task")
 
-    def __init__(self, call: StreamCall, name: int | str, credit: int) -> None:
-        self.call, self.id, self.credit = call, name, credit
+    def __init__(self, ctx: OperationContext, subscription_id: int | str, credit: int) -> None:
+        self.ctx, self.id, self.credit = ctx, subscription_id, credit
         #: Completed when credit comes.
-        self.more: asyncio.Future[None] | None = None
+        self.credit_added: asyncio.Future[None] | None = None
         #: Completed when the next lease may begin.
-        self.rest: asyncio.Future[None] | None = None
+        self.backoff_over: asyncio.Future[None] | None = None
         self.task: asyncio.Task[None] | None = None
 
     def add(self, credit: int) -> None:
         self.credit = min(self.credit + credit, CREDIT_MAX)
-        wake(self.more)
+        wake(self.credit_added)
 
     def end(self) -> None:
         """Stop waiting for credit or for the next lease: the subscription or its stream ends."""
-        wake(self.more)
-        wake(self.rest)
+        wake(self.credit_added)
+        wake(self.backoff_over)
 
     async def wait_for_credit(self) -> None:
-        self.more = asyncio.get_running_loop().create_future()
-        await self.more
+        self.credit_added = asyncio.get_running_loop().create_future()
+        await self.credit_added
 
     async def wait(self, seconds: float) -> None:
         """Return after `seconds`, or when the subscription ends."""
-        if self.call.gone:
+        if self.ctx.disconnected:
             return
         loop = asyncio.get_running_loop()
-        self.rest = loop.create_future()
-        timer = loop.call_later(seconds, wake, self.rest)
+        self.backoff_over = loop.create_future()
+        timer = loop.call_later(seconds, wake, self.backoff_over)
         try:
-            await self.rest
+            await self.backoff_over
         finally:
             timer.cancel()
 
 
 class Subscriptions:
-    def __init__(self, stream: StreamSocket) -> None:
+    def __init__(self, stream: StreamWriter) -> None:
         self._stream = stream
         self._all: dict[int | str, Subscription] = {}
         #: Receipt -> the subscription that pushed it, the oldest first.
         self._pushed: dict[str, Subscription] = {}
 
-    async def subscribe(self, given: Subscribe) -> dict[str, int]:
+    async def subscribe(self, payload: Subscribe) -> dict[str, int]:
         """Raises Problem and ReplicaError."""
-        call = StreamCall(self._stream, given, "consume")
-        queue = call.queue
-        if given.id in self._all:
+        ctx = OperationContext(self._stream, payload, "consume")
+        queue = ctx.queue
+        if payload.id in self._all:
             raise Problem("conflict", "This connection already has a subscription with this id: choose another id.")
         if len(self._all) >= SUBSCRIPTIONS_MAX:
             raise problems.too_large("id", f"A connection takes at most {SUBSCRIPTIONS_MAX} subscriptions.")
-        subscription = self._all[given.id] = Subscription(call, given.id, given.credit)
+        subscription = self._all[payload.id] = Subscription(ctx, payload.id, payload.credit)
         try:
-            queue_of(await newest(call), queue)
+            require_queue(await linearizable_view(ctx), queue)
         except BaseException:
-            del self._all[given.id]
+            del self._all[payload.id]
             raise
         subscription.task = asyncio.ensure_future(self._push_repeatedly(subscription))
         return {"credit": subscription.credit}
 
-    def add_credit(self, given: AddCredit) -> dict[str, int]:
+    def add_credit(self, payload: AddCredit) -> dict[str, int]:
         """Raises Problem 422."""
-        subscription = self._named(given)
-        subscription.add(given.credit)
+        subscription = self._lookup(payload)
+        subscription.add(payload.credit)
         return {"credit": subscription.credit}
 
-    async def unsubscribe(self, given: Unsubscribe) -> dict[str, int]:
+    async def unsubscribe(self, payload: Unsubscribe) -> dict[str, int]:
         """When this returns, nothing more is pushed. Raises Problem 422."""
-        subscription = self._named(given)
-        subscription.call.unsubscribed = True
+        subscription = self._lookup(payload)
+        subscription.ctx.unsubscribed = True
         subscription.end()
-        self._stream.stop_waiting(subscription.call)
+        self._stream.stop_waiting(subscription.ctx)
         if subscription.task is not None:
             await asyncio.wait([subscription.task])
         return {}
 
-    def _named(self, given: AddCredit | Unsubscribe) -> Subscription:
-        subscription = self._all.get(given.subscription)
+    def _lookup(self, payload: AddCredit | Unsubscribe) -> Subscription:
+        subscription = self._all.get(payload.subscription)
         if subscription is None:
             raise problems.invalid("subscription", "this connection has no subscription with this id, or it has ended")
         return subscription
 
-    def settled(self, settlement: Settlement) -> None:
+    def on_settled(self, settlement: Settlement) -> None:
         """Return the credit of the messages that this settlement answered for."""
         if not self._pushed or type(settlement) is Extend:
             return
@@ -129,16 +129,16 @@ class Subscriptions:
 
     async def _push_repeatedly(self, subscription: Subscription) -> None:
         """Lease and push while there is credit, until the subscription ends."""
-        stream, call = self._stream, subscription.call
+        stream, ctx = self._stream, subscription.ctx
         try:
-            while not call.gone:
+            while not ctx.disconnected:
                 if not subscription.credit:
                     await subscription.wait_for_credit()
                     continue
                 try:
                     await self._lease_and_push(subscription)
                 except (NotLeader, Overloaded, OutcomeUnknown) as error:  # if another node leads, the stream ends
-                    await subscription.wait(problems.of_replica(error).retry_after or 1)
+                    await subscription.wait(problems.from_replica_error(error).retry_after or 1)
                 except Problem as refusal:
                     if refusal.kind != "overloaded":
                         raise
@@ -146,38 +146,40 @@ class Subscriptions:
         except ConnectionError:
             pass  # The subscription or its stream has ended.
         except Exception as error:
-            problem = stream.problem_of(error)
+            problem = stream.to_problem(error)
             stream.send([stream.format.item(subscription.id, b"ended", stream.format.encode(problem.document()))])
         finally:
             self._all.pop(subscription.id, None)
             if not stream.ending:
-                self._pushed = {receipt: one for receipt, one in self._pushed.items() if one is not subscription}
+                self._pushed = {receipt: item for receipt, item in self._pushed.items() if item is not subscription}
 
     async def _lease_and_push(self, subscription: Subscription) -> None:
         """Raises Problem, ReplicaError, and ConnectionError when the subscription has ended."""
-        call = subscription.call
-        count = min(subscription.credit, call.node.limits.lease_messages)
-        lease_ms = None if call.given.lease_seconds is None else milliseconds(call.given.lease_seconds)
-        command = commands.LeaseBy(call.queue, count, lease_ms, max_bytes=PUSH_BYTES_MAX, worker=call.worker)
+        ctx = subscription.ctx
+        count = min(subscription.credit, ctx.node.limits.lease_messages)
+        lease_ms = None if ctx.operation.lease_seconds is None else milliseconds(ctx.operation.lease_seconds)
+        command = commands.LeaseBy(ctx.queue, count, lease_ms, max_bytes=PUSH_BYTES_MAX, worker=ctx.worker)
         try:
-            committed = await leases.take(call, command, WAIT_SECONDS)
+            committed = await leases.acquire(ctx, command, WAIT_SECONDS)
         finally:
-            call.let_go()  # `deliver` counts the push from here on
+            ctx.release_held_bytes()  # `deliver` counts the push from here on
         if committed is not None and committed.details:
             await self._push(subscription, command, committed)
 
     async def _push(self, subscription: Subscription, command: commands.WorkerLease, committed: Committed) -> None:
         """Release the messages, and raise ConnectionResetError, when the socket does not take them."""
-        call, reply, stream = subscription.call, committed.reply, self._stream
-        receipts = [names.receipt(reply, slot) for slot, one in enumerate(committed.details or ()) if one is not None]
+        ctx, reply, stream = subscription.ctx, committed.reply, self._stream
+        receipts = [
+            identifiers.receipt(reply, slot) for slot, item in enumerate(committed.details or ()) if item is not None
+        ]
         subscription.credit -= len(receipts)
         self._pushed.update(dict.fromkeys(receipts, subscription))
         while len(self._pushed) > PUSHED_MAX * len(self._all):
             del self._pushed[next(iter(self._pushed))]
-        item = stream.format.item(subscription.id, b"push", (await leases.leased(call, committed)).body)
+        item = stream.format.item(subscription.id, b"push", (await leases.lease_response(ctx, committed)).body)
         committed.details = None  # else a client that does not read would keep them in memory twice
         try:
             await stream.deliver(item)
         except ConnectionError:
-            leases.give_back(call, command, reply)
+            leases.release_undelivered(ctx, command, reply)
             raise

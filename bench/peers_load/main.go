@@ -1,5 +1,5 @@
 // Command peers_load puts one load on one queue of raftq, RabbitMQ or NATS, and prints what it measured as JSON.
-// raftq.bench.peers starts it.
+// raftq.bench.broker_comparison starts it.
 package main
 
 import (

@@ -17,7 +17,7 @@ from raftq.client.transport import Headers
 #: links: cut links, also in one direction. loss, delay: affect packets. throttle: limits links. clocks: set wall
 #: clocks. disks: fill or hang disks. data: change a stopped node's folder. squeeze: limit CPU and memory. unplug:
 #: remove a node's network. older: start nodes in an older version. clients: cut links to clients.
-Need = (
+Capability = (
     Literal["links", "loss", "delay", "throttle", "clocks", "disks", "data", "squeeze", "unplug", "older", "clients"]
     | Literal["kill", "pause", "stop"]
 )
@@ -25,14 +25,14 @@ Need = (
 #: Stands for all clients in a pair of `Ways`.
 CLIENTS = "clients"
 #: Pairs of source and target.
-Ways = Sequence[tuple[str, str]]
+DirectedLinks = Sequence[tuple[str, str]]
 
 
-class Unable(Exception):
+class Unsupported(Exception):
     """This cluster cannot do that. The message says what to do instead."""
 
 
-class Ended(NamedTuple):
+class NodeExit(NamedTuple):
     """A node that ended by itself or was stopped."""
 
     node: str
@@ -41,7 +41,7 @@ class Ended(NamedTuple):
     last_line: str
 
 
-class Slowness(NamedTuple):
+class LinkDegradation(NamedTuple):
     """Slowness of a link in one direction."""
 
     delay_seconds: float = 0.0
@@ -60,12 +60,12 @@ class Cluster(ABC):
     #: All nodes that were started, members or not.
     nodes: list[str]
     #: Nodes that start in an older version. A node removed from this set starts in this version.
-    older: set[str]
+    old_version_nodes: set[str]
     #: The token and certificates that clients need.
     access = Access(namespace=None, token=None, ca_file=None)
 
     @abstractmethod
-    def lacks(self, need: Need) -> str | None:
+    def why_unsupported(self, capability: Capability) -> str | None:
         """Return why the cluster cannot do that and what to do, or None if it can."""
 
     @abstractmethod
@@ -84,11 +84,11 @@ class Cluster(ABC):
         """Return whether the node has a process, which may be paused."""
 
     @abstractmethod
-    async def ended(self) -> list[Ended]:
+    async def poll_exits(self) -> list[NodeExit]:
         """Return the nodes that ended by themselves since the last call."""
 
     @abstractmethod
-    async def begin(self) -> None:
+    async def set_up(self) -> None:
         """Start all nodes."""
 
     @abstractmethod
@@ -103,7 +103,7 @@ class Cluster(ABC):
         """Send SIGKILL, and return when the node is gone."""
 
     @abstractmethod
-    async def stop(self, node: str) -> Ended | None:
+    async def stop(self, node: str) -> NodeExit | None:
         """Send SIGTERM, and SIGKILL if that does not help. Return None if it was down or another call ended it."""
 
     @abstractmethod
@@ -113,14 +113,14 @@ class Cluster(ABC):
     async def resume(self, node: str) -> None: ...
 
     @abstractmethod
-    async def cut(self, ways: Ways) -> None:
+    async def cut(self, links: DirectedLinks) -> None:
         """Stop all traffic in these directions. Call `reconnect` once for each `cut` to restore it."""
 
     @abstractmethod
-    async def reconnect(self, ways: Ways) -> None: ...
+    async def reconnect(self, links: DirectedLinks) -> None: ...
 
     @abstractmethod
-    async def slow(self, ways: Ways, how: Slowness) -> None: ...
+    async def degrade(self, links: DirectedLinks, degradation: LinkDegradation) -> None: ...
 
     @abstractmethod
     async def heal(self) -> None:
@@ -140,7 +140,7 @@ class Cluster(ABC):
         """Let writes wait, or continue."""
         raise NotImplementedError
 
-    async def squeeze(self, node: str, *, cpus: float | None = None, memory_bytes: int | None = None) -> None:
+    async def limit_resources(self, node: str, *, cpus: float | None = None, memory_bytes: int | None = None) -> None:
         """Limit CPU and memory. None removes the limit."""
         raise NotImplementedError
 
@@ -155,6 +155,6 @@ class Cluster(ABC):
         """Return the folder of a node that is down."""
         raise NotImplementedError
 
-    async def join_anew(self, node: str) -> str:
+    async def start_empty(self, node: str) -> str:
         """Start a node that is down with an empty folder, ready to be added. Return its peer address."""
         raise NotImplementedError

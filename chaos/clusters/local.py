@@ -12,9 +12,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import raftq
-from raftq.chaos.clusters import clocks
-from raftq.chaos.clusters.cluster import Cluster, Ended, Need, Slowness, Unable, Ways
-from raftq.chaos.clusters.links import Door, Links
+from raftq.chaos.clusters import faketime
+from raftq.chaos.clusters.cluster import Capability, Cluster, DirectedLinks, LinkDegradation, NodeExit, Unsupported
+from raftq.chaos.clusters.tcp_proxy import PortProxy, ProxyNetwork
 from raftq.free_ports import free_port
 from raftq.node_process import RAFTQ, last_line, spawn_node
 
@@ -23,17 +23,17 @@ _START_SECONDS = 60.0
 
 
 class _Node:
-    def __init__(self, folder: Path, name: str, links: Links) -> None:
+    def __init__(self, folder: Path, name: str, network: ProxyNetwork) -> None:
         self.name = name
         self.api_port, self.peer_port = free_port(), free_port()
-        self.api = Door(links, name, self.api_port, peers=False)
-        self.peers = Door(links, name, self.peer_port, peers=True)
+        self.api = PortProxy(network, name, self.api_port, peers=False)
+        self.peers = PortProxy(network, name, self.peer_port, peers=True)
         self.data, self.log, self.clock = (folder / f"{name}{end}" for end in ("", ".log", ".clock"))
         self.process: subprocess.Popen[bytes] | None = None
         self.opening: asyncio.Task[None] | None = None
         self.joins = False
         #: Number of calls that are killing or stopping the node.
-        self.ending = 0
+        self.terminating_calls = 0
 
     @property
     def peer_address(self) -> str:
@@ -48,19 +48,19 @@ class LocalCluster(Cluster):
         with. Raises Unable if that installation has no node."""
         if older is not None:
             _check_installation(older)
-        self.links = Links()
-        self._nodes = {name: _Node(folder, name, self.links) for name in (f"n{number + 1}" for number in range(size))}
+        self.network = ProxyNetwork()
+        self._nodes = {name: _Node(folder, name, self.network) for name in (f"n{number + 1}" for number in range(size))}
         self.nodes = list(self._nodes)
-        self.older, self._older = set(self.nodes if older else ()), older
+        self.old_version_nodes, self._older = set(self.nodes if older else ()), older
         self._members = ",".join(f"{node.name}={node.peer_address}" for node in self._nodes.values())
         self._with_clocks = with_clocks
 
-    def lacks(self, need: Need) -> str | None:
-        if need == "clocks":
-            return clocks.lacking()
-        if need in ("disks", "squeeze", "unplug"):
+    def why_unsupported(self, capability: Capability) -> str | None:
+        if capability == "clocks":
+            return faketime.why_unavailable()
+        if capability in ("disks", "squeeze", "unplug"):
             return "processes share this machine's disk, CPU and network: use --cluster docker"
-        if need == "older" and self._older is None:
+        if capability == "older" and self._older is None:
             return "its nodes begin in this version: name the Python of an older installation with --upgrade-from"
         return None
 
@@ -80,36 +80,36 @@ class LocalCluster(Cluster):
         process = self._nodes[node].process
         return process is not None and process.poll() is None
 
-    async def ended(self) -> list[Ended]:
-        looked_at = [node for node in self._nodes.values() if node.process is not None and not node.ending]
-        dead = [node for node in looked_at if node.process is not None and node.process.poll() is not None]
-        return [Ended(node.name, self._reap(node), last_line(node.log)) for node in dead]
+    async def poll_exits(self) -> list[NodeExit]:
+        candidates = [node for node in self._nodes.values() if node.process is not None and not node.terminating_calls]
+        dead = [node for node in candidates if node.process is not None and node.process.poll() is not None]
+        return [NodeExit(node.name, self._reap(node), last_line(node.log)) for node in dead]
 
-    async def begin(self) -> None:
+    async def set_up(self) -> None:
         for name in self.nodes:
             await self.start(name)
 
     async def close(self) -> None:
         for name in self.nodes:
             await self.kill(name)
-        await self.links.close()
+        await self.network.close()
 
     async def start(self, node: str) -> None:
-        each = self._nodes[node]
-        if each.process is not None:
+        state = self._nodes[node]
+        if state.process is not None:
             return
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RAFTQ_")}
         if self._with_clocks:
-            environment |= clocks.environment(each.clock)
-        raftq = (self._older, *RAFTQ[1:]) if self._older and node in self.older else RAFTQ
-        each.process = spawn_node(self._settings(each), each.log, raftq=raftq, env=environment)
-        each.opening = asyncio.create_task(_open(each))
+            environment |= faketime.environment(state.clock)
+        raftq = (self._older, *RAFTQ[1:]) if self._older and node in self.old_version_nodes else RAFTQ
+        state.process = spawn_node(self._settings(state), state.log, raftq=raftq, env=environment)
+        state.opening = asyncio.create_task(_open_proxies(state))
 
     async def kill(self, node: str) -> None:
-        await self._end(node, signal.SIGKILL)
+        await self._terminate(node, signal.SIGKILL)
 
-    async def stop(self, node: str) -> Ended | None:
-        return await self._end(node, signal.SIGTERM)
+    async def stop(self, node: str) -> NodeExit | None:
+        return await self._terminate(node, signal.SIGTERM)
 
     async def pause(self, node: str) -> None:
         self._signal(node, signal.SIGSTOP)
@@ -117,31 +117,31 @@ class LocalCluster(Cluster):
     async def resume(self, node: str) -> None:
         self._signal(node, signal.SIGCONT)
 
-    async def cut(self, ways: Ways) -> None:
-        for way in ways:
-            self.links.ways[way].cut()
+    async def cut(self, links: DirectedLinks) -> None:
+        for link in links:
+            self.network.links[link].cut()
 
-    async def reconnect(self, ways: Ways) -> None:
-        for way in ways:
-            self.links.ways[way].reconnect()
+    async def reconnect(self, links: DirectedLinks) -> None:
+        for link in links:
+            self.network.links[link].reconnect()
 
-    async def slow(self, ways: Ways, how: Slowness) -> None:
-        for way in ways:
-            self.links.ways[way].slowness = how
+    async def degrade(self, links: DirectedLinks, degradation: LinkDegradation) -> None:
+        for link in links:
+            self.network.links[link].degradation = degradation
 
     async def heal(self) -> None:
-        self.links.heal()
+        self.network.heal()
 
     async def set_clock(self, node: str, ahead_seconds: float, speed: float = 1.0) -> None:
-        clocks.write(self._nodes[node].clock, ahead_seconds, speed)
+        faketime.write_clock(self._nodes[node].clock, ahead_seconds, speed)
 
-    async def join_anew(self, node: str) -> str:
-        each = self._nodes[node]
-        assert each.process is None, f"{node} runs"
-        shutil.rmtree(each.data, ignore_errors=True)
-        each.joins = True
+    async def start_empty(self, node: str) -> str:
+        state = self._nodes[node]
+        assert state.process is None, f"{node} runs"
+        shutil.rmtree(state.data, ignore_errors=True)
+        state.joins = True
         await self.start(node)
-        return each.peer_address
+        return state.peer_address
 
     def _settings(self, node: _Node) -> list[str]:
         settings = {
@@ -162,25 +162,25 @@ class LocalCluster(Cluster):
             assert process is not None
             process.send_signal(number)
 
-    async def _end(self, node: str, number: signal.Signals) -> Ended | None:
-        each = self._nodes[node]
-        if (process := each.process) is None:
+    async def _terminate(self, node: str, number: signal.Signals) -> NodeExit | None:
+        state = self._nodes[node]
+        if (process := state.process) is None:
             return None
-        each.ending += 1
+        state.terminating_calls += 1
         self._signal(node, number)
         self._signal(node, signal.SIGCONT)  # one that is paused could not end
         try:
             await asyncio.to_thread(process.wait, _STOP_SECONDS)
         except subprocess.TimeoutExpired:
             process.kill()
-        if each.process is not process:
+        if state.process is not process:
             return None
-        alone = each.ending == 1
-        code = self._reap(each)
-        return Ended(node, code, last_line(each.log)) if alone else None
+        alone = state.terminating_calls == 1
+        code = self._reap(state)
+        return NodeExit(node, code, last_line(state.log)) if alone else None
 
     def _reap(self, node: _Node) -> int:
-        process, node.process, node.ending = node.process, None, 0
+        process, node.process, node.terminating_calls = node.process, None, 0
         assert process is not None
         assert process.stdin is not None
         if node.opening is not None:
@@ -198,25 +198,25 @@ def _check_installation(python: str) -> None:
         imported = "import lmdb, raftq.node; print(raftq.__file__)"
         found = subprocess.run([python, "-P", "-c", imported], capture_output=True, check=True, text=True)
     except (OSError, subprocess.CalledProcessError) as error:
-        said = (getattr(error, "stderr", None) or str(error)).strip().splitlines()
-        raise Unable(
-            f"{python} runs no node of raftq ({said[-1]}): --upgrade-from takes the Python of an installation of "
+        output = (getattr(error, "stderr", None) or str(error)).strip().splitlines()
+        raise Unsupported(
+            f"{python} runs no node of raftq ({output[-1]}): --upgrade-from takes the Python of an installation of "
             "raftq[server]"
         ) from error
     if Path(found.stdout.strip()).samefile(raftq.__file__):
-        raise Unable(f"{python} runs this very version: name that of an older one, and look at PYTHONPATH")
+        raise Unsupported(f"{python} runs this very version: name that of an older one, and look at PYTHONPATH")
 
 
-async def _open(node: _Node) -> None:
+async def _open_proxies(node: _Node) -> None:
     """Open the proxies as soon as the node listens."""
     async with asyncio.timeout(_START_SECONDS):
-        while not await _listens(f"http://127.0.0.1:{node.api_port}"):
+        while not await _is_listening(f"http://127.0.0.1:{node.api_port}"):
             await asyncio.sleep(0.02)
         await node.api.open()
         await node.peers.open()
 
 
-async def _listens(url: str) -> bool:
+async def _is_listening(url: str) -> bool:
     address = urlsplit(url)
     with suppress(OSError):
         _, writer = await asyncio.open_connection(address.hostname, address.port)

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftq.chaos.clusters.cluster import Cluster, Ended, Need, Slowness, Unable, Ways
+from raftq.chaos.clusters.cluster import Capability, Cluster, DirectedLinks, LinkDegradation, NodeExit, Unsupported
 from raftq.client import environment
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.request_retries import Patience
 from raftq.node_process import last_line
 
 #: Kind of a fault -> the options whose commands cause and end it.
-_NEEDED: Final[dict[Need, tuple[str, str]]] = {
+_COMMAND_OPTIONS: Final[dict[Capability, tuple[str, str]]] = {
     "kill": ("kill", "start"),
     "stop": ("stop", "start"),
     "pause": ("pause", "resume"),
@@ -36,19 +36,19 @@ class RemoteCluster(Cluster):
 
     def __init__(self, folder: Path, urls: Mapping[str, str], commands: Mapping[str, str]) -> None:
         """urls: node -> URL. commands: name of the option -> command."""
-        self.nodes, self.older = list(urls), set()
+        self.nodes, self.old_version_nodes = list(urls), set()
         self.access = environment.access()
         self._folder, self._urls, self._commands = folder, urls, commands
         #: Faults that are there: (command that ends it, node, the other node of a link).
         self._faults: set[tuple[str, str, str]] = set()
         #: Held while a command changes the node.
-        self._changing: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing = False
 
-    def lacks(self, need: Need) -> str | None:
-        if need not in _NEEDED:
+    def why_unsupported(self, capability: Capability) -> str | None:
+        if capability not in _COMMAND_OPTIONS:
             return "no option has a command for that"
-        missing = [f"--{name}" for name in _NEEDED[need] if name not in self._commands]
+        missing = [f"--{name}" for name in _COMMAND_OPTIONS[capability] if name not in self._commands]
         return f"add {' and '.join(missing)}" if missing else None
 
     def url(self, node: str) -> str:
@@ -63,10 +63,10 @@ class RemoteCluster(Cluster):
     def is_up(self, node: str) -> bool:
         return ("start", node, "") not in self._faults
 
-    async def ended(self) -> list[Ended]:
+    async def poll_exits(self) -> list[NodeExit]:
         return []
 
-    async def begin(self) -> None:
+    async def set_up(self) -> None:
         """Check that the cluster consists of these nodes. Raises Unable."""
         _, token, ca_file = self.access
         for node, url in self._urls.items():
@@ -74,48 +74,48 @@ class RemoteCluster(Cluster):
                 try:
                     members = sorted(member.id for member in (await client.cluster()).nodes)
                 except (NotApplied, OutcomeUnknown) as error:
-                    raise Unable(f"{node}: {error}") from error
+                    raise Unsupported(f"{node}: {error}") from error
             if members != sorted(self.nodes):
-                raise Unable(f"the cluster has the nodes {', '.join(members)}: give the URL of each with --node")
+                raise Unsupported(f"the cluster has the nodes {', '.join(members)}: give the URL of each with --node")
 
     async def close(self) -> None:
         """End all faults, and leave the cluster running. Raises Unable, but only after trying all."""
         self._closing = True
-        ends = [self._end(*fault) for fault in list(self._faults)]
+        ends = [self._undo(*fault) for fault in list(self._faults)]
         for error in filter(None, await asyncio.gather(*ends, return_exceptions=True)):
             raise error
 
     async def start(self, node: str) -> None:
-        await self._end("start", node)
+        await self._undo("start", node)
 
     async def kill(self, node: str) -> None:
-        await self._cause("kill", "start", node)
+        await self._inject("kill", "start", node)
 
     async def stop(self, node: str) -> None:
         await self.resume(node)  # a paused node cannot stop
-        await self._cause("stop", "start", node)
+        await self._inject("stop", "start", node)
 
     async def pause(self, node: str) -> None:
-        await self._cause("pause", "resume", node)
+        await self._inject("pause", "resume", node)
 
     async def resume(self, node: str) -> None:
-        await self._end("resume", node)
+        await self._undo("resume", node)
 
-    async def cut(self, ways: Ways) -> None:
-        await asyncio.gather(*(self._cause("cut", "reconnect", target, source) for source, target in ways))
+    async def cut(self, links: DirectedLinks) -> None:
+        await asyncio.gather(*(self._inject("cut", "reconnect", target, source) for source, target in links))
 
-    async def reconnect(self, ways: Ways) -> None:
-        await asyncio.gather(*(self._end("reconnect", target, source) for source, target in ways))
+    async def reconnect(self, links: DirectedLinks) -> None:
+        await asyncio.gather(*(self._undo("reconnect", target, source) for source, target in links))
 
-    async def slow(self, ways: Ways, how: Slowness) -> None:
+    async def degrade(self, links: DirectedLinks, degradation: LinkDegradation) -> None:
         raise NotImplementedError
 
     async def heal(self) -> None:
         await self.reconnect([(source, node) for end, node, source in self._faults if end == "reconnect"])
 
-    async def _cause(self, command: str, end: str, node: str, source: str = "") -> None:
+    async def _inject(self, command: str, end: str, node: str, source: str = "") -> None:
         async def cause() -> None:
-            async with self._changing[node]:
+            async with self._locks[node]:
                 fault = end, node, source
                 if self._closing or fault in self._faults or not (self.is_up(node) or command == "cut"):
                     return
@@ -126,9 +126,9 @@ class RemoteCluster(Cluster):
 
         await asyncio.shield(cause())  # a command that has begun may take effect: `close` waits for it
 
-    async def _end(self, command: str, node: str, source: str = "") -> None:
+    async def _undo(self, command: str, node: str, source: str = "") -> None:
         async def end() -> None:
-            async with self._changing[node]:
+            async with self._locks[node]:
                 if (command, node, source) in self._faults:
                     await self._run(command, node, source)
                     self._faults.remove((command, node, source))
@@ -150,9 +150,9 @@ class RemoteCluster(Cluster):
         except TimeoutError:
             os.killpg(process.pid, signal.SIGKILL)
             await process.wait()
-            raise Unable(f"--{name} did not end within {_COMMAND_SECONDS:.0f} s: {command}") from None
+            raise Unsupported(f"--{name} did not end within {_COMMAND_SECONDS:.0f} s: {command}") from None
         if code:
-            raise Unable(f"--{name} ended with {code}: {command}: {last_line(self.log(node))}")
+            raise Unsupported(f"--{name} ended with {code}: {command}: {last_line(self.log(node))}")
 
     def _host(self, node: str) -> str:
         return urlsplit(self._urls[node]).hostname or ""

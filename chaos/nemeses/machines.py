@@ -7,20 +7,20 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
-from raftq.chaos.nemeses.nemesis import Context, nemesis, on_and_off
+from raftq.chaos.nemeses.nemesis import NemesisContext, flapping, nemesis
 
 #: Exit codes of a node whose disk refuses a commit.
-DISK_EXITS: Final = (12, 18)
+DISK_EXIT_CODES: Final = (12, 18)
 #: Exit code of a node that the kernel killed for lack of memory.
 OUT_OF_MEMORY: Final = 137
 #: Longest wait for a restarted node to find a leader.
-ROLL_SECONDS: Final = 5.0
+RESTART_WAIT_SECONDS: Final = 5.0
 
 
 @nemesis("SIGKILL, and a start after it", seconds=(0.5, 4.0), needs=("kill",))
-async def kill(context: Context) -> AsyncIterator[None]:
-    whom, nodes = await context.targets()
-    context.tell(f"SIGKILL of {whom}", nodes)
+async def kill(context: NemesisContext) -> AsyncIterator[None]:
+    target_name, nodes = await context.choose_targets()
+    context.tell(f"SIGKILL of {target_name}", nodes)
     await asyncio.gather(*map(context.cluster.kill, nodes))
     try:
         yield
@@ -29,9 +29,9 @@ async def kill(context: Context) -> AsyncIterator[None]:
 
 
 @nemesis("SIGSTOP for longer than every timeout", seconds=(2.0, 6.0), needs=("pause",))
-async def pause(context: Context) -> AsyncIterator[None]:
-    whom, nodes = await context.targets()
-    context.tell(f"SIGSTOP of {whom}", nodes)
+async def pause(context: NemesisContext) -> AsyncIterator[None]:
+    target_name, nodes = await context.choose_targets()
+    context.tell(f"SIGSTOP of {target_name}", nodes)
     await asyncio.gather(*map(context.cluster.pause, nodes))
     try:
         yield
@@ -40,10 +40,10 @@ async def pause(context: Context) -> AsyncIterator[None]:
 
 
 @nemesis("SIGTERM and a start, one node after the other", seconds=(0.0, 0.1), needs=("stop",))
-async def roll(context: Context) -> AsyncIterator[None]:
+async def rolling_restart(context: NemesisContext) -> AsyncIterator[None]:
     """Restart one node after the other, when the last one has found a leader or ROLL_SECONDS have passed. A node that
     another fault cut off may never find one before this fault ends."""
-    nodes = context.free()
+    nodes = context.unreserved_nodes()
     context.tell("a rolling restart", nodes)
     for node in context.rng.sample(nodes, len(nodes)):
         await _restart(context, node)
@@ -51,86 +51,88 @@ async def roll(context: Context) -> AsyncIterator[None]:
 
 
 @nemesis("SIGTERM of a node of an older version, and a start in this one", seconds=(3.0, 12.0), needs=("older",))
-async def upgrade(context: Context) -> AsyncIterator[None]:
+async def upgrade(context: NemesisContext) -> AsyncIterator[None]:
     """Upgrade one node each time. When no older node is left, restart all nodes one after the other."""
-    older = [node for node in context.free() if node in context.cluster.older]
+    older = [node for node in context.unreserved_nodes() if node in context.cluster.old_version_nodes]
     if not older:
-        async with roll.strike(context):
+        async with rolling_restart.strike(context):
             yield
         return
     node = context.rng.choice(older)
     context.tell(f"{node} upgraded", [node])
-    context.cluster.older.remove(node)  # first: another nemesis may start it as soon as it is down
+    context.cluster.old_version_nodes.remove(node)  # first: another nemesis may start it as soon as it is down
     await _restart(context, node)
     yield
 
 
-async def _restart(context: Context, node: str) -> None:
+async def _restart(context: NemesisContext, node: str) -> None:
     """Restart the node unless another fault reserved it meanwhile. A node that answers must stop with exit code 0;
     before that, SIGTERM ends it like any process."""
-    answers = await context.probes.get(node, "/healthz") is not None
+    responds = await context.probes.get(node, "/healthz") is not None
     if context.restarter.is_reserved(node):
         return
-    ended = await context.cluster.stop(node)
-    if answers and ended and ended.code:
-        context.restarter.on_end(ended)
+    node_exit = await context.cluster.stop(node)
+    if responds and node_exit and node_exit.code:
+        context.restarter.on_exit(node_exit)
     await context.restarter.start(node)
     with suppress(TimeoutError):
-        await context.probes.heard(node, ROLL_SECONDS)
+        await context.probes.wait_ready(node, RESTART_WAIT_SECONDS)
 
 
 @nemesis("little CPU", needs=("squeeze",))
-async def squeeze(context: Context) -> AsyncIterator[None]:
-    whom, nodes = await context.targets("one", "leader", "all")
+async def squeeze(context: NemesisContext) -> AsyncIterator[None]:
+    target_name, nodes = await context.choose_targets("one", "leader", "all")
     cpus = context.rng.choice((0.05, 0.1, 0.3))
-    async with _squeezed(context, f"{whom} with {cpus:g} of a CPU", nodes, cpus=cpus):
+    async with _limited(context, f"{target_name} with {cpus:g} of a CPU", nodes, cpus=cpus):
         yield
 
 
 @nemesis(
     "as little memory as a node has in use, or less: the kernel may end it", needs=("squeeze",), exits=(OUT_OF_MEMORY,)
 )
-async def squeeze_memory(context: Context) -> AsyncIterator[None]:
+async def squeeze_memory(context: NemesisContext) -> AsyncIterator[None]:
     """Limit memory to what an idle node uses, or less. The kernel then drops pages of its file, or kills it."""
-    whom, nodes = await context.targets("one", "leader", "all")
+    target_name, nodes = await context.choose_targets("one", "leader", "all")
     memory_mib = context.rng.choice((24, 48, 80))
-    async with _squeezed(context, f"{whom} with {memory_mib} MiB of memory", nodes, memory_bytes=memory_mib << 20):
+    async with _limited(
+        context, f"{target_name} with {memory_mib} MiB of memory", nodes, memory_bytes=memory_mib << 20
+    ):
         yield
 
 
 @asynccontextmanager
-async def _squeezed(context: Context, what: str, nodes: list[str], **least: Any) -> AsyncIterator[None]:
+async def _limited(context: NemesisContext, what: str, nodes: list[str], **limits: Any) -> AsyncIterator[None]:
     context.tell(what, nodes)
     try:
         for node in nodes:
-            await context.cluster.squeeze(node, **least)
+            await context.cluster.limit_resources(node, **limits)
         yield
     finally:
         for node in nodes:
-            await context.cluster.squeeze(node)
+            await context.cluster.limit_resources(node)
 
 
 @nemesis("a wall clock that jumps by up to an hour", needs=("clocks",))
-async def jump_clock(context: Context) -> AsyncIterator[None]:
+async def jump_clock(context: NemesisContext) -> AsyncIterator[None]:
     """Set the clock up to an hour ahead or back."""
     seconds = context.rng.choice((-1, 1)) * round(10 ** context.rng.uniform(0, 3.5), 1)
-    whom, nodes = await context.targets("one", "leader")
-    context.tell(f"the clock of {whom} jumps by {seconds:+g} s", nodes)
+    target_name, nodes = await context.choose_targets("one", "leader")
+    context.tell(f"the clock of {target_name} jumps by {seconds:+g} s", nodes)
     async with _clock(context, nodes, seconds, 1.0):
         yield
 
 
 @nemesis("a wall clock too fast or too slow", needs=("clocks",))
-async def drift_clock(context: Context) -> AsyncIterator[None]:
+async def drift_clock(context: NemesisContext) -> AsyncIterator[None]:
     speed = context.rng.choice((0.5, 0.9, 1.1, 2.0))
-    whom, nodes = await context.targets("one", "leader")
-    context.tell(f"the clock of {whom} goes {speed:g} times as fast", nodes)
+    target_name, nodes = await context.choose_targets("one", "leader")
+    context.tell(f"the clock of {target_name} goes {speed:g} times as fast", nodes)
     async with _clock(context, nodes, 0.0, speed):
         yield
 
 
 @asynccontextmanager
-async def _clock(context: Context, nodes: list[str], ahead_seconds: float, speed: float) -> AsyncIterator[None]:
+async def _clock(context: NemesisContext, nodes: list[str], ahead_seconds: float, speed: float) -> AsyncIterator[None]:
     try:
         for node in nodes:
             await context.cluster.set_clock(node, ahead_seconds, speed)
@@ -140,12 +142,12 @@ async def _clock(context: Context, nodes: list[str], ahead_seconds: float, speed
             await context.cluster.set_clock(node, 0.0)
 
 
-@nemesis("a disk that is full, or nearly", needs=("disks",), exits=DISK_EXITS)
-async def fill_disk(context: Context) -> AsyncIterator[None]:
+@nemesis("a disk that is full, or nearly", needs=("disks",), exits=DISK_EXIT_CODES)
+async def fill_disk(context: NemesisContext) -> AsyncIterator[None]:
     """Fill the disk to below the reserve, so that the node refuses enqueues, or completely, so that it ends."""
-    whom, nodes = await context.targets("one", "leader", "majority")
+    target_name, nodes = await context.choose_targets("one", "leader", "majority")
     leave_bytes = context.rng.choice((0, 4 << 20))
-    context.tell(f"the disk of {whom} has {leave_bytes >> 20} MiB left", nodes)
+    context.tell(f"the disk of {target_name} has {leave_bytes >> 20} MiB left", nodes)
     try:
         await asyncio.gather(*(context.cluster.fill_disk(node, leave_bytes=leave_bytes) for node in nodes))
         yield
@@ -153,15 +155,15 @@ async def fill_disk(context: Context) -> AsyncIterator[None]:
         await asyncio.gather(*map(context.cluster.free_disk, nodes))
 
 
-@nemesis("a disk that hangs", needs=("disks",), exits=DISK_EXITS)
-async def hang_disk(context: Context) -> AsyncIterator[None]:
+@nemesis("a disk that hangs", needs=("disks",), exits=DISK_EXIT_CODES)
+async def hang_disk(context: NemesisContext) -> AsyncIterator[None]:
     """Let the disk hang repeatedly, for moments or for seconds."""
-    whom, nodes = await context.targets("one", "leader", "majority")
+    target_name, nodes = await context.choose_targets("one", "leader", "majority")
     longest = context.rng.choice((0.05, 0.3, 3.0))
-    context.tell(f"the disk of {whom} hangs, up to {longest:g} s at a time", nodes)
+    context.tell(f"the disk of {target_name} hangs, up to {longest:g} s at a time", nodes)
 
     async def turn(hangs: bool) -> None:
         await asyncio.gather(*(context.cluster.hang_disk(node, hangs=hangs) for node in nodes))
 
-    async with on_and_off(turn, lambda: context.rng.uniform(0, longest)):
+    async with flapping(turn, lambda: context.rng.uniform(0, longest)):
         yield

@@ -10,7 +10,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from raftq.chaos.clusters.cluster import Cluster, Ended, Need
+from raftq.chaos.clusters.cluster import Capability, Cluster, NodeExit
 from raftq.chaos.probes import Probes
 
 Target = Literal["one", "leader", "minority", "majority", "all"]
@@ -22,14 +22,14 @@ RESTART_SECONDS: Final = 1.0
 class Restarter:
     """Restarts nodes that ended by themselves, like a service manager, except nodes that a fault has reserved."""
 
-    def __init__(self, cluster: Cluster, on_end: Callable[[Ended], None]) -> None:
+    def __init__(self, cluster: Cluster, on_exit: Callable[[NodeExit], None]) -> None:
         """on_end: called for each unreserved node that ended, and for each node that stopped with an exit code other
         than 0."""
-        self._cluster, self.on_end = cluster, on_end
-        self._reserved: dict[str, asyncio.Future[Ended]] = {}
+        self._cluster, self.on_exit = cluster, on_exit
+        self._reserved: dict[str, asyncio.Future[NodeExit]] = {}
 
     @contextmanager
-    def reserving(self, node: str) -> Iterator[asyncio.Future[Ended]]:
+    def reserve(self, node: str) -> Iterator[asyncio.Future[NodeExit]]:
         """Reserve the node until the end of the block: no other fault strikes it, and it is not restarted. Yield a
         future for how it ends by itself."""
         assert node not in self._reserved, f"{node} is reserved already"
@@ -50,18 +50,18 @@ class Restarter:
     async def run(self) -> None:
         """Run until cancelled."""
         while True:
-            for ended in await self._cluster.ended():
-                reserved = self._reserved.get(ended.node)
+            for node_exit in await self._cluster.poll_exits():
+                reserved = self._reserved.get(node_exit.node)
                 if reserved is None:
-                    self.on_end(ended)
+                    self.on_exit(node_exit)
                     await asyncio.sleep(RESTART_SECONDS)
-                    await self.start(ended.node)
+                    await self.start(node_exit.node)
                 elif not reserved.done():
-                    reserved.set_result(ended)
+                    reserved.set_result(node_exit)
             await asyncio.sleep(0.1)
 
 
-class Context(msgspec.Struct):
+class NemesisContext(msgspec.Struct):
     cluster: Cluster
     probes: Probes
     restarter: Restarter
@@ -78,16 +78,16 @@ class Context(msgspec.Struct):
     async def leader(self) -> str:
         """Return the leader, or any free node if there is no free leader."""
         leader = await self.probes.leader()
-        return leader if leader and not self.restarter.is_reserved(leader) else self.rng.choice(self.free())
+        return leader if leader and not self.restarter.is_reserved(leader) else self.rng.choice(self.unreserved_nodes())
 
-    def free(self) -> list[str]:
+    def unreserved_nodes(self) -> list[str]:
         """Return the nodes that no other fault has reserved."""
         return [node for node in self.cluster.nodes if not self.restarter.is_reserved(node)]
 
-    async def targets(self, *words: Target) -> tuple[str, list[str]]:
+    async def choose_targets(self, *choices: Target) -> tuple[str, list[str]]:
         """Return a description of the target and its nodes. It is chosen from `words`."""
-        word: str = self.target or self.rng.choice(words or TARGETS)
-        free, count = self.free(), len(self.cluster.nodes)
+        word: str = self.target or self.rng.choice(choices or TARGETS)
+        free, count = self.unreserved_nodes(), len(self.cluster.nodes)
         nodes = self.rng.sample(free, len(free))
         if word == "leader":
             return "the leader", [await self.leader()]
@@ -98,7 +98,7 @@ class Context(msgspec.Struct):
 
 
 @asynccontextmanager
-async def on_and_off(turn: Callable[[bool], Awaitable[None]], seconds: Callable[[], float]) -> AsyncIterator[None]:
+async def flapping(toggle: Callable[[bool], Awaitable[None]], seconds: Callable[[], float]) -> AsyncIterator[None]:
     """Turn a fault on and off until the end of the block. A turn is never cancelled: otherwise it could take effect
     after everything else was repaired."""
     over = asyncio.Event()
@@ -107,36 +107,36 @@ async def on_and_off(turn: Callable[[bool], Awaitable[None]], seconds: Callable[
         on = False
         while on or not over.is_set():
             on = not on
-            await turn(on)
+            await toggle(on)
             with suppress(TimeoutError):
                 await asyncio.wait_for(over.wait(), seconds())
 
-    going = asyncio.create_task(go_on())
+    task = asyncio.create_task(go_on())
     try:
         yield
     finally:
         over.set()
-        await going
+        await task
 
 
 #: A context manager: the fault begins when it is entered, and ends when it is left.
-Strike = Callable[[Context], AbstractAsyncContextManager[None]]
+InjectFault = Callable[[NemesisContext], AbstractAsyncContextManager[None]]
 
 
 class Nemesis(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
-    strike: Strike
+    strike: InjectFault
     #: Shortest and longest duration.
     seconds: tuple[float, float] = (1.0, 5.0)
-    needs: tuple[Need, ...] = ()
+    needs: tuple[Capability, ...] = ()
     #: Abilities that it uses if the cluster has them.
-    uses: tuple[Need, ...] = ()
+    uses: tuple[Capability, ...] = ()
     #: Smallest number of nodes.
     nodes: int = 1
     #: Exit codes with which nodes may end by themselves.
     exits: tuple[int, ...] = ()
 
 
-def nemesis(summary: str, **more: Any) -> Callable[[Callable[[Context], AsyncIterator[None]]], Nemesis]:
+def nemesis(summary: str, **options: Any) -> Callable[[Callable[[NemesisContext], AsyncIterator[None]]], Nemesis]:
     """Make a fault of a generator, which begins it before its `yield` and ends it afterwards. more: see `Nemesis`."""
-    return lambda strike: Nemesis(summary=summary, strike=asynccontextmanager(strike), **more)
+    return lambda generator: Nemesis(summary=summary, strike=asynccontextmanager(generator), **options)

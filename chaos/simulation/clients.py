@@ -20,21 +20,21 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raftq.chaos.simulation import batches, queries
-from raftq.chaos.simulation.history import Op, Outcome, Seen
+from raftq.chaos.simulation import batch_workload, queries
+from raftq.chaos.simulation.history import Op, Outcome, ReadResult
 from raftq.chaos.simulation.queries import (
-    Batched,
-    Find,
-    Info,
-    LastRedrive,
-    Names,
-    Peek,
+    BatchesQuery,
+    LastRedriveQuery,
+    MessageQuery,
+    PeekQuery,
     Query,
-    Subscriptions,
-    Ticks,
-    Tokens,
+    QueueInfoQuery,
+    QueueNamesQuery,
+    ScheduleQuery,
+    SubscriptionsQuery,
+    TokensQuery,
 )
-from raftq.queues import commands, packing
+from raftq.queues import commands, message_format
 from raftq.queues.commands import (
     Ack,
     Backoff,
@@ -42,13 +42,15 @@ from raftq.queues.commands import (
     Command,
     CreateToken,
     DefineQueue,
+    DefineQueueWithMetadata,
+    DefineQueueWithOptions,
     DefineSchedule,
     DefineTopic,
     DeleteMessage,
     DeleteQueue,
     DeleteSchedule,
-    DescribeQueue,
     Enqueue,
+    EnqueuePart,
     Extend,
     Grant,
     Lease,
@@ -57,7 +59,6 @@ from raftq.queues.commands import (
     Nack,
     NackWithReason,
     Operation,
-    Part,
     Publish,
     PurgeQueue,
     QueueSettings,
@@ -68,14 +69,13 @@ from raftq.queues.commands import (
     RequestKey,
     RevokeToken,
     Schedule,
-    SetUpQueue,
     Slots,
     Subscribe,
     Transact,
     Unsubscribe,
 )
 from raftq.queues.replies import Leased
-from raftq.queues.views import View
+from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
 #: Leases of the hot queue expire during work. Dead letters of jobs go to the dead queue and are redriven. The scratch
@@ -87,11 +87,11 @@ DEAD: Final = "default/dead"
 SCRATCH: Final = "default/scratch"
 GROUPED: Final = "default/grouped"
 FAIR: Final = "default/fair"
-PARTED: Final = "default/parted"
+PARTITIONED: Final = "default/parted"
 TEMPORARY: Final = "other/temporary"
-QUEUES: Final = (HOT, HOT, JOBS, JOBS, JOBS, IDS, IDS, TEMPORARY, SCRATCH, GROUPED, FAIR, PARTED)
+QUEUES: Final = (HOT, HOT, JOBS, JOBS, JOBS, IDS, IDS, TEMPORARY, SCRATCH, GROUPED, FAIR, PARTITIONED)
 #: Partitions of PARTED.
-PARTITIONS: Final = tuple(f"{PARTED}.{at}" for at in range(3))
+PARTITIONS: Final = tuple(f"{PARTITIONED}.{index}" for index in range(3))
 LARGE: Final = "default/large"
 TOPIC: Final = "default/news"
 SCHEDULE: Final = "default/beat"
@@ -111,7 +111,7 @@ _SETTINGS: Final = {
     SCRATCH: QueueSettings(lease_ms=700, retention_ms=6_000, max_failures=2, max_messages=12, max_bytes=30_000),
     GROUPED: QueueSettings(lease_ms=800, max_leased_per_group=1),
     FAIR: QueueSettings(lease_ms=800),
-    PARTED: QueueSettings(
+    PARTITIONED: QueueSettings(
         lease_ms=900, max_leased_per_group=2, dedup_window_ms=2_500, dead_letter_queue=DEAD, max_failures=2
     ),
     TEMPORARY: QueueSettings(lease_ms=1_000, dedup_window_ms=0),
@@ -123,7 +123,7 @@ _BODY_BYTES: Final = (0, 1, 20, 20, 60, 200, 1_000, 5_000)
 #: Size of a large body, and the longest time before one client enqueues and leases eight of them. A run keeps each body
 #: in its history and on every node, so it needs 2 GiB.
 _LARGE_BYTES: Final = 17_500_000
-_CARRY_SECONDS: Final = 10.0
+_LARGE_DELAY_SECONDS_MAX: Final = 10.0
 #: Average number of operations in a session.
 _OPS_PER_SESSION: Final = 1.6
 #: Highest number of simultaneous sessions of a client.
@@ -133,7 +133,7 @@ _SESSIONS_MAX: Final = 12
 class Cluster(Protocol):
     """The cluster as clients see it. A future may raise a `ReplicaError`, or never end."""
 
-    def dice_for(self, name: str) -> Random:
+    def rng_for(self, name: str) -> Random:
         """Return the random numbers of one client, which follow from the seed."""
         ...
 
@@ -143,7 +143,7 @@ class Cluster(Protocol):
 
     def now(self) -> float: ...
     def submit(self, node: str, command: Command) -> asyncio.Future[Committed]: ...
-    def read(self, node: str, look: Callable[[View], Any]) -> asyncio.Future[Seen]:
+    def read(self, node: str, reader: Callable[[View], Any]) -> asyncio.Future[ReadResult]:
         """Call `look` on the node. The applied index in the result is the one that `look` saw."""
         ...
 
@@ -168,17 +168,17 @@ class Clients:
         self.operations: Counter[str] = Counter()
         self.outcomes: Counter[Outcome] = Counter()
         self.stopped = False
-        self._under_way = 0
+        self._running_sessions = 0
         pause = clients * _OPS_PER_SESSION / rate
         self._clients = [
-            _Client(self, f"c{number}", cluster.dice_for(f"c{number}"), pause) for number in range(1, clients + 1)
+            _Client(self, f"c{number}", cluster.rng_for(f"c{number}"), pause) for number in range(1, clients + 1)
         ]
 
     def start(self) -> None:
         for client in self._clients:
             self.cluster.spawn(client.run())
         if self._large:  # a client of its own, since the sessions of a client go to the same node
-            self.begin(_Client(self, "c99", self.cluster.dice_for("c99"), 0.0).carry())
+            self.start_session(_Client(self, "c99", self.cluster.rng_for("c99"), 0.0).send_large_messages())
 
     def stop(self) -> None:
         """Begin nothing new, and do not retry."""
@@ -186,57 +186,57 @@ class Clients:
 
     def probe(self) -> None:
         """Repeat one more write until it succeeds."""
-        self.begin(self._clients[0].probe())
+        self.start_session(self._clients[0].probe())
 
     def read_for(self, seconds: float) -> None:
         for client in [*self._clients, *self._clients]:
-            self.begin(client.read_for(seconds))
+            self.start_session(client.read_for(seconds))
 
     def write_for(self, seconds: float, sessions: int, body_bytes: int, pause: float) -> None:
         """Let each client enqueue in `sessions` sessions, also after `stop`. `pause` is the longest one."""
         for client in self._clients * sessions:
-            self.begin(client.write_for(seconds, body_bytes, pause))
+            self.start_session(client.write_for(seconds, body_bytes, pause))
 
     @property
     def idle(self) -> bool:
         """Return whether no operation is in progress."""
-        return self._under_way == 0
+        return self._running_sessions == 0
 
-    def begin(self, session: Coroutine[Any, Any, None], done: Callable[[], None] = lambda: None) -> None:
-        self._under_way += 1
-        self.cluster.spawn(self._attend(session, done))
+    def start_session(self, session: Coroutine[Any, Any, None], done: Callable[[], None] = lambda: None) -> None:
+        self._running_sessions += 1
+        self.cluster.spawn(self._run_session(session, done))
 
-    async def _attend(self, session: Coroutine[Any, Any, None], done: Callable[[], None]) -> None:
+    async def _run_session(self, session: Coroutine[Any, Any, None], done: Callable[[], None]) -> None:
         try:
             await session
         finally:
-            self._under_way -= 1
+            self._running_sessions -= 1
             done()
 
 
 class _Client:
-    def __init__(self, clients: Clients, name: str, dice: Random, pause: float) -> None:
-        self._all, self._cluster, self.name, self._dice, self._pause = clients, clients.cluster, name, dice, pause
+    def __init__(self, clients: Clients, name: str, rng: Random, pause: float) -> None:
+        self._clients, self._cluster, self.name, self._rng, self._pause = clients, clients.cluster, name, rng, pause
         self._node = ""
         self._serial = count(1)
         self._sessions = 0
 
     async def run(self) -> None:
         for queue in _SETTINGS:
-            self._begin(self._define(queue, _SETTINGS[queue]))
-        self._begin(self._define_topic())
-        self._begin(self._define_schedule())
-        while not self._all.stopped:
-            await asyncio.sleep(self._dice.expovariate(1 / self._pause))
-            if self._sessions < _SESSIONS_MAX and not self._all.stopped:
-                self._begin(self._session())
+            self._start_session(self._define(queue, _SETTINGS[queue]))
+        self._start_session(self._define_topic())
+        self._start_session(self._define_schedule())
+        while not self._clients.stopped:
+            await asyncio.sleep(self._rng.expovariate(1 / self._pause))
+            if self._sessions < _SESSIONS_MAX and not self._clients.stopped:
+                self._start_session(self._session())
 
-    def _begin(self, session: Coroutine[Any, Any, None]) -> None:
+    def _start_session(self, session: Coroutine[Any, Any, None]) -> None:
         def done() -> None:
             self._sessions -= 1
 
         self._sessions += 1
-        self._all.begin(session, done)
+        self._clients.start_session(session, done)
 
     async def probe(self) -> None:
         while True:
@@ -249,116 +249,123 @@ class _Client:
         until = self._cluster.now() + seconds
         while self._cluster.now() < until:
             body = b"%s-%d:" % (self.name.encode(), next(self._serial)) + bytes(body_bytes)
-            command = Enqueue(HOT, [Part(0, None, packing.pack([packing.pack_message(body, kind=packing.BINARY)]))])
+            command = Enqueue(
+                HOT,
+                [
+                    EnqueuePart(
+                        0, None, message_format.pack([message_format.pack_message(body, kind=message_format.BINARY)])
+                    )
+                ],
+            )
             await self._attempt_write(command, commands.encode(command), 5.0)
-            await asyncio.sleep(pause * self._dice.random())
+            await asyncio.sleep(pause * self._rng.random())
 
     async def read_for(self, seconds: float) -> None:
         until = self._cluster.now() + seconds
-        while self._cluster.now() < until and not self._all.stopped:
-            await self._ask(self._query(self._dice.choice(QUEUES)))
-            await asyncio.sleep(0.02 * self._dice.random())
+        while self._cluster.now() < until and not self._clients.stopped:
+            await self._read(self._query(self._rng.choice(QUEUES)))
+            await asyncio.sleep(0.02 * self._rng.random())
 
     async def _session(self) -> None:
-        dice = self._dice
-        queue = dice.choice(QUEUES)
+        rng = self._rng
+        queue = rng.choice(QUEUES)
         kinds = ("enqueue", "publish", "transact", "work", "ask", "change", "operate", "batch")
-        [kind] = dice.choices(kinds, (38, 3, 4, 40, 14, 3, 5, 1))
+        [kind] = rng.choices(kinds, (38, 3, 4, 40, 14, 3, 5, 1))
         if kind == "enqueue":
             await self._write(self._enqueue(queue))
         elif kind == "publish":
-            await self._write(Publish(TOPIC, self._enqueue(HOT).parts, self._request(0.5)))
+            await self._write(Publish(TOPIC, self._enqueue(HOT).parts, self._maybe_request_key(0.5)))
         elif kind == "transact":
             await self._transact(queue)
         elif kind == "work":
-            await self._work(DEAD if dice.random() < 0.08 else queue)
+            await self._work(DEAD if rng.random() < 0.08 else queue)
         elif kind == "ask":
-            await self._ask(self._query(dice.choice((queue, queue, queue, DEAD))))
+            await self._read(self._query(rng.choice((queue, queue, queue, DEAD))))
         elif kind == "change":
-            await self._change(queue)
+            await self._change_queue(queue)
         elif kind == "batch":
-            enqueues = [self._enqueue(dice.choice((HOT, JOBS, IDS, GROUPED, PARTED))) for _ in range(2)]
-            for command in batches.steps(dice, f"{self.name}-{next(self._serial)}", enqueues):
+            enqueues = [self._enqueue(rng.choice((HOT, JOBS, IDS, GROUPED, PARTITIONED))) for _ in range(2)]
+            for command in batch_workload.batch_commands(rng, f"{self.name}-{next(self._serial)}", enqueues):
                 await self._write(command)
         else:
-            await self._operate()
+            await self._admin_operation()
 
     # Commands and queries
 
-    def _request(self, often: float) -> RequestKey | None:
-        if self._dice.random() >= often:
+    def _maybe_request_key(self, probability: float) -> RequestKey | None:
+        if self._rng.random() >= probability:
             return None
-        return RequestKey(f"{self.name}-{next(self._serial)}", self._dice.choice((2_000, 20_000, 60_000)))
+        return RequestKey(f"{self.name}-{next(self._serial)}", self._rng.choice((2_000, 20_000, 60_000)))
 
     def _enqueue(self, queue: str) -> Enqueue:
         """Return a command with one or two parts. Each body begins with a unique name."""
-        dice = self._dice
-        counts = [dice.choice((1, 1, 1, 2, 5)) for _ in range(dice.choice((1, 1, 1, 2)))]
-        positions = dice.sample(range(sum(counts)), sum(counts))
-        parts: list[Part] = []
+        rng = self._rng
+        counts = [rng.choice((1, 1, 1, 2, 5)) for _ in range(rng.choice((1, 1, 1, 2)))]
+        positions = rng.sample(range(sum(counts)), sum(counts))
+        parts: list[EnqueuePart] = []
         for number in counts:
             body = b"%s-%d:" % (self.name.encode(), next(self._serial))
-            size = dice.choice(_BODY_BYTES)
-            attributes = dice.choice((b"", b"", b'{"color":"red"}', b'{"color":"blue"}'))
-            has_group = queue in (GROUPED, FAIR, PARTED) and dice.random() < 0.9
-            group = dice.choice(_GROUPS).encode() if has_group else b""
-            bodies = [b'"%s%d%s"' % (body, at, b"." * size) for at in range(number)]
-            messages = [packing.pack_message(each, attributes=attributes, group=group) for each in bodies]
-            named = queue in (IDS, PARTED) and dice.random() < 0.8
-            keyed = queue == SCRATCH and dice.random() < 0.4
+            size = rng.choice(_BODY_BYTES)
+            attributes = rng.choice((b"", b"", b'{"color":"red"}', b'{"color":"blue"}'))
+            has_group = queue in (GROUPED, FAIR, PARTITIONED) and rng.random() < 0.9
+            group = rng.choice(_GROUPS).encode() if has_group else b""
+            bodies = [b'"%s%d%s"' % (body, index, b"." * size) for index in range(number)]
+            messages = [message_format.pack_message(text, attributes=attributes, group=group) for text in bodies]
+            has_dedup_id = queue in (IDS, PARTITIONED) and rng.random() < 0.8
+            keyed = queue == SCRATCH and rng.random() < 0.4
             parts.append(
-                Part(
-                    priority=dice.choice((0, 0, 0, 4, 9)),
-                    delay_ms=dice.choice((None, 0, 0, 0, 300, 2_000)),
-                    blob=packing.pack(messages),
-                    positions=sorted(positions[:number]) if len(counts) > 1 else None,
-                    dedup_ids=[f"id{dice.randrange(40)}" for _ in range(number)] if named else None,
-                    replace_keys=[f"key{dice.randrange(6)}" for _ in range(number)] if keyed else None,
+                EnqueuePart(
+                    priority=rng.choice((0, 0, 0, 4, 9)),
+                    delay_ms=rng.choice((None, 0, 0, 0, 300, 2_000)),
+                    blob=message_format.pack(messages),
+                    request_indexes=sorted(positions[:number]) if len(counts) > 1 else None,
+                    dedup_ids=[f"id{rng.randrange(40)}" for _ in range(number)] if has_dedup_id else None,
+                    replace_keys=[f"key{rng.randrange(6)}" for _ in range(number)] if keyed else None,
                 )
             )
             positions = positions[number:]
-        return Enqueue(queue, parts, self._request(0.5), auto_create=queue != FAIR)
+        return Enqueue(queue, parts, self._maybe_request_key(0.5), auto_create=queue != FAIR)
 
     def _lease(self, queue: str) -> Lease:
         """Return a lease command. `max_bytes` is larger than any lease, and makes the command unique."""
-        dice = self._dice
-        kind = LeaseGroups if queue in (GROUPED, PARTED) and dice.random() < 0.3 else Lease
+        rng = self._rng
+        kind = LeaseGroups if queue in (GROUPED, PARTITIONED) and rng.random() < 0.3 else Lease
         return kind(
             queue,
-            max=dice.choice((1, 2, 5, 10, 20)),
-            lease_ms=dice.choice((None, None, 300, 3_000)),
-            request=self._request(0.4),
+            max=rng.choice((1, 2, 5, 10, 20)),
+            lease_ms=rng.choice((None, None, 300, 3_000)),
+            request=self._maybe_request_key(0.4),
             max_bytes=(8 << 20) + int(self.name[1:]) * 1_000_000 + next(self._serial),
-            settle=dice.random() < 0.06,
-            groups=dice.sample(_GROUPS, 2) if queue in (GROUPED, PARTED) and dice.random() < 0.3 else None,
+            settle=rng.random() < 0.06,
+            groups=rng.sample(_GROUPS, 2) if queue in (GROUPED, PARTITIONED) and rng.random() < 0.3 else None,
         )
 
     def _redrive(self) -> Redrive:
-        dice = self._dice
+        rng = self._rng
         return Redrive(
             DEAD,
-            target=dice.choice((None, None, None, HOT)),
-            filter=dice.choice((b"{}", b"{}", _RED)),
-            per_second=dice.choice((None, 1, 2, 20)),
-            redrives_max=dice.choice((None, 1, 3)),
-            limit=dice.choice((None, None, 4)),
-            request=self._request(0.5),
+            target=rng.choice((None, None, None, HOT)),
+            filter=rng.choice((b"{}", b"{}", _RED)),
+            per_second=rng.choice((None, 1, 2, 20)),
+            redrives_max=rng.choice((None, 1, 3)),
+            limit=rng.choice((None, None, 4)),
+            request=self._maybe_request_key(0.5),
         )
 
     def _query(self, queue: str) -> Query:
-        dice = self._dice
-        queue = dice.choice(PARTITIONS) if queue == PARTED else queue
-        peek = Peek(queue, dice.choice(("ready", "delayed", "leased")), dice.choice((1, 5, 30)))
-        find = Find(queue, dice.choice((0, 0, 4, 9)), dice.randrange(1, 300))
+        rng = self._rng
+        queue = rng.choice(PARTITIONS) if queue == PARTITIONED else queue
+        peek = PeekQuery(queue, rng.choice(("ready", "delayed", "leased")), rng.choice((1, 5, 30)))
+        find = MessageQuery(queue, rng.choice((0, 0, 4, 9)), rng.randrange(1, 300))
         rare: tuple[Query, ...] = (
-            Names(queue.partition("/")[0]),
-            LastRedrive(DEAD),
-            Subscriptions(TOPIC),
-            Ticks(SCHEDULE),
-            Tokens(),
-            Batched(),
+            QueueNamesQuery(queue.partition("/")[0]),
+            LastRedriveQuery(DEAD),
+            SubscriptionsQuery(TOPIC),
+            ScheduleQuery(SCHEDULE),
+            TokensQuery(),
+            BatchesQuery(),
         )
-        return dice.choice((Info(queue), peek, peek, find, dice.choice(rare)))
+        return rng.choice((QueueInfoQuery(queue), peek, peek, find, rng.choice(rare)))
 
     # Sessions
 
@@ -367,27 +374,27 @@ class _Client:
         op = await self._write(self._lease(queue))
         if op is None or not isinstance(op.reply, Leased) or not op.reply.ranges:
             return
-        dice, lease = self._dice, op.reply
-        await asyncio.sleep(dice.choice((0.01, 0.05, 0.2, 0.6)) * dice.random())
-        if dice.random() < 0.15:
-            await self._write(Extend(queue, lease.queue_number, [_all_slots(lease)], dice.choice((None, 500))))
-            await asyncio.sleep(0.3 * dice.random())
+        rng, lease = self._rng, op.reply
+        await asyncio.sleep(rng.choice((0.01, 0.05, 0.2, 0.6)) * rng.random())
+        if rng.random() < 0.15:
+            await self._write(Extend(queue, lease.queue_number, [_all_slots(lease)], rng.choice((None, 500))))
+            await asyncio.sleep(0.3 * rng.random())
         slots = _all_slots(lease).slots
-        dice.shuffle(slots)
-        while slots and dice.random() < 0.92:
-            number = dice.choice((2, 10, 20))
+        rng.shuffle(slots)
+        while slots and rng.random() < 0.92:
+            number = rng.choice((2, 10, 20))
             await self._settle(queue, lease, sorted(slots[:number]))
             slots = slots[number:]
 
-    async def carry(self) -> None:
+    async def send_large_messages(self) -> None:
         """Enqueue large messages, and lease them all at once through the first node. Their replies do not fit one
         frame."""
-        await asyncio.sleep(_CARRY_SECONDS * self._dice.random())
+        await asyncio.sleep(_LARGE_DELAY_SECONDS_MAX * self._rng.random())
         for _ in range(8):
             name = b"%s-%d:" % (self.name.encode(), next(self._serial))
-            message = packing.pack_message(name + bytes(_LARGE_BYTES), kind=packing.BINARY)
+            message = message_format.pack_message(name + bytes(_LARGE_BYTES), kind=message_format.BINARY)
             request = RequestKey(name.decode(), 60_000)
-            await self._write(Enqueue(LARGE, [Part(0, None, packing.pack([message]))], request))
+            await self._write(Enqueue(LARGE, [EnqueuePart(0, None, message_format.pack([message]))], request))
         self._node = self._cluster.nodes()[0]
         leases = [msgspec.structs.replace(self._lease(LARGE), max=1) for _ in range(8)]
         for op in await asyncio.gather(*map(self._write, leases)):
@@ -395,54 +402,54 @@ class _Client:
                 await self._write(Ack(LARGE, op.reply.queue_number, [_all_slots(op.reply)]))
 
     async def _settle(self, queue: str, lease: Leased, slots: list[int]) -> None:
-        dice = self._dice
-        named = [Slots(lease.lease_id, slots)]
-        what = dice.random()
-        command: Command = Ack(queue, lease.queue_number, named, self._request(0.1))
-        if what < 0.12:
-            delay_ms = dice.choice((None, 0, 200, 1_500))
-            nack = queue, lease.queue_number, named, delay_ms, self._request(0.3)
-            command = NackWithReason(*nack, "no answer") if dice.random() < 0.3 else Nack(*nack)
-        elif what < 0.2:
-            released = queue, lease.queue_number, named, self._request(0.3)
-            command = Release(*released) if what < 0.16 else ReleaseLater(*released, 1_500)
-        elif what < 0.26:
-            command = Reject(queue, lease.queue_number, named, dice.choice(("", "no")), self._request(0.3))
+        rng = self._rng
+        leases = [Slots(lease.lease_id, slots)]
+        roll = rng.random()
+        command: Command = Ack(queue, lease.queue_number, leases, self._maybe_request_key(0.1))
+        if roll < 0.12:
+            delay_ms = rng.choice((None, 0, 200, 1_500))
+            nack = queue, lease.queue_number, leases, delay_ms, self._maybe_request_key(0.3)
+            command = NackWithReason(*nack, "no answer") if rng.random() < 0.3 else Nack(*nack)
+        elif roll < 0.2:
+            released = queue, lease.queue_number, leases, self._maybe_request_key(0.3)
+            command = Release(*released) if roll < 0.16 else ReleaseLater(*released, 1_500)
+        elif roll < 0.26:
+            command = Reject(queue, lease.queue_number, leases, rng.choice(("", "no")), self._maybe_request_key(0.3))
         await self._write(command)
-        if dice.random() < 0.08:  # a late or a doubtful one does it again
-            await asyncio.sleep(dice.random())
-            await self._write(Ack(queue, lease.queue_number, named))
+        if rng.random() < 0.08:  # a late or a doubtful one does it again
+            await asyncio.sleep(rng.random())
+            await self._write(Ack(queue, lease.queue_number, leases))
 
     async def _transact(self, queue: str) -> None:
         """Settle leased messages and enqueue others in one transaction, sometimes too late."""
-        dice = self._dice
+        rng = self._rng
         namespace = queue.partition("/")[0]
         op = await self._write(self._lease(queue))
         operations: list[Operation] = []
         if op is not None and isinstance(op.reply, Leased) and op.reply.ranges:
             number, slots = op.reply.queue_number, _all_slots(op.reply)
-            some = Slots(slots.lease_id, dice.sample(slots.slots, dice.randint(1, len(slots.slots))))
-            operations.append(dice.choice((Ack, Ack, Ack, Nack, Release, Reject))(queue, number, [some]))
-            await asyncio.sleep(dice.choice((0.01, 0.1, 1.0)) * dice.random())
+            some = Slots(slots.lease_id, rng.sample(slots.slots, rng.randint(1, len(slots.slots))))
+            operations.append(rng.choice((Ack, Ack, Ack, Nack, Release, Reject))(queue, number, [some]))
+            await asyncio.sleep(rng.choice((0.01, 0.1, 1.0)) * rng.random())
         targets = [key for key in _SETTINGS if key.startswith(namespace)]
-        some_targets = dice.sample(targets, min(dice.choice((0, 1, 1, 2)), len(targets)))
+        some_targets = rng.sample(targets, min(rng.choice((0, 1, 1, 2)), len(targets)))
         operations += [msgspec.structs.replace(self._enqueue(target), request=None) for target in some_targets]
         if operations:
-            await self._write(Transact(namespace, operations, self._request(0.6)))
+            await self._write(Transact(namespace, operations, self._maybe_request_key(0.6)))
 
-    async def _operate(self) -> None:
+    async def _admin_operation(self) -> None:
         """Do something that operators or programs do rarely."""
-        dice = self._dice
+        rng = self._rng
         kinds = ("purge", "delete", "delete", "redrive", "redrive", "cancel", "subscribe", "schedule", "token")
-        what = dice.choice(kinds)
+        what = rng.choice(kinds)
         if what == "purge":
-            await self._write(PurgeQueue(SCRATCH, self._request(0.5)))
+            await self._write(PurgeQueue(SCRATCH, self._maybe_request_key(0.5)))
         elif what == "delete":
-            await self._manage_messages(dice.choice((SCRATCH, IDS, JOBS)))
+            await self._manage_messages(rng.choice((SCRATCH, IDS, JOBS)))
         elif what == "redrive":
             await self._write(self._redrive())
-            if dice.random() < 0.5:  # the first one may still run
-                await asyncio.sleep(0.3 * dice.random())
+            if rng.random() < 0.5:  # the first one may still run
+                await asyncio.sleep(0.3 * rng.random())
                 await self._write(self._redrive())
         elif what == "cancel":
             await self._write(CancelRedrive(DEAD))
@@ -452,155 +459,159 @@ class _Client:
         elif what == "token":
             await self._change_token()
         else:
-            queue = dice.choice(list(_SUBSCRIBED))
+            queue = rng.choice(list(_SUBSCRIBED))
             await self._write(Unsubscribe(TOPIC, queue))
-            await asyncio.sleep(0.5 * dice.random())
+            await asyncio.sleep(0.5 * rng.random())
             await self._write(Subscribe(TOPIC, queue, _SUBSCRIBED[queue]))
 
     async def _change_token(self) -> None:
         """Create or revoke one of a few tokens, so that ids are used again."""
-        dice = self._dice
-        token = f"{dice.randrange(3):012x}"
-        if dice.random() < 0.3:
+        rng = self._rng
+        token = f"{rng.randrange(3):012x}"
+        if rng.random() < 0.3:
             await self._write(RevokeToken(token))
             return
-        digest, expires_ms = bytes([dice.randrange(2)]) * 32, dice.choice((None, None, 1, 1 << 50))
+        digest, expires_ms = bytes([rng.randrange(2)]) * 32, rng.choice((None, None, 1, 1 << 50))
         grants = [Grant("consume", "jobs*"), Grant("produce", "*")]
-        await self._write(CreateToken(token, digest, "worker", "default", grants, expires_ms, dice.random() < 0.3))
+        await self._write(CreateToken(token, digest, "worker", "default", grants, expires_ms, rng.random() < 0.3))
 
     async def _manage_messages(self, queue: str) -> None:
         """Delete, make ready or redrive some messages that were just seen."""
-        info = await self._ask(Info(queue))
-        page = await self._ask(Peek(queue, self._dice.choice(("ready", "ready", "delayed", "leased")), 5))
+        info = await self._read(QueueInfoQuery(queue))
+        page = await self._read(PeekQuery(queue, self._rng.choice(("ready", "ready", "delayed", "leased")), 5))
         if info is None or page is None or info.value[2] is None:
             return
-        places = [(info.value[2].number, message[0], message[1]) for message in page.value or ()]
-        for place in places[:2]:
-            await self._write(DeleteMessage(queue, *place))
-        request = self._request(0.5)
+        message_ids = [(info.value[2].number, message[0], message[1]) for message in page.value or ()]
+        for message_id in message_ids[:2]:
+            await self._write(DeleteMessage(queue, *message_id))
+        request = self._maybe_request_key(0.5)
         await self._write(
-            self._dice.choice(
+            self._rng.choice(
                 (
-                    ManageMessages(queue, "delete", places, None, request),
-                    ManageMessages(queue, "make_ready", places, None, request),
-                    ManageMessages(queue, "redrive", places, DEAD, request),
+                    ManageMessages(queue, "delete", message_ids, None, request),
+                    ManageMessages(queue, "make_ready", message_ids, None, request),
+                    ManageMessages(queue, "redrive", message_ids, DEAD, request),
                 )
             )
         )
 
     async def _define(self, queue: str, settings: QueueSettings) -> None:
         if queue == FAIR:  # only when it is created: the model does not know in which steps a queue becomes fair
-            await self._write(SetUpQueue(queue, settings, only=[], options={"fair": 1}))
+            await self._write(DefineQueueWithOptions(queue, settings, only=[], options={"fair": 1}))
             return
-        partitions = len(PARTITIONS) if queue == PARTED else None
+        partitions = len(PARTITIONS) if queue == PARTITIONED else None
         await self._write(DefineQueue(queue, settings, partitions=partitions))
-        if self._dice.random() < 0.3:
-            await self._write(DescribeQueue(queue, settings, only=[], notes={"by": self.name}))
+        if self._rng.random() < 0.3:
+            await self._write(DefineQueueWithMetadata(queue, settings, only=[], metadata={"by": self.name}))
 
     async def _define_schedule(self) -> None:
         """Define a schedule that has been due since 1970: the ticks missed in the last minute come at once."""
-        dice = self._dice
-        part = Part(dice.choice((0, 4)), None, packing.pack([packing.pack_message(b'"%s beats"' % self.name.encode())]))
-        given = Schedule(None, "UTC", 4_000, JOBS, None, part, dice.choice(("skip", "one")), dice.random() < 0.1)
-        await self._write(DefineSchedule(SCHEDULE, given, 1))
+        rng = self._rng
+        part = EnqueuePart(
+            rng.choice((0, 4)),
+            None,
+            message_format.pack([message_format.pack_message(b'"%s beats"' % self.name.encode())]),
+        )
+        definition = Schedule(None, "UTC", 4_000, JOBS, None, part, rng.choice(("skip", "one")), rng.random() < 0.1)
+        await self._write(DefineSchedule(SCHEDULE, definition, 1))
 
     async def _define_topic(self) -> None:
         await self._write(DefineTopic(TOPIC))
-        for queue, accepts in _SUBSCRIBED.items():
-            await self._write(Subscribe(TOPIC, queue, accepts))
+        for queue, filter_text in _SUBSCRIBED.items():
+            await self._write(Subscribe(TOPIC, queue, filter_text))
 
-    async def _change(self, queue: str) -> None:
-        dice, settings = self._dice, _SETTINGS[queue]
+    async def _change_queue(self, queue: str) -> None:
+        rng, settings = self._rng, _SETTINGS[queue]
         if queue == FAIR:
             await self._define(queue, settings)
         if queue == TEMPORARY:
             await self._write(DeleteQueue(queue))
-            if dice.random() < 0.5:
+            if rng.random() < 0.5:
                 await self._define(queue, settings)
             return
         for paused in (True, False):
             changed = msgspec.structs.replace(settings, paused=paused)
-            await self._write(DefineQueue(queue, changed, create=False, only=dice.choice((None, ["paused"]))))
-            await asyncio.sleep(0.5 * dice.random())
+            await self._write(DefineQueue(queue, changed, create=False, only=rng.choice((None, ["paused"]))))
+            await asyncio.sleep(0.5 * rng.random())
 
     # Attempts
 
     async def _write(self, command: Command) -> Op | None:
         """Repeat until the command is answered or the client gives up. A command that may have been applied is repeated
         only if that is safe."""
-        dice = self._dice
-        self._all.operations[type(command).__name__] += 1
-        once = isinstance(command, Enqueue | Lease | Publish | Transact | Redrive)
-        again = getattr(command, "request", None) is not None or not once
-        until = self._cluster.now() + dice.choice((0.5, 2.0, 8.0))
-        within = dice.choice((0.1, 0.4, 1.5))
+        rng = self._rng
+        self._clients.operations[type(command).__name__] += 1
+        needs_request_id = isinstance(command, Enqueue | Lease | Publish | Transact | Redrive)
+        is_idempotent = getattr(command, "request", None) is not None or not needs_request_id
+        until = self._cluster.now() + rng.choice((0.5, 2.0, 8.0))
+        timeout = rng.choice((0.1, 0.4, 1.5))
         encoded = commands.encode(command)  # once: the history keeps it for each attempt
         while True:
-            op = await self._attempt_write(command, encoded, within, unknown_ends=not again)
-            if op is not None or self._all.stopped or self._cluster.now() > until:
+            op = await self._attempt_write(command, encoded, timeout, stop_on_unknown=not is_idempotent)
+            if op is not None or self._clients.stopped or self._cluster.now() > until:
                 return op if op is not None and op.outcome == "ok" else None
-            await asyncio.sleep(dice.choice((0.01, 0.05, 0.2)) * dice.random())
+            await asyncio.sleep(rng.choice((0.01, 0.05, 0.2)) * rng.random())
 
     async def _attempt_write(
-        self, command: Command, encoded: bytes, within: float, *, unknown_ends: bool = False
+        self, command: Command, encoded: bytes, timeout: float, *, stop_on_unknown: bool = False
     ) -> Op | None:
         """Return None if the command should be tried again."""
-        op = self._op("write", encoded)
-        committed = await self._attempt(op, partial(self._cluster.submit, op.node, command), within)
+        op = self._invoke("write", encoded)
+        committed = await self._attempt(op, partial(self._cluster.submit, op.node, command), timeout)
         if isinstance(committed, Committed):
             op.index, op.position, op.reply = committed.index, committed.position, committed.reply
             op.messages = committed.details
         self._returned(op)
-        return op if op.outcome == "ok" or (unknown_ends and op.outcome == "unknown") else None
+        return op if op.outcome == "ok" or (stop_on_unknown and op.outcome == "unknown") else None
 
-    async def _ask(self, query: Query) -> Seen | None:
-        self._all.operations["read"] += 1
+    async def _read(self, query: Query) -> ReadResult | None:
+        self._clients.operations["read"] += 1
         for _ in range(3):
-            op = self._op("read", queries.encode(query))
-            op.view = await self._attempt(op, partial(self._cluster.read, op.node, query.of_view), 1.0)
+            op = self._invoke("read", queries.encode(query))
+            op.view = await self._attempt(op, partial(self._cluster.read, op.node, query.run_on_view), 1.0)
             self._returned(op)
-            if op.outcome == "ok" or self._all.stopped:
+            if op.outcome == "ok" or self._clients.stopped:
                 return op.view
-            await asyncio.sleep(0.05 * self._dice.random())
+            await asyncio.sleep(0.05 * self._rng.random())
         return None
 
-    def _op(self, kind: Any, data: bytes) -> Op:
+    def _invoke(self, kind: Any, data: bytes) -> Op:
         """Make an operation for the node that answered last, or sometimes for any node."""
         node = self._node
-        if not node or self._dice.random() < 0.1:
-            node = self._dice.choice(self._cluster.nodes())
-        op = Op(next(self._all.ids), self.name, kind, data, node, self._cluster.now())
-        self._all.listener.invoked(op)
+        if not node or self._rng.random() < 0.1:
+            node = self._rng.choice(self._cluster.nodes())
+        op = Op(next(self._clients.ids), self.name, kind, data, node, self._cluster.now())
+        self._clients.listener.invoked(op)
         return op
 
-    async def _attempt(self, op: Op, call: Callable[[], asyncio.Future[Any]], within: float) -> Any:
+    async def _attempt(self, op: Op, call: Callable[[], asyncio.Future[Any]], timeout: float) -> Any:
         """Return the result or None, and set the outcome of the operation."""
         result = None
         try:
-            result = await asyncio.wait_for(call(), within)
+            result = await asyncio.wait_for(call(), timeout)
         except (TimeoutError, OutcomeUnknown):
             op.outcome = "unknown"
-            self._elsewhere(op, op.node if self._dice.random() < 0.4 else None)
+            self._switch_node(op, op.node if self._rng.random() < 0.4 else None)
         except ReplicaError as error:
             op.outcome = "no"
-            self._elsewhere(op, getattr(error, "leader", None))
+            self._switch_node(op, getattr(error, "leader", None))
         else:
             op.outcome = "ok"
             self._node = op.node
         return result
 
-    def _elsewhere(self, op: Op, leader: str | None) -> None:
+    def _switch_node(self, op: Op, leader: str | None) -> None:
         """Choose the next node, unless another session has already found a better one."""
         if self._node in ("", op.node):
             others = [node for node in self._cluster.nodes() if node != op.node]
-            self._node = leader or self._dice.choice(others or [op.node])
+            self._node = leader or self._rng.choice(others or [op.node])
 
     def _returned(self, op: Op) -> None:
         op.returned_at = self._cluster.now()
         assert op.outcome is not None
-        self._all.outcomes[op.outcome] += 1
-        self._all.listener.returned(op)
+        self._clients.outcomes[op.outcome] += 1
+        self._clients.listener.returned(op)
 
 
 def _all_slots(lease: Leased) -> Slots:
-    return Slots(lease.lease_id, list(range(sum(taken.count for taken in lease.ranges))))
+    return Slots(lease.lease_id, list(range(sum(leased_range.count for leased_range in lease.ranges))))

@@ -23,12 +23,12 @@ QUIET_SECONDS: Final = 9.0
 SETTLE_SECONDS: Final = 3.0
 FAULTS_MIN: Final = 20
 #: Longest duration of most faults.
-LASTS: Final = 6.0
+DURATION_SECONDS_MAX: Final = 6.0
 #: Bytes that a leader sends without an answer, when its links are full. That takes one or two seconds.
-FILLING_BYTES: Final = 80_000
+SATURATION_BYTES: Final = 80_000
 #: Name of the ordinary schedule, and the share of seeds that have a storm instead.
 MIXED: Final = "mixed"
-STORMS: Final = 0.2
+STORM_SHARE: Final = 0.2
 
 
 class Fault(msgspec.Struct, frozen=True):
@@ -37,50 +37,50 @@ class Fault(msgspec.Struct, frozen=True):
     arguments: dict[str, Any] = {}
 
     def __str__(self) -> str:
-        told = ", ".join(f"{name}={value}" for name, value in self.arguments.items())
-        return f"{self.at:7.3f} {self.kind}({told})"
+        arguments = ", ".join(f"{name}={value}" for name, value in self.arguments.items())
+        return f"{self.at:7.3f} {self.kind}({arguments})"
 
 
-def schedule(dice: Random, names: list[str], seconds: float) -> list[Fault]:
+def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
     """Return at least FAULTS_MIN faults per minute in order of time. Other faults stay out of quiet periods."""
-    made: list[Fault] = []
-    draw = _Draw(dice, names)
-    quiet = _quiet_periods(dice, seconds)
+    faults: list[Fault] = []
+    generator = _FaultGenerator(rng, names)
+    quiet = _quiet_periods(rng, seconds)
     for begin, end in _busy_periods(quiet, seconds):
-        count = max(2, int((end - begin) * (0.45 + 0.35 * dice.random())))
-        made += [draw.fault(begin + (end - begin) * dice.random(), end) for _ in range(count)]
-    made += [draw.disaster(begin) for begin, _ in quiet]
-    if dice.random() < 0.5:
-        made += [draw.bad_network(begin, end) for begin, end in _busy_periods(quiet, seconds)]
-    while len(made) < FAULTS_MIN:
-        begin, end = dice.choice(_busy_periods(quiet, seconds))
-        made.append(draw.fault(begin + (end - begin) * dice.random(), end))
-    return sorted(made, key=lambda fault: fault.at)
+        count = max(2, int((end - begin) * (0.45 + 0.35 * rng.random())))
+        faults += [generator.fault(begin + (end - begin) * rng.random(), end) for _ in range(count)]
+    faults += [generator.data_loss(begin) for begin, _ in quiet]
+    if rng.random() < 0.5:
+        faults += [generator.bad_network(begin, end) for begin, end in _busy_periods(quiet, seconds)]
+    while len(faults) < FAULTS_MIN:
+        begin, end = rng.choice(_busy_periods(quiet, seconds))
+        faults.append(generator.fault(begin + (end - begin) * rng.random(), end))
+    return sorted(faults, key=lambda fault: fault.at)
 
 
-def clocks_ahead(dice: Random, seconds: float) -> list[Fault]:
+def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
     """In a third of the seeds, all clocks are up to an hour ahead at first, and are corrected one after another before
     the first quiet period. So wall time runs at half speed for most of the run."""
-    if dice.random() > 1 / 3:
+    if rng.random() > 1 / 3:
         return []
-    ahead, apart = round(3600 ** dice.random(), 3), round(dice.random() ** 2 / 2, 3)
+    ahead, apart = round(3600 ** rng.random(), 3), round(rng.random() ** 2 / 2, 3)
     return [Fault(0.0, "clocks_ahead", {"seconds": ahead, "lasts": round(0.1 * seconds, 3), "apart": apart})]
 
 
-def staying(dice: Random) -> Fault:
+def persistent_fault(rng: Random) -> Fault:
     """Return a fault that stays after all others have ended, while the cluster must make progress."""
-    if dice.random() < 0.5:
-        return Fault(0.0, "full_links", {"bytes_per_second": round(FILLING_BYTES / (1.0 + dice.random()))})
-    seconds = dice.choice((1, -1)) * (2 + 30 * dice.random())
+    if rng.random() < 0.5:
+        return Fault(0.0, "full_links", {"bytes_per_second": round(SATURATION_BYTES / (1.0 + rng.random()))})
+    seconds = rng.choice((1, -1)) * (2 + 30 * rng.random())
     return Fault(0.0, "wrong_clocks", {"seconds": round(seconds, 3)})
 
 
-class Weather(msgspec.Struct, frozen=True, kw_only=True):
+class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     """A storm: a few kinds of faults without loss of data, under conditions that make them matter."""
 
     weights: dict[str, float]
     #: Longest duration of most faults.
-    lasts: float = LASTS
+    lasts: float = DURATION_SECONDS_MAX
     #: Replaces fields of `Flow` and of `ReplicaConfig` that the seed chose. Snapshots are fast, since many nodes lack
     #: much data when the faults end.
     flow: dict[str, int] = {}
@@ -93,31 +93,31 @@ class Weather(msgspec.Struct, frozen=True, kw_only=True):
     dying: bool = False
 
 
-def storm(dice: Random, names: list[str], seconds: float, weather: Weather) -> list[Fault]:
+def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) -> list[Fault]:
     """Return one fault per second without a pause, for the longest time that a run may take."""
-    draw = _Draw(dice, names, weather.weights, weather.lasts)
+    generator = _FaultGenerator(rng, names, profile.weights, profile.lasts)
     longest = 1.5 * seconds
     count = max(int(longest), FAULTS_MIN)
-    made = [draw.fault(CALM_SECONDS + longest * dice.random(), 2 * longest) for _ in range(count)]
-    if weather.chances:
-        chances = {name: round(most * dice.random(), 4) for name, most in weather.chances.items()}
-        made.append(Fault(CALM_SECONDS, "lossy", {"lasts": 2 * longest, **chances}))
-    if weather.slow > 1.0:
-        factor = round(weather.slow ** dice.random(), 1)
-        made.append(Fault(CALM_SECONDS, "slow_network", {"lasts": 2 * longest, "factor": factor}))
-    return sorted(made, key=lambda fault: fault.at)
+    faults = [generator.fault(CALM_SECONDS + longest * rng.random(), 2 * longest) for _ in range(count)]
+    if profile.chances:
+        chances = {name: round(most * rng.random(), 4) for name, most in profile.chances.items()}
+        faults.append(Fault(CALM_SECONDS, "lossy", {"lasts": 2 * longest, **chances}))
+    if profile.slow > 1.0:
+        factor = round(profile.slow ** rng.random(), 1)
+        faults.append(Fault(CALM_SECONDS, "slow_network", {"lasts": 2 * longest, "factor": factor}))
+    return sorted(faults, key=lambda fault: fault.at)
 
 
-def weather_of(dice: Random) -> str:
+def choose_profile(rng: Random) -> str:
     """Choose the weather of a seed."""
-    return dice.choice(sorted(WEATHERS)) if dice.random() < STORMS else MIXED
+    return rng.choice(sorted(FAULT_PROFILES)) if rng.random() < STORM_SHARE else MIXED
 
 
-def _quiet_periods(dice: Random, seconds: float) -> list[tuple[float, float]]:
+def _quiet_periods(rng: Random, seconds: float) -> list[tuple[float, float]]:
     """Return up to two quiet periods."""
-    begins = [seconds * (0.2 + 0.2 * dice.random()), seconds * (0.6 + 0.2 * dice.random())]
+    begins = [seconds * (0.2 + 0.2 * rng.random()), seconds * (0.6 + 0.2 * rng.random())]
     fitting = [(begin, begin + QUIET_SECONDS) for begin in begins if begin + QUIET_SECONDS < seconds - CALM_SECONDS]
-    return [period for period in fitting if dice.random() < 0.75]
+    return [period for period in fitting if rng.random() < 0.75]
 
 
 def _busy_periods(quiet: list[tuple[float, float]], seconds: float) -> list[tuple[float, float]]:
@@ -125,164 +125,173 @@ def _busy_periods(quiet: list[tuple[float, float]], seconds: float) -> list[tupl
     return [(begin, end) for begin, end in zip(edges[::2], edges[1::2], strict=True) if end - begin > 1.0]
 
 
-class _Draw:
+class _FaultGenerator:
     """Chooses faults. Each seed prefers different kinds."""
 
     def __init__(
-        self, dice: Random, names: list[str], weights: dict[str, float] | None = None, lasts: float = LASTS
+        self,
+        rng: Random,
+        names: list[str],
+        weights: dict[str, float] | None = None,
+        lasts: float = DURATION_SECONDS_MAX,
     ) -> None:
-        self._dice, self._names, self._lasts = dice, names, lasts
+        self._rng, self._names, self._duration_max = rng, names, lasts
         #: Seconds until the latest end of the current fault.
-        self._left = lasts
-        self._weights = {kind: weight * (0.2 + dice.random() * 2) for kind, weight in (weights or _WEIGHTS).items()}
+        self._seconds_left = lasts
+        self._weights = {kind: weight * (0.2 + rng.random() * 2) for kind, weight in (weights or _WEIGHTS).items()}
 
     def fault(self, at: float, end: float) -> Fault:
-        dice = self._dice
-        kind = dice.choices(list(self._weights), list(self._weights.values()))[0]
-        self._left = max(end - at, 0.05)
-        lasts = round(min(0.05 + dice.random() ** 2 * self._lasts, self._left), 3)
+        rng = self._rng
+        kind = rng.choices(list(self._weights), list(self._weights.values()))[0]
+        self._seconds_left = max(end - at, 0.05)
+        lasts = round(min(0.05 + rng.random() ** 2 * self._duration_max, self._seconds_left), 3)
         return Fault(round(at, 3), kind, getattr(self, f"_{kind}")(lasts))
 
     def bad_network(self, begin: float, end: float) -> Fault:
         """Return a fault that lasts for the whole time with a low rate of errors."""
-        chances = {name: round(0.04 * self._dice.random() ** 2, 4) for name in ("lost", "repeated", "overtaken")}
+        chances = {name: round(0.04 * self._rng.random() ** 2, 4) for name in ("lost", "repeated", "overtaken")}
         return Fault(round(begin + 0.01, 3), "lossy", {"lasts": round(end - begin, 3), **chances})
 
-    def disaster(self, at: float) -> Fault:
+    def data_loss(self, at: float) -> Fault:
         """Return the fault of a quiet period, which loses data."""
-        kind = self._dice.choice(["wipe", "old_copy", "exchange"])
-        age = {"age": round(SETTLE_SECONDS * self._dice.random(), 3)} if kind == "old_copy" else {}
-        return Fault(round(at, 3), kind, {"node": self._one(), **age})
+        kind = self._rng.choice(["wipe", "old_copy", "exchange"])
+        age = {"age": round(SETTLE_SECONDS * self._rng.random(), 3)} if kind == "old_copy" else {}
+        return Fault(round(at, 3), kind, {"node": self._pick_node(), **age})
 
-    def _one(self) -> str:
+    def _pick_node(self) -> str:
         """Choose a node, often the leader, since its faults matter most."""
-        return self._dice.choice(["leader", "leader", "follower", *self._names])
+        return self._rng.choice(["leader", "leader", "follower", *self._names])
 
-    def _some(self, least: int = 1) -> list[str]:
-        return sorted(self._dice.sample(self._names, self._dice.randint(least, len(self._names))))
+    def _pick_nodes(self, least: int = 1) -> list[str]:
+        return sorted(self._rng.sample(self._names, self._rng.randint(least, len(self._names))))
 
     def _down(self) -> float:
-        return round(0.02 + self._dice.random() ** 3 * 4, 3)
+        return round(0.02 + self._rng.random() ** 3 * 4, 3)
 
     # Arguments of each kind of fault
 
     def _crash(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "down": lasts, "power": self._dice.random() < 0.3}
+        return {"node": self._pick_node(), "down": lasts, "power": self._rng.random() < 0.3}
 
     def _crash_at(self, lasts: float) -> dict[str, Any]:
         writes = [f"{what} {moment}" for what in ("log", "tables") for moment in ("begin", "written", "durable")]
         points = [*writes, "log written", "log durable", "send", "install"]
-        point = self._dice.choice(points)
-        again = round(0.3 * self._dice.random() ** 3, 4) if self._coin() else 0.0
+        point = self._rng.choice(points)
+        again = round(0.3 * self._rng.random() ** 3, 4) if self._coin() else 0.0
         power = point == "log written" if again else self._coin()  # a record may be torn
         return {
-            "node": self._one(),
+            "node": self._pick_node(),
             "point": point,
-            "count": self._dice.randint(1, 6),
+            "count": self._rng.randint(1, 6),
             "down": min(lasts, 2.0),
             "power": power,
             "again": again,
         }
 
     def _crash_many(self, lasts: float) -> dict[str, Any]:
-        return {"nodes": self._some(), "down": lasts, "apart": round(self._dice.random() ** 3, 3)}
+        return {"nodes": self._pick_nodes(), "down": lasts, "apart": round(self._rng.random() ** 3, 3)}
 
     def _restart(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "down": min(lasts, 1.0)}
+        return {"node": self._pick_node(), "down": min(lasts, 1.0)}
 
     def _pause(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "lasts": lasts}
+        return {"node": self._pick_node(), "lasts": lasts}
 
     def _busy(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "lasts": lasts, "seconds": round(0.01 * 60 ** self._dice.random(), 3)}
+        return {"node": self._pick_node(), "lasts": lasts, "seconds": round(0.01 * 60 ** self._rng.random(), 3)}
 
     def _cut(self, lasts: float) -> dict[str, Any]:
         """Cut one direction of a link."""
-        return {"source": self._one(), "target": self._dice.choice(self._names), "lasts": lasts, "keep": self._coin()}
+        return {
+            "source": self._pick_node(),
+            "target": self._rng.choice(self._names),
+            "lasts": lasts,
+            "keep": self._coin(),
+        }
 
     def _isolate(self, lasts: float) -> dict[str, Any]:
-        way = self._dice.choice(["in", "out", "both"])
-        return {"node": self._one(), "lasts": lasts, "keep": self._coin(), "way": way}
+        way = self._rng.choice(["in", "out", "both"])
+        return {"node": self._pick_node(), "lasts": lasts, "keep": self._coin(), "way": way}
 
     def _partition(self, lasts: float) -> dict[str, Any]:
-        return {"side": self._some()[: (len(self._names) + 1) // 2], "lasts": lasts, "keep": self._coin()}
+        return {"side": self._pick_nodes()[: (len(self._names) + 1) // 2], "lasts": lasts, "keep": self._coin()}
 
     def _reset(self, _lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "other": self._dice.choice(self._names)}
+        return {"node": self._pick_node(), "other": self._rng.choice(self._names)}
 
     def _slow_link(self, lasts: float) -> dict[str, Any]:
-        factor = round(10 ** (1 + 1.6 * self._dice.random()), 1)
-        return {"source": self._one(), "target": self._dice.choice(self._names), "lasts": lasts, "factor": factor}
+        factor = round(10 ** (1 + 1.6 * self._rng.random()), 1)
+        return {"source": self._pick_node(), "target": self._rng.choice(self._names), "lasts": lasts, "factor": factor}
 
     def _late_answers(self, lasts: float) -> dict[str, Any]:
         """Delay answers. At least half of the time is for another leader, while earlier answers still arrive."""
-        late = 0.4 + 0.8 * self._dice.random()
-        lasts = min(4 * late + lasts, self._left)
-        return {"node": self._one(), "late": round(min(late, lasts / 4), 3), "lasts": round(lasts, 3)}
+        late = 0.4 + 0.8 * self._rng.random()
+        lasts = min(4 * late + lasts, self._seconds_left)
+        return {"node": self._pick_node(), "late": round(min(late, lasts / 4), 3), "lasts": round(lasts, 3)}
 
     def _lossy(self, lasts: float) -> dict[str, Any]:
         most = {"lost": 0.15, "repeated": 0.6, "overtaken": 0.4}
-        chances = {name: round(chance * self._dice.random() ** 2, 4) for name, chance in most.items()}
+        chances = {name: round(chance * self._rng.random() ** 2, 4) for name, chance in most.items()}
         return {"lasts": lasts, **chances}
 
     def _slow_disk(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "lasts": lasts, "factor": round(10 ** (0.5 + 1.5 * self._dice.random()), 1)}
+        return {"node": self._pick_node(), "lasts": lasts, "factor": round(10 ** (0.5 + 1.5 * self._rng.random()), 1)}
 
     def _hang_disk(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "seconds": min(lasts, 4.0)}
+        return {"node": self._pick_node(), "seconds": min(lasts, 4.0)}
 
     def _fail_disk(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "failure": self._dice.choice(["lost", "written"]), "down": lasts}
+        return {"node": self._pick_node(), "failure": self._rng.choice(["lost", "written"]), "down": lasts}
 
     def _full_disk(self, lasts: float) -> dict[str, Any]:
         """Fill the disk to below its reserve."""
-        return {"node": self._one(), "lasts": lasts}
+        return {"node": self._pick_node(), "lasts": lasts}
 
     def _fill_disk(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "lasts": lasts, "room": int(100 * 1_000 ** self._dice.random())}
+        return {"node": self._pick_node(), "lasts": lasts, "room": int(100 * 1_000 ** self._rng.random())}
 
     def _step_clock(self, lasts: float) -> dict[str, Any]:
-        seconds = (1 if self._coin() else -1) * 10 ** (3 * self._dice.random() - 1.5)
-        return {"node": self._one(), "seconds": round(seconds, 3), "lasts": lasts}
+        seconds = (1 if self._coin() else -1) * 10 ** (3 * self._rng.random() - 1.5)
+        return {"node": self._pick_node(), "seconds": round(seconds, 3), "lasts": lasts}
 
     def _drift_clock(self, lasts: float) -> dict[str, Any]:
-        return {"node": self._one(), "rate": round(1 + 0.2 * (self._dice.random() - 0.5), 4), "lasts": lasts}
+        return {"node": self._pick_node(), "rate": round(1 + 0.2 * (self._rng.random() - 0.5), 4), "lasts": lasts}
 
     def _transfer(self, _lasts: float) -> dict[str, Any]:
-        targets = [self._dice.choice([None, *self._names]) for _ in range(self._dice.choice([1, 1, 2, 4]))]
-        return {"targets": targets, "apart": round(0.05 + self._dice.random(), 3)}
+        targets = [self._rng.choice([None, *self._names]) for _ in range(self._rng.choice([1, 1, 2, 4]))]
+        return {"targets": targets, "apart": round(0.05 + self._rng.random(), 3)}
 
     def _grow(self, _lasts: float) -> dict[str, Any]:
         return {}
 
     def _shrink(self, _lasts: float) -> dict[str, Any]:
-        return {"node": self._one()}
+        return {"node": self._pick_node()}
 
     def _swap(self, _lasts: float) -> dict[str, Any]:
-        return {"node": self._one()}
+        return {"node": self._pick_node()}
 
     def _backup(self, _lasts: float) -> dict[str, Any]:
-        return {"node": self._one()}
+        return {"node": self._pick_node()}
 
     def _inspect(self, _lasts: float) -> dict[str, Any]:
-        return {"node": self._one()}
+        return {"node": self._pick_node()}
 
     def _upgrade(self, _lasts: float) -> dict[str, Any]:
-        return {"apart": round(0.3 + 2 * self._dice.random(), 3)}
+        return {"apart": round(0.3 + 2 * self._rng.random(), 3)}
 
     def _digest(self, lasts: float) -> dict[str, Any]:
-        count = self._dice.choice([1, 4, 8, 16])
-        silent = round(min(lasts, 0.1 + 0.4 * self._dice.random()), 3) if count > 1 else 0.0
-        return {"count": count, "apart": round(0.03 * self._dice.random(), 3), "silent": silent}
+        count = self._rng.choice([1, 4, 8, 16])
+        silent = round(min(lasts, 0.1 + 0.4 * self._rng.random()), 3) if count > 1 else 0.0
+        return {"count": count, "apart": round(0.03 * self._rng.random(), 3), "silent": silent}
 
     def _crowd(self, lasts: float) -> dict[str, Any]:
         """Let several operators act at once. In half of the cases the leader is cut off right after."""
-        changes = self._dice.sample(["grow", "shrink", "swap", "transfer"], self._dice.randint(1, 4))
-        after = round(0.02 * self._dice.random() ** 2, 4)
-        return {"changes": changes, "node": self._one(), "after": after, "lasts": lasts if self._coin() else 0.0}
+        changes = self._rng.sample(["grow", "shrink", "swap", "transfer"], self._rng.randint(1, 4))
+        after = round(0.02 * self._rng.random() ** 2, 4)
+        return {"changes": changes, "node": self._pick_node(), "after": after, "lasts": lasts if self._coin() else 0.0}
 
     def _coin(self) -> bool:
-        return self._dice.random() < 0.5
+        return self._rng.random() < 0.5
 
 
 _WEIGHTS: Final = {
@@ -315,32 +324,32 @@ _WEIGHTS: Final = {
     "digest": 1.0,
 }
 
-WEATHERS: Final = {
+FAULT_PROFILES: Final = {
     # Machines crash and lose power between the steps of a write, and again soon after they have started.
-    "outages": Weather(
+    "outages": FaultProfile(
         weights={"crash_at": 10.0, "crash": 2.0, "hang_disk": 1.0, "slow_disk": 1.0, "fail_disk": 1.0, "isolate": 1.0},
         lasts=1.0,
     ),
     # Operators change the members while leaders are cut off: some changes are made on a minority, and undone.
-    "operators": Weather(
+    "operators": FaultProfile(
         weights={"crowd": 8.0, "grow": 1.0, "shrink": 1.0, "isolate": 2.0, "partition": 1.0, "crash": 1.0},
         lasts=1.5,
         limits={"chunk_bytes": 20_000},
     ),
     # Leaders and votes are lost: few elections succeed at first, and a minority is down at the end.
-    "elections": Weather(
+    "elections": FaultProfile(
         weights={"crash": 3.0, "crash_many": 1.0, "pause": 1.0, "isolate": 6.0, "partition": 2.0, "slow_disk": 2.0},
         limits={"chunk_bytes": 20_000},
         chances={"lost": 0.4, "repeated": 0.6, "overtaken": 0.3},
         dying=True,
     ),
     # Event loops are busy while commits end, and disks have hardly any room left.
-    "overload": Weather(
+    "overload": FaultProfile(
         weights={"busy": 8.0, "fill_disk": 4.0, "slow_disk": 2.0, "hang_disk": 1.0, "transfer": 1.0, "isolate": 1.0},
         limits={"chunk_bytes": 20_000},
     ),
     # Answers are so slow that their sender or receiver is in another term when they arrive.
-    "stalls": Weather(
+    "stalls": FaultProfile(
         weights={
             "transfer": 6.0,
             "late_answers": 6.0,
@@ -356,7 +365,7 @@ WEATHERS: Final = {
         slow=100.0,
     ),
     # A leader is cut off with entries that others have only in part, and the logs are repaired in small steps.
-    "divergence": Weather(
+    "divergence": FaultProfile(
         weights={"isolate": 6.0, "cut": 3.0, "partition": 2.0, "pause": 1.0, "crash": 1.0},
         flow={"append_bytes": 100},
         limits={

@@ -51,16 +51,16 @@ class Op(msgspec.Struct):
     #: Only for a lease: `queues.views.Delivery` by slot.
     messages: Any = None
     #: Only for an answered read.
-    view: Seen | None = None
+    view: ReadResult | None = None
 
     @property
-    def place(self) -> tuple[int, int]:
+    def log_position(self) -> tuple[int, int]:
         assert self.index is not None
         assert self.position is not None
         return self.index, self.position
 
 
-class Seen(NamedTuple):
+class ReadResult(NamedTuple):
     """The result of a read, and the applied index that it saw."""
 
     applied_index: int
@@ -185,34 +185,34 @@ class History:
 
     def commit(self, index: int, term: int, command: bytes, node: str, known_in: int) -> None:
         """Add an entry. Raises Violation if another entry was committed at this index."""
-        found = self.log.get(index)
-        if found is None:
+        existing = self.log.get(index)
+        if existing is None:
             self.log[index] = Entry(term, command, node, known_in)
             self.last = max(self.last, index)
             while self.known + 1 in self.log:
                 self.known += 1
-        elif found.term != term or found.command != command:
+        elif existing.term != term or existing.command != command:
             raise Violation(
                 "state machine safety",
-                f"{node} committed {described(index, term, command)}, "
-                f"but {found.node} committed {described(index, found.term, found.command)}",
+                f"{node} committed {describe_entry(index, term, command)}, "
+                f"but {existing.node} committed {describe_entry(index, existing.term, existing.command)}",
             )
 
 
-def decoded(command: bytes) -> tuple[Clocks, list[memoryview]] | None:
+def decode_entry(command: bytes) -> tuple[Clocks, list[memoryview]] | None:
     """Return the clocks and commands of an entry, or None for a no-op and a configuration."""
     return entries.decode(command, 1) if command[:1] == REGULAR else None
 
 
-def described(index: int, term: int, command: bytes) -> str:
+def describe_entry(index: int, term: int, command: bytes) -> str:
     """Describe an entry for people."""
-    inside = decoded(command)
-    if inside is None:
+    payload = decode_entry(command)
+    if payload is None:
         return f"entry {index} of term {term} (kind {command[0]}, {len(command)} bytes)"
-    return f"entry {index} of term {term} [{', '.join(shown(bytes(data)) for data in inside[1])}]"
+    return f"entry {index} of term {term} [{', '.join(describe_command(bytes(data)) for data in payload[1])}]"
 
 
-def shown(command: bytes) -> str:
+def describe_command(command: bytes) -> str:
     """Describe a client's command for people."""
     try:
         text = repr(commands.decode(command))

@@ -8,41 +8,41 @@ from __future__ import annotations
 
 import msgspec
 
-from raftq.chaos.simulation.verdict import Result
-from raftq.chaos.simulation.workers import Run
+from raftq.chaos.simulation.run_results import Result
+from raftq.chaos.simulation.seed_runner import Run
 
 
 def minimise(result: Result, run: Run, tries: int = 60) -> Result:
     """Return the failed `result` with as few faults as `tries` more runs can find."""
     assert result.failure is not None
-    found, pieces = _first(result, run), 2
-    while (kept := found.kept) and tries > 0:
-        size = max(len(kept) // pieces, 1)
+    smallest, chunks = _drop_late_faults(result, run), 2
+    while (kept := smallest.kept) and tries > 0:
+        size = max(len(kept) // chunks, 1)
         for start in range(0, len(kept), size):
             tries -= 1
-            again = _without(found, kept[start : start + size], run)
-            if again is not None:
-                found, pieces = again, max(pieces - 1, 2)
+            rerun = _rerun_without(smallest, kept[start : start + size], run)
+            if rerun is not None:
+                smallest, chunks = rerun, max(chunks - 1, 2)
                 break
             if tries == 0:
-                return found
+                return smallest
         else:
             if size == 1:
-                return found
-            pieces = min(2 * pieces, len(kept))
-    return found
+                return smallest
+            chunks = min(2 * chunks, len(kept))
+    return smallest
 
 
-def _first(result: Result, run: Run) -> Result:
+def _drop_late_faults(result: Result, run: Run) -> Result:
     """Leave out the faults after the failure, if the run still fails."""
     assert result.failure is not None
-    late = [at for at in result.kept if result.schedule[at].at > result.failure.at]
-    return (late and _without(result, late, run)) or result
+    late = [index for index in result.kept if result.schedule[index].at > result.failure.at]
+    return (late and _rerun_without(result, late, run)) or result
 
 
-def _without(result: Result, dropped: list[int], run: Run) -> Result | None:
+def _rerun_without(result: Result, dropped: list[int], run: Run) -> Result | None:
     assert result.failure is not None
-    kept = [at for at in result.kept if at not in dropped]
-    again = run(result.seed, msgspec.structs.replace(result.options, keep=kept, coverage=False))
-    same = again.failure is not None and again.failure.invariant == result.failure.invariant
-    return again if same else None
+    kept = [index for index in result.kept if index not in dropped]
+    rerun = run(result.seed, msgspec.structs.replace(result.options, keep=kept, coverage=False))
+    same = rerun.failure is not None and rerun.failure.invariant == result.failure.invariant
+    return rerun if same else None

@@ -32,13 +32,13 @@ class Swap(NamedTuple):
     name: str
     make: Callable[[Any], Any]
 
-    def place(self) -> tuple[Any, str]:
+    def locate(self) -> tuple[Any, str]:
         """Return the module or class that has the function, and its name there."""
         *owners, name = self.name.split(".")
-        found: Any = import_module(f"raftq.{self.module}")
+        target: Any = import_module(f"raftq.{self.module}")
         for owner in owners:
-            found = getattr(found, owner)
-        return found, name
+            target = getattr(target, owner)
+        return target, name
 
 
 class Mutation(NamedTuple):
@@ -56,12 +56,12 @@ def transformers(name: str) -> dict[str, Callable[[str], str]]:
     """Return module -> function that changes its source. The functions raise ValueError if a piece does not fit."""
     edits = [change for change in MUTATIONS[name].changes if isinstance(change, Edit)]
     return {
-        f"raftq.{module}": partial(_replaced, [edit for edit in edits if edit.module == module])
+        f"raftq.{module}": partial(_apply_edits, [edit for edit in edits if edit.module == module])
         for module in {edit.module for edit in edits}
     }
 
 
-def _replaced(edits: list[Edit], source: str) -> str:
+def _apply_edits(edits: list[Edit], source: str) -> str:
     for edit in edits:
         if source.count(edit.old) != 1:
             raise ValueError(f"{edit.module} holds {source.count(edit.old)} times, not once: {edit.old!r}")
@@ -69,11 +69,11 @@ def _replaced(edits: list[Edit], source: str) -> str:
     return source
 
 
-def swap(name: str) -> None:
+def apply_swaps(name: str) -> None:
     """Change the functions of this process. It imports the cluster."""
     for change in MUTATIONS[name].changes:
         if isinstance(change, Swap):
-            owner, function = change.place()
+            owner, function = change.locate()
             setattr(owner, function, change.make(getattr(owner, function)))
 
 
@@ -102,7 +102,7 @@ _ALL: Final = (
             lambda old: (
                 lambda raft, **given: (
                     ready := old(raft, **given),
-                    ready._replace(messages=ready.messages + ready.promises, promises=[]),
+                    ready._replace(messages=ready.messages + ready.after_sync, after_sync=[]),
                 )[1]
             ),
         ),
@@ -110,7 +110,7 @@ _ALL: Final = (
     _mutation(
         "step-during-a-commit",
         "A node takes in messages while a record is being written.",
-        Edit("replication.cycle", "if self._closed or self._committing is not None:", "if self._closed:"),
+        Edit("replication.cycle", "if self._closed or self._write_started_at is not None:", "if self._closed:"),
     ),
     _mutation(
         "forget-the-vote",
@@ -120,7 +120,7 @@ _ALL: Final = (
     _mutation(
         "applied-index-without-its-tables",
         "The applied index is written without its tables.",
-        Swap("storage.overlay", "Overlay.take", lambda old: lambda overlay: old(overlay) and {}),
+        Swap("storage.write_overlay", "Overlay.begin_flush", lambda old: lambda overlay: old(overlay) and {}),
     ),
     _mutation(
         "durable-index-not-lowered",
@@ -145,7 +145,7 @@ _ALL: Final = (
         _applier("min(raft.compactable, self.checkpoints.index, ", "min(raft.applied_index, raft.applied_index, "),
         Swap(
             "replication.checkpoints",
-            "Checkpoints.delete",
+            "Checkpoints.delete_segments_later",
             lambda _old: lambda _checkpoints, segments: [path.unlink() for path in segments],
         ),
         seed=2,
@@ -172,7 +172,9 @@ _ALL: Final = (
     _mutation(
         "commit-beyond-what-was-verified",
         "A follower commits up to the end of its log, beyond what the leader's append verified.",
-        _follower("min(self._told, self._verified)", "min(self._told, self.journal.last_index)"),
+        _follower(
+            "min(self._leader_commit, self._verified_index)", "min(self._leader_commit, self.journal.last_index)"
+        ),
         seed=2,
         weather="divergence",
     ),
@@ -196,7 +198,7 @@ _ALL: Final = (
     _mutation(
         "never-go-back",
         "A leader does not go back to where a follower's log agrees with its own.",
-        _leader('min(refused, message["hint"] + 1)', "refused + 1"),
+        _leader('min(rejected, message["hint"] + 1)', "rejected + 1"),
     ),
     # Leaders
     _mutation(
@@ -224,16 +226,15 @@ _ALL: Final = (
         "depose-a-leader-with-full-links",
         "Check-quorum counts only the answers to messages that were sent a short time ago.",
         _leader(
-            "        progress.answered = max(progress.answered, progress.contact)\n",
-            "        if number > progress.round:\n"
-            "            progress.answered = max(progress.answered, self._round_sent(number) or 0.0)\n",
+            "        progress.responded_at = max(progress.responded_at, progress.contact_at)\n",
+            "        if number > progress.round:\n            progress.responded_at = max(progress.responded_at, self._round_sent_at(number) or 0.0)\n",
         ),
         seed=18,
     ),
     _mutation(
         "hand-leadership-to-a-wrong-clock",
         "A leader that is replaced hands over to a node that cannot lead, and asks it without end.",
-        _leader("self.is_fit(node) and self._declined.get(node, now) <= now", "fit(node)"),
+        _leader("self.has_valid_clock(node) and self._declined.get(node, now) <= now", "fit(node)"),
         _leader("def most_advanced(self)", "def most_advanced(self, fit=lambda _node: True)"),
         _leader(" and target != self.id and not self.transferring:", " and target != self.id:"),
         Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.is_fit)"),
@@ -256,14 +257,14 @@ _ALL: Final = (
     _mutation(
         "read-before-applied",
         "A read is answered from tables that are behind the commit index.",
-        Edit("replication.raft.reads", " and self.begun[0][0] <= applied_index:", ":"),
+        Edit("replication.raft.read_index", " and self.in_flight[0][0] <= applied_index:", ":"),
         seed=1,
     ),
     _mutation(
         "refuse-what-may-be-committed",
         "A follower tells clients that commands on their way to a deposed leader certainly were not applied.",
         Edit(
-            "replication.followers.forwards",
+            "replication.forwarding.follower_side",
             'OutcomeUnknown("the connection to the leader, or the leader, has changed")',
             "NotLeader(None)",
         ),
@@ -273,13 +274,13 @@ _ALL: Final = (
     _mutation(
         "take-forwards-twice",
         "A leader takes the commands of a repeated frame again.",
-        Edit("replication.followers.followers", "first < before.after", "first < 0"),
+        Edit("replication.forwarding.leader_side", "first < before.next_number", "first < 0"),
     ),
     # Time
     _mutation(
         "wall-time-goes-back",
         "Wall time goes back when the median of the clocks does.",
-        Swap("replication.raft.clock", "_half_speed", _always(0)),
+        Swap("replication.raft.cluster_clock", "_half_speed", _always(0)),
     ),
     # Members and snapshots
     _mutation(
@@ -302,19 +303,19 @@ _ALL: Final = (
     _mutation(
         "a-new-folder-counts-as-the-old-one",
         "A node with a new folder counts as if it had the entries of the old one.",
-        Swap("replication.raft.state", "State._is_new", _always(False)),
+        Swap("replication.raft.state", "State._has_new_folder", _always(False)),
         seed=19,
     ),
     _mutation(
         "admit-an-old-copy",
         "A node with an old copy of its folder takes part.",
-        Swap("replication.members.folders", "_old_copy", _always(None)),
+        Swap("replication.members.peer_admission", "_check_rollback", _always(None)),
         seed=11,
     ),
     _mutation(
         "install-an-old-snapshot",
         "A follower installs every snapshot that it is offered, even one below its commit index.",
-        Swap("replication.snapshots.snapshots", "Snapshots._is_needless", _always(False)),
+        Swap("replication.snapshots.snapshots", "Snapshots._is_obsolete", _always(False)),
         Edit("replication.raft.raft", "if applied <= self.commit_index or self.is_leader:", "if self.is_leader:"),
         seed=48,
         weather="elections",
@@ -336,7 +337,7 @@ _ALL: Final = (
         "apply-differently-when-asked",
         "The node that a client asked applies the command one millisecond later.",
         Swap(
-            "queues.replicated",
+            "queues.replicated_machine",
             "QueueMachine.apply",
             lambda old: (
                 lambda machine, meta, command, *, asked: old(
@@ -353,22 +354,26 @@ _ALL: Final = (
     _mutation(
         "forget-a-request",
         "A request with a known request id is done again.",
-        Swap("queues.requests", "Requests.find", _always(None)),
+        Swap("queues.reply_cache", "ReplyCache.find", _always(None)),
     ),
     _mutation(
         "lose-dead-letters",
         "A message leaves its queue and does not reach the dead-letter queue.",
-        Swap("queues.retries", "_letters", _always(())),
+        Swap("queues.retries", "_prepare_dead_letters", _always(())),
     ),
     _mutation(
         "serve-a-group-twice",
         "A group that was served keeps its place, so that the others wait.",
-        Edit("queues.features.limits.rounds", "self.groups[group] = one", "self.groups = {group: one, **self.groups}"),
+        Edit(
+            "queues.features.groups.fair_schedule",
+            "self.groups[group] = scheduled",
+            "self.groups = {group: scheduled, **self.groups}",
+        ),
     ),
     _mutation(
         "exceed-the-limit-of-a-group",
         "More messages of a group are leased at once than the queue allows.",
-        Swap("queues.features.limits.groups", "Groups._room", _always(1_000)),
+        Swap("queues.features.groups.group_limits", "GroupLimits._capacity", _always(1_000)),
     ),
     _mutation(
         "count-a-part-twice",

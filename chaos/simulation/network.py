@@ -17,8 +17,8 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.chaos.simulation.disk import Process, without_folder
-from raftq.chaos.simulation.loop import NodeLoop, Scheduler
+from raftq.chaos.simulation.disk import Process, strip_folder_name
+from raftq.chaos.simulation.event_loop import NodeLoop, Scheduler
 from raftq.chaos.simulation.trace import Trace
 from raftq.replication.network import wire
 from raftq.replication.network.links import QUEUED_BYTES_MAX, SIDE_QUEUED_BYTES_MAX, SMALL_BYTES
@@ -51,7 +51,7 @@ class Link(msgspec.Struct):
     kept: list[tuple[Connection, bytes]] | None = None
 
 
-class Chances(msgspec.Struct):
+class MessageFaultRates(msgspec.Struct):
     """Chances per message."""
 
     lost: float = 0.0
@@ -63,7 +63,16 @@ class Connection:
     """A connection. Messages go only from the machine that dialed to the one that accepted."""
 
     __slots__ = (
-        "accepted_open", "acceptor", "arrived", "busy", "dialed", "dialed_open", "dialer", "greeted", "lane", "number"
+        "accepted_open",
+        "acceptor",
+        "admitted",
+        "busy_until",
+        "dialed",
+        "dialed_open",
+        "dialer",
+        "lane",
+        "last_arrival",
+        "number"
     )  # fmt: skip
 
     def __init__(self, number: int, dialer: SimPeers, acceptor: SimPeers, lane: wire.Lane) -> None:
@@ -71,16 +80,16 @@ class Connection:
         self.dialed_open = self.accepted_open = True
         #: The node that was dialed, and the node that was admitted.
         self.dialed: str | None = None
-        self.greeted: str | None = None
+        self.admitted: str | None = None
         #: When the last message arrives, and when its last byte is sent.
-        self.arrived = self.busy = 0.0
+        self.last_arrival = self.busy_until = 0.0
 
 
 class Network:
     def __init__(self, scheduler: Scheduler, trace: Trace) -> None:
         self.scheduler, self.trace = scheduler, trace
-        self.dice = scheduler.dice_for("network")
-        self.chances = Chances()
+        self.rng = scheduler.rng_for("network")
+        self.chances = MessageFaultRates()
         self.bytes_per_second = 50e6
         #: Factor by which every link is slower.
         self.slow = 1.0
@@ -91,16 +100,16 @@ class Network:
         #: Messages by what happened to them.
         self.sent = self.lost = self.repeated = self.overtaken = 0
         #: Chance that a request or an answer of a client is lost. Cuts do not affect clients.
-        self.client_lost = 0.002
-        self.client_dice = scheduler.dice_for("clients' network")
+        self.client_loss_rate = 0.002
+        self.client_rng = scheduler.rng_for("clients' network")
 
     # Faults
 
     def link(self, source: str, target: str) -> Link:
-        found = self._links.get((source, target))
-        if found is None:
-            found = self._links[source, target] = Link(0.0002 + self.dice.random() * 0.001)
-        return found
+        link = self._links.get((source, target))
+        if link is None:
+            link = self._links[source, target] = Link(0.0002 + self.rng.random() * 0.001)
+        return link
 
     def cut(self, source: str, target: str, *, keep: bool) -> None:
         """Stop messages from `source` to `target`. `mend` restores them."""
@@ -108,36 +117,40 @@ class Network:
         link.cuts += 1
         if keep and link.kept is None:
             link.kept = []
-        patience = self._patience() * (3 if keep else 1)  # what is kept may arrive long after
-        self.scheduler.after(patience, self._give_up, source, target, link)
+        timeout = self._unacknowledged_timeout() * (3 if keep else 1)  # what is kept may arrive long after
+        self.scheduler.after(timeout, self._time_out_connections, source, target, link)
 
-    def mend(self, source: str, target: str) -> None:
+    def restore(self, source: str, target: str) -> None:
         link = self.link(source, target)
         link.cuts -= 1
         if link.cuts == 0:
             kept, link.kept = link.kept or [], None
             for connection, data in kept:
-                self._carry(link, connection, data)
+                self._transmit(link, connection, data)
 
-    def reset(self, one: str, other: str) -> None:
+    def reset(self, address: str, other: str) -> None:
         """Break the connections between two machines. Both ends notice."""
-        for connection in self._between(one, other):
-            self._tell(connection, connection.dialer, self.delay(one, other))
-            self._tell(connection, connection.acceptor, self.delay(other, one))
+        for connection in self._between(address, other):
+            self._notify_closed(connection, connection.dialer, self.delay(address, other))
+            self._notify_closed(connection, connection.acceptor, self.delay(other, address))
 
-    def _give_up(self, source: str, target: str, link: Link) -> None:
+    def _time_out_connections(self, source: str, target: str, link: Link) -> None:
         if link.cuts:
             for connection in self._between(source, target):
-                self._tell(connection, connection.dialer, 0.0)
-                self._tell(connection, connection.acceptor, self._patience())
+                self._notify_closed(connection, connection.dialer, 0.0)
+                self._notify_closed(connection, connection.acceptor, self._unacknowledged_timeout())
 
-    def _patience(self) -> float:
+    def _unacknowledged_timeout(self) -> float:
         low, high = UNACKNOWLEDGED_SECONDS
-        return low + (high - low) * self.dice.random()
+        return low + (high - low) * self.rng.random()
 
-    def _between(self, one: str, other: str) -> list[Connection]:
-        ends = ((one, other), (other, one))
-        return [each for each in self._connections.values() if (each.dialer.address, each.acceptor.address) in ends]
+    def _between(self, address: str, other: str) -> list[Connection]:
+        ends = ((address, other), (other, address))
+        return [
+            connection
+            for connection in self._connections.values()
+            if (connection.dialer.address, connection.acceptor.address) in ends
+        ]
 
     # Connections
 
@@ -149,15 +162,15 @@ class Network:
         for connection in list(self._connections.values()):
             for end, other in ((connection.dialer, connection.acceptor), (connection.acceptor, connection.dialer)):
                 if end.address == peers.address and end is not peers:
-                    self._tell(connection, other, self.delay(end.address, other.address))
+                    self._notify_closed(connection, other, self.delay(end.address, other.address))
 
-    def vanish(self, peers: SimPeers, *, told: bool) -> None:
+    def remove_process(self, peers: SimPeers, *, notify_peers: bool) -> None:
         """A process is gone. Its machine closes the connections, unless it is gone too."""
         if self._listening.get(peers.address) is peers:
             del self._listening[peers.address]
         for connection in list(self._connections.values()):
             if connection.dialer is peers or connection.acceptor is peers:
-                self.close(connection, peers, told=told)
+                self.close(connection, peers, notify_peers=notify_peers)
 
     def dial(self, peers: SimPeers, address: str, lane: wire.Lane, opened: Callable[[Connection | None], None]) -> None:
         """Call `opened` in the process of `peers`, with None if nothing listens there."""
@@ -171,14 +184,14 @@ class Network:
     def _open(
         self, peers: SimPeers, address: str, lane: wire.Lane, opened: Callable[[Connection | None], None]
     ) -> None:
-        there = self._listening.get(address)
+        listener = self._listening.get(address)
         connection = None
-        if there is not None and peers.alive:
+        if listener is not None and peers.alive:
             self._number += 1
-            connection = self._connections[self._number] = Connection(self._number, peers, there, lane)
+            connection = self._connections[self._number] = Connection(self._number, peers, listener, lane)
         peers.loop.deliver(self.scheduler.now, opened, connection)
 
-    def close(self, connection: Connection, by: SimPeers, *, told: bool = True) -> None:
+    def close(self, connection: Connection, by: SimPeers, *, notify_peers: bool = True) -> None:
         """Close one end. The other end is told, or notices later."""
         if by is connection.dialer:
             connection.dialed_open, other = False, connection.acceptor
@@ -187,11 +200,13 @@ class Network:
         if not connection.dialed_open and not connection.accepted_open:
             self._connections.pop(connection.number, None)
             return
-        reaches = told and not self.link(by.address, other.address).cuts
-        self._tell(connection, other, self.delay(by.address, other.address) if reaches else self._patience())
+        reaches = notify_peers and not self.link(by.address, other.address).cuts
+        self._notify_closed(
+            connection, other, self.delay(by.address, other.address) if reaches else self._unacknowledged_timeout()
+        )
 
-    def _tell(self, connection: Connection, end: SimPeers, after: float) -> None:
-        end.loop.deliver(self.scheduler.now + after, end.lost, connection)
+    def _notify_closed(self, connection: Connection, end: SimPeers, after: float) -> None:
+        end.loop.deliver(self.scheduler.now + after, end.on_connection_lost, connection)
 
     # Messages
 
@@ -199,7 +214,7 @@ class Network:
         return self._delay_of(self.link(source, target))
 
     def _delay_of(self, link: Link) -> float:
-        return link.late + link.delay * min(link.slow * self.slow, SLOW_MAX) * (1 + 4 * self.dice.random() ** 6)
+        return link.late + link.delay * min(link.slow * self.slow, SLOW_MAX) * (1 + 4 * self.rng.random() ** 6)
 
     def send(self, connection: Connection, data: bytes) -> None:
         """Send a message."""
@@ -210,36 +225,36 @@ class Network:
                 link.kept.append((connection, data))
             return
         chances = self.chances
-        if chances.lost and self.dice.random() < chances.lost:
+        if chances.lost and self.rng.random() < chances.lost:
             self.lost += 1
             return
-        self._carry(link, connection, data)
-        if chances.repeated and self.dice.random() < chances.repeated:
+        self._transmit(link, connection, data)
+        if chances.repeated and self.rng.random() < chances.repeated:
             self.repeated += 1
-            self._carry(link, connection, data)
+            self._transmit(link, connection, data)
 
-    def _carry(self, link: Link, connection: Connection, data: bytes) -> None:
-        part = max(connection.busy, self.scheduler.now)
-        connection.busy = part + len(data) / self.bytes_per_second
+    def _transmit(self, link: Link, connection: Connection, data: bytes) -> None:
+        part = max(connection.busy_until, self.scheduler.now)
+        connection.busy_until = part + len(data) / self.bytes_per_second
         delay = self._delay_of(link)
-        arrives = connection.busy + delay
-        if self.chances.overtaken and self.dice.random() < self.chances.overtaken:
+        arrives = connection.busy_until + delay
+        if self.chances.overtaken and self.rng.random() < self.chances.overtaken:
             self.overtaken += 1
-            arrives += 10 * link.delay * link.slow * 10 ** (2.5 * self.dice.random())  # into a later term, even
+            arrives += 10 * link.delay * link.slow * 10 ** (2.5 * self.rng.random())  # into a later term, even
         else:
-            arrives = connection.arrived = max(arrives, connection.arrived)
+            arrives = connection.last_arrival = max(arrives, connection.last_arrival)
         receiver = connection.acceptor
-        while (part := part + _PART_SECONDS) < connection.busy:
-            receiver.loop.deliver(part + delay, receiver.heard, connection)
-        receiver.loop.deliver(arrives, receiver.arrived, connection, data)
+        while (part := part + _PART_SECONDS) < connection.busy_until:
+            receiver.loop.deliver(part + delay, receiver.on_bytes_received, connection)
+        receiver.loop.deliver(arrives, receiver.on_frame_received, connection, data)
 
-    def open_with(self, connection: Connection, by: SimPeers, value: Hello | Refusal) -> None:
+    def send_handshake(self, connection: Connection, by: SimPeers, value: Hello | Refusal) -> None:
         """Send the two frames that open a connection."""
         other = connection.acceptor if by is connection.dialer else connection.dialer
         if not self.link(by.address, other.address).cuts:
             data = bytes(wire.frame(value))
             other.loop.deliver(
-                self.scheduler.now + self.delay(by.address, other.address), other.opening, connection, data
+                self.scheduler.now + self.delay(by.address, other.address), other.on_handshake, connection, data
             )
 
 
@@ -320,24 +335,24 @@ class SimPeers:
             self._dial(peer, "main")
 
     async def close(self) -> None:
-        self.vanish(told=True)
+        self.shut_down(notify_peers=True)
 
-    def vanish(self, *, told: bool) -> None:
+    def shut_down(self, *, notify_peers: bool) -> None:
         if self.alive:
             self.alive = False
-            self.network.vanish(self, told=told)
+            self.network.remove_process(self, notify_peers=notify_peers)
 
     def send(self, nodes: Sequence[str], message: dict[str, Any], *, lane: wire.Lane = "main") -> list[str]:
         """A message that does not fit a frame ends the node, so that it is found."""
         reached: list[str] = []
         data = b""
         for node in nodes:
-            connection = self._sending(node, lane)
+            connection = self._outgoing_connection(node, lane)
             if connection is not None:
                 data = data or bytes(wire.frame(message))
                 if not self._has_room(node, connection, len(data)):
                     continue
-                self.process.reach("send")
+                self.process.reach_crash_point("send")
                 self.process.sent(node, message)
                 self.network.send(connection, data)
                 reached.append(node)
@@ -352,22 +367,22 @@ class SimPeers:
         if side_max is not None and size > SMALL_BYTES and queued + size > side_max:
             return False
         if queued + size > QUEUED_BYTES_MAX:
-            self.loop.call_soon(self.lost, connection)
+            self.loop.call_soon(self.on_connection_lost, connection)
             return False
         return True
 
     def reachable(self, node: str) -> bool:
-        return self._sending(node, "main") is not None
+        return self._outgoing_connection(node, "main") is not None
 
     def dialed_address(self, node: str) -> str | None:
-        connection = self._sending(node, "main")
+        connection = self._outgoing_connection(node, "main")
         return None if connection is None else connection.acceptor.address
 
     def queued_bytes(self, node: str, *, lane: wire.Lane = "main") -> int:
-        connection = self._sending(node, lane)
+        connection = self._outgoing_connection(node, lane)
         if connection is None:
             return 0
-        return int(max(connection.busy - self.network.scheduler.now, 0.0) * self.network.bytes_per_second)
+        return int(max(connection.busy_until - self.network.scheduler.now, 0.0) * self.network.bytes_per_second)
 
     def hello_of(self, node: str) -> Hello | None:
         peer = self._peers.get(node)
@@ -375,7 +390,7 @@ class SimPeers:
 
     # Dialing
 
-    def _sending(self, node: str, lane: wire.Lane) -> Connection | None:
+    def _outgoing_connection(self, node: str, lane: wire.Lane) -> Connection | None:
         """A side lane is dialed when it is first needed."""
         peer = self._peers.get(node)
         if peer is None:
@@ -385,17 +400,17 @@ class SimPeers:
         return peer.lanes[lane].dialed
 
     def _dial(self, peer: _Peer, lane: wire.Lane) -> None:
-        at = peer.lanes[lane]
-        if self.alive and at.dialed is None and not at.dialing and self._peers.get(peer.node) is peer:
-            at.dialing = True
+        lane_state = peer.lanes[lane]
+        if self.alive and lane_state.dialed is None and not lane_state.dialing and self._peers.get(peer.node) is peer:
+            lane_state.dialing = True
             address = peer.hello.peer_address if peer.hello is not None else peer.address
-            self.network.dial(self, address, lane, lambda connection: self._opened(peer, lane, connection))
+            self.network.dial(self, address, lane, lambda connection: self._on_dialed(peer, lane, connection))
 
-    def _again(self, peer: _Peer, lane: wire.Lane, pause: float | None = None) -> None:
+    def _schedule_redial(self, peer: _Peer, lane: wire.Lane, pause: float | None = None) -> None:
         """Dial again after a growing pause. A guest is dialed only while it is connected, and the lane for large
         messages only when needed."""
-        at = peer.lanes[lane]
-        wait, at.pause = pause or at.pause, min(at.pause * 2, REDIAL_SECONDS_MAX)
+        lane_state = peer.lanes[lane]
+        wait, lane_state.pause = pause or lane_state.pause, min(lane_state.pause * 2, REDIAL_SECONDS_MAX)
         self.loop.call_later(wait, self._redial, peer, lane)
 
     def _redial(self, peer: _Peer, lane: wire.Lane) -> None:
@@ -403,53 +418,53 @@ class SimPeers:
         if lane == "main" and (peer.member or peer.lanes["main"].accepted is not None):
             self._dial(peer, lane)
 
-    def _opened(self, peer: _Peer, lane: wire.Lane, connection: Connection | None) -> None:
+    def _on_dialed(self, peer: _Peer, lane: wire.Lane, connection: Connection | None) -> None:
         if connection is None or not self.alive or self._peers.get(peer.node) is not peer:
             if connection is not None:
                 self.network.close(connection, self)
-            self._again(peer, lane)
+            self._schedule_redial(peer, lane)
             return
         connection.dialed = peer.node
-        self.network.open_with(connection, self, self._introduction(lane, peer.node, connection.acceptor.address))
-        self.loop.call_later(OPENING_SECONDS, self._impatient, peer, connection)
+        self.network.send_handshake(connection, self, self._own_hello(lane, peer.node, connection.acceptor.address))
+        self.loop.call_later(OPENING_SECONDS, self._on_handshake_timeout, peer, connection)
 
-    def _impatient(self, peer: _Peer, connection: Connection) -> None:
+    def _on_handshake_timeout(self, peer: _Peer, connection: Connection) -> None:
         if connection.dialed_open and peer.lanes[connection.lane].dialed is not connection:
             self.network.close(connection, self)
-            self._again(peer, connection.lane)
+            self._schedule_redial(peer, connection.lane)
 
-    def opening(self, connection: Connection, data: bytes) -> None:
+    def on_handshake(self, connection: Connection, data: bytes) -> None:
         """Handle a hello, or the answer to this node's own hello."""
-        said = wire.opening(memoryview(data)[_PREFIX_BYTES:])
+        frame = wire.opening(memoryview(data)[_PREFIX_BYTES:])
         if not self.alive:
             return
         if connection.acceptor is self:
-            if connection.accepted_open and isinstance(said, Hello):
-                self._greeted(connection, said)
+            if connection.accepted_open and isinstance(frame, Hello):
+                self._on_hello(connection, frame)
         elif connection.dialed_open and connection.dialed is not None:
             peer = self._peers.get(connection.dialed)
             if peer is not None:
-                self._answered(peer, connection, said)
+                self._on_handshake_response(peer, connection, frame)
 
-    def _answered(self, peer: _Peer, connection: Connection, said: Hello | Refusal) -> None:
+    def _on_handshake_response(self, peer: _Peer, connection: Connection, frame: Hello | Refusal) -> None:
         lane = peer.lanes[connection.lane]
-        refused = isinstance(said, Refusal) or said.node_id != peer.node or self._refusal(said) is not None
-        if refused or isinstance(said, Refusal):
+        refused = isinstance(frame, Refusal) or frame.node_id != peer.node or self._refusal(frame) is not None
+        if refused or isinstance(frame, Refusal):
             self.network.close(connection, self)
-            self._again(peer, connection.lane, REFUSED_SECONDS)
-            if isinstance(said, Refusal):
-                self.on_refused(peer.node, said)
+            self._schedule_redial(peer, connection.lane, REFUSED_SECONDS)
+            if isinstance(frame, Refusal):
+                self.on_refused(peer.node, frame)
             return
         lane.dialed, lane.dialing, lane.pause = connection, False, REDIAL_SECONDS_MIN
-        peer.hello = said
+        peer.hello = frame
         if connection.lane == "main":
             peer.present = True
-            self.on_connected(peer.node, said)
+            self.on_connected(peer.node, frame)
 
-    def _greeted(self, connection: Connection, hello: Hello) -> None:
+    def _on_hello(self, connection: Connection, hello: Hello) -> None:
         refusal = self._refusal(hello)
         if refusal is not None:
-            self.network.open_with(connection, self, refusal)
+            self.network.send_handshake(connection, self, refusal)
             self.network.close(connection, self)
             return
         peer = self._peers.get(hello.node_id)
@@ -458,7 +473,7 @@ class SimPeers:
             return
         if peer is None:
             peer = self._peers[hello.node_id] = _Peer(hello.node_id, hello.peer_address, member=False)
-        connection.greeted = peer.node
+        connection.admitted = peer.node
         lane = peer.lanes[connection.lane]
         older, lane.accepted = lane.accepted, connection
         if older is not None:
@@ -469,12 +484,12 @@ class SimPeers:
                 self._drop(dialed)  # it leads to a process that is no more
             peer.present = True
         peer.hello = hello
-        self.network.open_with(connection, self, self._introduction(connection.lane, "", ""))
+        self.network.send_handshake(connection, self, self._own_hello(connection.lane, "", ""))
         if older is not None:
             self._report_loss(peer, "work" if connection.lane == "main" else connection.lane)
         self._dial(peer, "main")
 
-    def _introduction(self, lane: wire.Lane, to: str, to_address: str) -> Hello:
+    def _own_hello(self, lane: wire.Lane, to: str, to_address: str) -> Hello:
         return msgspec.structs.replace(self.hello(), lane=lane, to=to, to_address=to_address)
 
     def _refusal(self, hello: Hello) -> Refusal | None:
@@ -487,21 +502,21 @@ class SimPeers:
 
     # Losses
 
-    def lost(self, connection: Connection) -> None:
+    def on_connection_lost(self, connection: Connection) -> None:
         """This end notices that the connection is over."""
         if self.alive and (connection.dialed_open if connection.dialer is self else connection.accepted_open):
             self._drop(connection)
 
     def _drop(self, connection: Connection) -> None:
         self.network.close(connection, self)
-        node = connection.dialed if connection.dialer is self else connection.greeted
+        node = connection.dialed if connection.dialer is self else connection.admitted
         peer = self._peers.get(node) if node is not None else None
         if peer is None:
             return
         lane = peer.lanes[connection.lane]
         if connection.dialer is self:
             lane.dialing = True
-            self._again(peer, connection.lane)
+            self._schedule_redial(peer, connection.lane)
             if lane.dialed is connection:
                 lane.dialed = None
                 self._report_loss(peer, connection.lane)
@@ -530,9 +545,9 @@ class SimPeers:
 
     # Messages
 
-    def heard(self, connection: Connection) -> str | None:
+    def on_bytes_received(self, connection: Connection) -> str | None:
         """Bytes have arrived. Return the node that sent them, or None if the connection is over."""
-        node = connection.greeted
+        node = connection.admitted
         if node is None or not connection.accepted_open or not self.alive:
             return None
         peer = self._peers.get(node)
@@ -542,12 +557,12 @@ class SimPeers:
             self.on_bytes(node)
         return node
 
-    def arrived(self, connection: Connection, data: bytes) -> None:
-        node = self.heard(connection)
+    def on_frame_received(self, connection: Connection, data: bytes) -> None:
+        node = self.on_bytes_received(connection)
         if node is None:
             return
         network = self.network
-        network.scheduler.note(without_folder(data))
+        network.scheduler.add_to_hash(strip_folder_name(data))
         message = self._decode(memoryview(data)[_PREFIX_BYTES:])
         if message is not None:
             if network.trace.on:

@@ -17,23 +17,23 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from raftq.chaos.simulation.checkers.originals import CheckedReplica
+from raftq.chaos.simulation.checkers.command_encoding import CheckedReplica
 from raftq.chaos.simulation.disk import (
+    CrashPoint,
     Disk,
-    Point,
     Process,
     SimEnvironment,
     SimWriter,
     log_writer,
     table_writer,
 )
-from raftq.chaos.simulation.history import NodeView, Seen
-from raftq.chaos.simulation.loop import Clock, Crashed, NodeLoop, Scheduler
+from raftq.chaos.simulation.event_loop import Clock, Crashed, NodeLoop, Scheduler
+from raftq.chaos.simulation.history import NodeView, ReadResult
 from raftq.chaos.simulation.network import Network, SimPeers
 from raftq.chaos.simulation.trace import Trace
 from raftq.queues.commands import VERSION_MAX, Command
-from raftq.queues.replicated import QueueMachine
-from raftq.queues.views import View
+from raftq.queues.replicated_machine import QueueMachine
+from raftq.queues.views.view import View
 from raftq.replication.dependencies import Dependencies
 from raftq.replication.network.peers import Peers
 from raftq.replication.raft.membership import Configuration
@@ -43,9 +43,9 @@ from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import Tables
 from raftq.storage import digest
 from raftq.storage.environment import Environment
-from raftq.storage.failures import StorageError
+from raftq.storage.errors import StorageError
 from raftq.storage.snapshot import SnapshotError
-from raftq.storage.writer import Writer
+from raftq.storage.writer_thread import Writer
 
 _IDENTITY = "identity"
 T = TypeVar("T")
@@ -67,16 +67,16 @@ class Identity(msgspec.Struct):
     boot: int
 
 
-class Trap(msgspec.Struct):
+class CrashTrigger(msgspec.Struct):
     """Let the process crash, or the power go, when it reaches `point` for the `count`th time. Then call `struck`."""
 
-    point: Point
+    point: CrashPoint
     count: int
     power: bool
     struck: Callable[[], None]
 
 
-class Surroundings(Protocol):
+class NodeHost(Protocol):
     """The interface of the simulation that a node uses."""
 
     scheduler: Scheduler
@@ -98,19 +98,19 @@ class Surroundings(Protocol):
         ...
 
 
-class _Replica(CheckedReplica[View]):
+class _ObservedReplica(CheckedReplica[View]):
     """The real replica. `watcher` is told of each cycle and each applied entry."""
 
     watcher: SimNode
 
     def _run(self) -> None:
         super()._run()
-        self.watcher.around.stepped(self.watcher)
+        self.watcher.host.stepped(self.watcher)
 
     def _apply_entry(self, command: bytes, index: int, term: int) -> None:
         super()._apply_entry(command, index, term)
-        self.watcher.around.entry_applied(self.watcher, index, term, command)
-        self.watcher.loop.meanwhile()
+        self.watcher.host.entry_applied(self.watcher, index, term, command)
+        self.watcher.loop.thread_switch_point()
 
 
 class SimNode(Process, NodeView):
@@ -118,54 +118,54 @@ class SimNode(Process, NodeView):
     #: Raft of the live replica.
     _raft: Raft
 
-    def __init__(self, around: Surroundings, name: str, folder: Path) -> None:
-        self.around, self.id, self.folder = around, name, folder
+    def __init__(self, host: NodeHost, name: str, folder: Path) -> None:
+        self.host, self.id, self.folder = host, name, folder
         self.address = f"{name}:1"
-        self.dice: Random = around.scheduler.dice_for(name)
+        self.rng: Random = host.scheduler.rng_for(name)
         #: The machine has been up for a while, and its clocks differ from the others.
-        self.clock = Clock(around.scheduler, monotonic=1e6 * self.dice.random(), wall=self.right_wall())
-        segment_bytes = int(1_024 * 64 ** self.dice.random())
+        self.clock = Clock(host.scheduler, monotonic=1e6 * self.rng.random(), wall=self.true_wall_time())
+        segment_bytes = int(1_024 * 64 ** self.rng.random())
         self.device = Disk(seconds_min=0.0003, seconds_max=0.012, segment_bytes=segment_bytes)
         #: The node's machine version, and whether it waits until it is added.
         self.version = VERSION_MAX
         self.join = False
         self.uuid = ""
         self.loop: NodeLoop
-        self.replica: _Replica | None = None
+        self.replica: _ObservedReplica | None = None
         #: Numbers of starts and of folders so far.
         self.starts = self.folders = 0
         self.paused = False
         #: Whether there is a process, which may not have begun yet.
         self.up = False
         #: Why the node must not start again: it was fenced or removed, or its machine is gone.
-        self.out: BaseException | None = None
+        self.exclusion: BaseException | None = None
         #: Whether the name belongs to a member, or to a node that is to become one.
         self.name_in_use = True
-        self.trap: Trap | None = None
-        self._told = True
+        self.crash_trigger: CrashTrigger | None = None
+        self._notify_peers = True
         self._waiting: list[Callable[[], None]] = []
-        self._answers: list[asyncio.Future[Any]] = []
+        self._pending_responses: list[asyncio.Future[Any]] = []
         self._environment: SimEnvironment | None = None
         self._peers: SimPeers | None = None
         self._writers: list[SimWriter[Any]] = []
 
-    def right_wall(self) -> float:
-        return 1_700_000_000.0 + self.around.scheduler.now
+    def true_wall_time(self) -> float:
+        return 1_700_000_000.0 + self.host.scheduler.now
 
     # Life
 
     def start(self) -> None:
-        if self.up or self.out is not None:
+        if self.up or self.exclusion is not None:
             return
         self.up = True
         self.starts += 1
-        self._told = True
-        self.around.trace.line(self.id, f"starts (start {self.starts}, folder {self.folders})")
-        self.loop = NodeLoop(self.around.scheduler, self.clock, self.dice, partial(self.around.ended, self))  # type: ignore[abstract]
-        self.loop.on_closed = self._free
-        self.loop.call_soon(self._begin)
+        self._notify_peers = True
+        self.host.trace.line(self.id, f"starts (start {self.starts}, folder {self.folders})")
+        self.loop = NodeLoop(self.host.scheduler, self.clock, self.rng, partial(self.host.ended, self))  # type: ignore[abstract]
+        self.loop.on_closed = self._release_resources
+        self.loop.call_soon(self._boot)
 
-    def _begin(self) -> None:
+    def _boot(self) -> None:
         try:
             environment = self._environment = SimEnvironment(self.folder, self.device, self)
             replica = self._build(environment, self._identify(environment))
@@ -175,7 +175,7 @@ class SimNode(Process, NodeView):
         self.replica, self._raft = replica, replica._raft
         replica.watcher = self
         self.loop.create_task(replica.start())
-        self.around.started(self)
+        self.host.started(self)
 
     def _identify(self, environment: Environment) -> Identity:
         """Write the identity durably before anything else, like `raftq.node.identity`."""
@@ -190,8 +190,8 @@ class SimNode(Process, NodeView):
         environment.append({_IDENTITY: msgspec.msgpack.encode(identity)})
         return identity
 
-    def _build(self, environment: SimEnvironment, identity: Identity) -> _Replica:
-        around = self.around
+    def _build(self, environment: SimEnvironment, identity: Identity) -> _ObservedReplica:
+        host = self.host
         config = ReplicaConfig(
             node_id=self.id,
             cluster_id="simulated",
@@ -203,119 +203,119 @@ class SimNode(Process, NodeView):
             version=str(self.version),
             machine_version=self.version,
             join=self.join,
-            **around.settings(self),
+            **host.settings(self),
         )
 
         def writer(make: Callable[..., SimWriter[Any]], _environment: Environment) -> SimWriter[Any]:
-            made = make(environment, self.dice)
-            self._writers.append(made)
-            return made
+            sim_writer = make(environment, self.rng)
+            self._writers.append(sim_writer)
+            return sim_writer
 
         def peers(*arguments: Any, **callbacks: Any) -> SimPeers:
-            self._peers = SimPeers(*arguments, **callbacks, network=around.network, loop=self.loop, process=self)
+            self._peers = SimPeers(*arguments, **callbacks, network=host.network, loop=self.loop, process=self)
             return self._peers
 
         dependencies = Dependencies(
             monotonic=self._monotonic,
             wall=self.clock.wall,
-            dice=self.dice.random,
+            rand=self.rng.random,
             log_writer=cast("Callable[[Environment], Writer[Any]]", partial(writer, log_writer)),
             table_writer=cast("Callable[[Environment], Writer[Any]]", partial(writer, table_writer)),
             peers=cast("Callable[..., Peers]", peers),
         )
         queues = partial(QueueMachine, version_max=self.version)
-        return _Replica(
+        return _ObservedReplica(
             config, environment, queues, dependencies=dependencies, on_role=self._on_role, on_fatal=self._fatal
         )
 
     def _monotonic(self) -> float:
-        self.loop.meanwhile()
+        self.loop.thread_switch_point()
         return self.clock.monotonic()
 
     def _on_role(self, role: str, leader: str | None, term: int) -> None:
-        self.around.trace.line(self.id, f"is {role} of term {term}, leader {leader}")
+        self.host.trace.line(self.id, f"is {role} of term {term}, leader {leader}")
 
     def _fatal(self, error: BaseException) -> None:
         """End the process by itself, as `raftq node` does."""
-        self.around.trace.line(self.id, f"ends: {str(error).replace(str(self.folder.parent), '')}")
+        self.host.trace.line(self.id, f"ends: {str(error).replace(str(self.folder.parent), '')}")
         self.kill()
-        self.around.ended(self, error)
+        self.host.ended(self, error)
 
     def kill(self, *, power: bool = False) -> None:
         """End the process between two steps. After a power cut the other machines are not told."""
         if self.up:
-            self.around.trace.line(self.id, "loses power" if power else "is killed")
-            self._told = not power
+            self.host.trace.line(self.id, "loses power" if power else "is killed")
+            self._notify_peers = not power
             self.loop.close()
 
-    def _free(self) -> None:
+    def _release_resources(self) -> None:
         """Free what the process had, as the kernel does."""
         self.up = self.paused = False
         self.replica = self._raft = None  # type: ignore[assignment]
         self._waiting = []
         if self._peers is not None:
-            self._peers.vanish(told=self._told)
+            self._peers.shut_down(notify_peers=self._notify_peers)
         for writer in self._writers:
             writer.abandon()
         if self._environment is not None:
-            self._environment.log.vanish()
+            self._environment.log.close_on_exit()
             self._environment.close()
-        if not self._told:
-            self.device.cut_power(self.dice)
+        if not self._notify_peers:
+            self.device.cut_power(self.rng)
         self._environment = self._peers = None
         self._writers = []
-        answers, self._answers = self._answers, []
-        for answer in answers:
-            self._answer(answer, ConnectionLost("the connection broke"))
+        responses, self._pending_responses = self._pending_responses, []
+        for response in responses:
+            self._respond(response, ConnectionLost("the connection broke"))
 
     def stop(self) -> None:
         """Stop the process cleanly, as on SIGTERM."""
         if self.up and self.replica is not None and not self.paused:
-            self.around.trace.line(self.id, "is told to stop")
+            self.host.trace.line(self.id, "is told to stop")
             self.loop.create_task(self._stop(self.replica))
 
-    async def _stop(self, replica: _Replica) -> None:
+    async def _stop(self, replica: _ObservedReplica) -> None:
         await replica.stop()
         self.loop.call_soon(self.kill)
 
     def pause(self) -> None:
         """Pause the process, as with SIGSTOP."""
         if self.up and not self.paused:
-            self.around.trace.line(self.id, "is paused")
+            self.host.trace.line(self.id, "is paused")
             self.paused = True
             self.loop.pause()
 
     def resume(self) -> None:
         if self.up and self.paused:
-            self.around.trace.line(self.id, "goes on")
+            self.host.trace.line(self.id, "goes on")
             self.paused = False
             self.loop.resume()
             waiting, self._waiting = self._waiting, []
-            for again in waiting:
-                again()
+            for retry in waiting:
+                retry()
 
-    def reach(self, point: Point) -> None:
-        trap = self.trap
-        if trap is None or trap.point != point or not self.up:
+    def reach_crash_point(self, point: CrashPoint) -> None:
+        trigger = self.crash_trigger
+        if trigger is None or trigger.point != point or not self.up:
             return
-        trap.count -= 1
-        if trap.count <= 0:
-            self.trap = None
-            self.around.trace.line(self.id, f"crashes at {point!r}")
-            self.kill(power=trap.power)
-            trap.struck()
+        trigger.count -= 1
+        if trigger.count <= 0:
+            self.crash_trigger = None
+            self.host.trace.line(self.id, f"crashes at {point!r}")
+            self.kill(power=trigger.power)
+            trigger.struck()
             raise Crashed
 
     def sent(self, target: str, message: dict[str, Any]) -> None:
-        self.loop.meanwhile()
-        self.around.sent(self, target, message)
+        self.loop.thread_switch_point()
+        self.host.sent(self, target, message)
 
-    def beside(self, seconds: float, call: Callable[[], None]) -> None:
-        self.loop.beside(seconds, call)
+    def run_in_thread(self, seconds: float, call: Callable[[], None]) -> None:
+        self.loop.run_in_thread(seconds, call)
 
-    def delays(self, again: Callable[[], None]) -> bool:
+    def defer_if_paused(self, retry: Callable[[], None]) -> bool:
         if self.paused:
-            self._waiting.append(again)
+            self._waiting.append(retry)
         return self.paused
 
     # The folder without a process
@@ -333,7 +333,7 @@ class SimNode(Process, NodeView):
         for log in self.folder.glob("log.*"):
             shutil.copytree(log, to / log.name)
 
-    def put_back(self, copy: Path) -> None:
+    def restore_folder(self, copy: Path) -> None:
         self.wipe()
         shutil.copytree(copy, self.folder)
         self.folders += 1
@@ -343,64 +343,76 @@ class SimNode(Process, NodeView):
     def propose(self, command: Command) -> asyncio.Future[Committed]:
         return self._request(lambda replica: replica.propose(command), lambda committed: committed)
 
-    def read(self, look: Callable[[View], Any]) -> asyncio.Future[Seen]:
+    def read(self, reader: Callable[[View], Any]) -> asyncio.Future[ReadResult]:
         """Call `look` with the node's view at once."""
-        return self._request(lambda replica: replica.read(), lambda view: Seen(self.applied_index, look(view)))
+        return self._request(lambda replica: replica.read(), lambda view: ReadResult(self.applied_index, reader(view)))
 
-    def _request(self, call: Callable[[_Replica], asyncio.Future[Any]], see: Callable[[Any], T]) -> asyncio.Future[T]:
-        answer: asyncio.Future[T] = self.around.clients.create_future()
-        dice = self.around.network.client_dice
-        if dice.random() >= self.around.network.client_lost:
-            self.around.scheduler.after(self._trip(dice), self._asked, answer, call, see)
-        return answer
+    def _request(
+        self, call: Callable[[_ObservedReplica], asyncio.Future[Any]], to_result: Callable[[Any], T]
+    ) -> asyncio.Future[T]:
+        response: asyncio.Future[T] = self.host.clients.create_future()
+        rng = self.host.network.client_rng
+        if rng.random() >= self.host.network.client_loss_rate:
+            self.host.scheduler.after(self._client_latency(rng), self._on_request, response, call, to_result)
+        return response
 
-    def _asked(self, answer: asyncio.Future[T], call: Callable[[_Replica], Any], see: Callable[[Any], T]) -> None:
+    def _on_request(
+        self, response: asyncio.Future[T], call: Callable[[_ObservedReplica], Any], to_result: Callable[[Any], T]
+    ) -> None:
         if not self.up or self.replica is None:
-            self._answer(answer, Unreachable())
+            self._respond(response, Unreachable())
             return
-        self._answers.append(answer)
-        if len(self._answers) > 256:
-            self._answers = [each for each in self._answers if not each.done()]
-        self.loop.deliver(self.around.scheduler.now, self._serve, answer, call, see)
+        self._pending_responses.append(response)
+        if len(self._pending_responses) > 256:
+            self._pending_responses = [pending for pending in self._pending_responses if not pending.done()]
+        self.loop.deliver(self.host.scheduler.now, self._serve, response, call, to_result)
 
-    def _serve(self, answer: asyncio.Future[T], call: Callable[[_Replica], Any], see: Callable[[Any], T]) -> None:
+    def _serve(
+        self, response: asyncio.Future[T], call: Callable[[_ObservedReplica], Any], to_result: Callable[[Any], T]
+    ) -> None:
         assert self.replica is not None
         try:
             future: asyncio.Future[Any] = call(self.replica)
         except ReplicaError as error:
-            self._answer(answer, error)
+            self._respond(response, error)
             return
-        future.add_done_callback(partial(self._served, answer, see))
+        future.add_done_callback(partial(self._on_served, response, to_result))
 
-    def _served(self, answer: asyncio.Future[T], see: Callable[[Any], T], future: asyncio.Future[Any]) -> None:
+    def _on_served(
+        self, response: asyncio.Future[T], to_result: Callable[[Any], T], future: asyncio.Future[Any]
+    ) -> None:
         error = future.exception()
-        self._answer(answer, error if error is not None else see(future.result()))
+        self._respond(response, error if error is not None else to_result(future.result()))
 
-    def _answer(self, answer: asyncio.Future[T], value: T | BaseException) -> None:
-        dice = self.around.network.client_dice
-        if dice.random() >= self.around.network.client_lost:
-            at = self.around.scheduler.now + self._trip(dice)
-            self.around.clients.deliver(at, _settle, answer, value)
+    def _respond(self, response: asyncio.Future[T], value: T | BaseException) -> None:
+        rng = self.host.network.client_rng
+        if rng.random() >= self.host.network.client_loss_rate:
+            at = self.host.scheduler.now + self._client_latency(rng)
+            self.host.clients.deliver(at, _resolve, response, value)
 
     @staticmethod
-    def _trip(dice: Random) -> float:
-        return 0.0002 + 0.004 * dice.random() ** 4
+    def _client_latency(rng: Random) -> float:
+        return 0.0002 + 0.004 * rng.random() ** 4
 
-    def ask(self, call: Callable[[_Replica], Coroutine[Any, Any, Any]], told: Callable[[Any], None]) -> None:
+    def send_admin_request(
+        self, call: Callable[[_ObservedReplica], Coroutine[Any, Any, Any]], on_result: Callable[[Any], None]
+    ) -> None:
         """Send an operator's request. `told` is called with its result or its ReplicaError, if it ends."""
         if self.up and self.replica is not None:
-            self.loop.deliver(self.around.scheduler.now, self._obey, call, told)
+            self.loop.deliver(self.host.scheduler.now, self._start_admin_request, call, on_result)
 
-    def _obey(self, call: Callable[[_Replica], Coroutine[Any, Any, Any]], told: Callable[[Any], None]) -> None:
+    def _start_admin_request(
+        self, call: Callable[[_ObservedReplica], Coroutine[Any, Any, Any]], on_result: Callable[[Any], None]
+    ) -> None:
         assert self.replica is not None
-        self.loop.create_task(self._obeying(call(self.replica), told))
+        self.loop.create_task(self._run_admin_request(call(self.replica), on_result))
 
-    async def _obeying(self, asked: Coroutine[Any, Any, Any], told: Callable[[Any], None]) -> None:
+    async def _run_admin_request(self, request: Coroutine[Any, Any, Any], on_result: Callable[[Any], None]) -> None:
         try:
-            result = await asked
+            result = await request
         except (ReplicaError, SnapshotError, StorageError, OSError) as error:
             result = error
-        told(result)
+        on_result(result)
 
     # Interface for checkers
 
@@ -447,7 +459,7 @@ class SimNode(Process, NodeView):
 
     @property
     def received_bytes(self) -> int:
-        return (self._live._snapshots._receiver.progress() or (0, 0))[0]
+        return (self._running_replica._snapshots._receiver.progress() or (0, 0))[0]
 
     @property
     def first_index(self) -> int:
@@ -470,10 +482,10 @@ class SimNode(Process, NodeView):
         return self._raft.journal.term_at(index)
 
     def entries(self, first: int, last: int) -> list[tuple[int, bytes]]:
-        journal, found = self._raft.journal, list[tuple[int, bytes]]()
-        while more := journal.entries(first + len(found), sys.maxsize, last + 1 - first - len(found)):
-            found += [(term, command) for command, _, term in more]
-        return found
+        journal, entries = self._raft.journal, list[tuple[int, bytes]]()
+        while more := journal.entries(first + len(entries), sys.maxsize, last + 1 - first - len(entries)):
+            entries += [(term, command) for command, _, term in more]
+        return entries
 
     def match(self, node: str) -> int:
         return self._raft.match_index(node) or 0
@@ -483,22 +495,22 @@ class SimNode(Process, NodeView):
 
     def digest(self) -> tuple[int, str]:
         """Return the digest of what is on disk."""
-        return digest.digest(self._live.environment)
+        return digest.digest(self._running_replica.environment)
 
     def tables(self) -> Tables:
-        return self._live._applier.overlay
+        return self._running_replica._applier.overlay
 
     @property
-    def _live(self) -> _Replica:
+    def _running_replica(self) -> _ObservedReplica:
         assert self.replica is not None, f"{self.id} is down"
         return self.replica
 
 
-def _settle(answer: asyncio.Future[T], value: T | BaseException) -> None:
-    if answer.done():
+def _resolve(response: asyncio.Future[T], value: T | BaseException) -> None:
+    if response.done():
         return
     if isinstance(value, BaseException):
-        answer.set_exception(value)
-        answer.exception()  # whoever gave up waiting leaves it unread
+        response.set_exception(value)
+        response.exception()  # whoever gave up waiting leaves it unread
     else:
-        answer.set_result(value)
+        response.set_result(value)

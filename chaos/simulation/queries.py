@@ -6,13 +6,13 @@ from typing import Any
 
 import msgspec
 
-from raftq.chaos.simulation.reference.queue_model import Model, with_reason
+from raftq.chaos.simulation.reference.queue_model import Model, strip_failure_details
 from raftq.queues.features.tokens import TokenRecord
-from raftq.queues.views import MessageState, View
+from raftq.queues.views.view import MessageState, View
 from raftq.replication.entries import Clocks
 
 
-def queues_of(view: View, namespace: str | None) -> list[str]:
+def queue_keys(view: View, namespace: str | None) -> list[str]:
     """Return the keys of all queues. A page ends early if its messages are large."""
     found, cursor = view.queues(namespace)
     while cursor is not None:
@@ -21,29 +21,29 @@ def queues_of(view: View, namespace: str | None) -> list[str]:
     return [info.key for info in found]
 
 
-class Info(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class QueueInfoQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """Counts and settings of a queue, and the clocks."""
 
     queue: str
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         return view.lease_ms, view.wall_ms, view.queue(self.queue), view.ready(self.queue)
 
-    def of_model(self, model: Model, clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, clocks: Clocks) -> Any:
         queue = model.queues.get(self.queue)
         info = None if queue is None else queue.info()
         leasable = 0 if queue is None else queue.ready_now()
         return *clocks, info, leasable
 
 
-class Peek(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class PeekQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """The first messages of a queue in one state. None without the queue."""
 
     queue: str
     state: MessageState
     limit: int
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         try:
             found, cursor = view.peek(self.queue, self.state, self.limit)
             while cursor is not None and len(found) < self.limit:  # a page ends early if its messages are large
@@ -53,7 +53,7 @@ class Peek(msgspec.Struct, tag=True, array_like=True, frozen=True):
             return None
         return [tuple(message) for message in found]
 
-    def of_model(self, model: Model, clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, clocks: Clocks) -> Any:
         queue = model.queues.get(self.queue)
         if queue is None:
             return None
@@ -61,117 +61,139 @@ class Peek(msgspec.Struct, tag=True, array_like=True, frozen=True):
             held = [(slot, at) for at, lease in queue.leases.items() for slot in lease if slot.state == "held"]
             now_ms = clocks.wall_ms - clocks.lease_ms
             return [
-                slot.message.shown(slot.deadline_ms + now_ms, queue.workers.get(lease_id))
+                slot.message.peek_fields(slot.deadline_ms + now_ms, queue.workers.get(lease_id))
                 for slot, lease_id in held[: self.limit]
             ]
-        return [message.shown() for message in queue.of(self.state)[: self.limit]]
+        return [message.peek_fields() for message in queue.in_state(self.state)[: self.limit]]
 
 
-class Find(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """One message, or None. Leaves out times that `Peek` returns more exactly."""
+class MessageQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
+    """One message, or None. Leaves out times that `PeekQuery` returns more exactly."""
 
     queue: str
     priority: int
     number: int
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         found = view.message(self.queue, self.priority, self.number)
         return None if found is None else tuple(found)[:7]
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         queue = model.queues.get(self.queue)
         for message in queue.messages if queue is not None else ():
             if (message.priority, message.number) == (self.priority, self.number):
-                return message.shown()[:7]
+                return message.peek_fields()[:7]
         return None
 
 
-class Names(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class QueueNamesQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """All queues of a namespace."""
 
     namespace: str
 
-    def of_view(self, view: View) -> Any:
-        return queues_of(view, self.namespace)
+    def run_on_view(self, view: View) -> Any:
+        return queue_keys(view, self.namespace)
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         return sorted(key for key in model.queues if key.partition("/")[0] == self.namespace)
 
 
-class LastRedrive(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class LastRedriveQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """State of a queue's last redrive. None without one."""
 
     queue: str
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         return view.redrive(self.queue) if view.queue(self.queue) is not None else None
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         queue = model.queues.get(self.queue)
-        return None if queue is None or queue.redrive is None else queue.redrive.shown()
+        return None if queue is None or queue.redrive is None else queue.redrive.info()
 
 
-class Subscriptions(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class SubscriptionsQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """Number of messages published to a topic, and its subscriptions. None without the topic."""
 
     topic: str
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         topic = view.topic(self.topic)
-        found = [(queue, one.filter, one.created_index) for queue, one in view.subscriptions(self.topic)]
+        found = [
+            (queue, subscription.filter, subscription.created_index)
+            for queue, subscription in view.subscriptions(self.topic)
+        ]
         return None if topic is None else (topic.published, found)
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         topic = model.topics.get(self.topic)
         if topic is None:
             return None
         return topic.published, [
-            (queue, one.text, index) for queue, (one, index) in sorted(topic.subscriptions.items())
+            (queue, message_filter.text, index)
+            for queue, (message_filter, index) in sorted(topic.subscriptions.items())
         ]
 
 
-class Ticks(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class ScheduleQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """Definition and state of a schedule, and how many ticks are left. None without the schedule."""
 
     schedule: str
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         found = view.schedule(self.schedule)
         if found is None:
             return None
-        runs = view.schedule_runs(self.schedule)
-        return found.given, with_reason(found.state), runs and (runs.repeat, runs.last - found.state.ticks)
+        runs = view.schedule_repeat_limit(self.schedule)
+        return (
+            found.definition,
+            strip_failure_details(found.state),
+            runs and (runs.repeat, runs.last - found.state.ticks),
+        )
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         found = model.schedules.get(self.schedule)
-        return None if found is None else (found[0], msgspec.structs.replace(found[1]), model.runs.get(self.schedule))
+        return (
+            None
+            if found is None
+            else (found[0], msgspec.structs.replace(found[1]), model.repeat_limits.get(self.schedule))
+        )
 
 
-class Tokens(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class TokensQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """All tokens, and the machine version."""
 
-    def of_view(self, view: View) -> Any:
+    def run_on_view(self, view: View) -> Any:
         return view.version, view.tokens()[0]
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
         return model.version, [
-            TokenRecord(one.id, one.digest, one.name, one.namespace, one.grants, ms, index, one.expires_ms)
-            for _, (one, ms, index) in sorted(model.tokens.items())
+            TokenRecord(token.id, token.digest, token.name, token.namespace, token.grants, ms, index, token.expires_ms)
+            for _, (token, ms, index) in sorted(model.tokens.items())
         ]
 
 
-class Batched(msgspec.Struct, tag=True, array_like=True, frozen=True):
+class BatchesQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     """All batches that run or have failed."""
 
-    def of_view(self, view: View) -> Any:
-        return view.batches("default", undone=True)[0]
+    def run_on_view(self, view: View) -> Any:
+        return view.batches("default", unfinished=True)[0]
 
-    def of_model(self, model: Model, _clocks: Clocks) -> Any:
-        shown = [batch.shown() for batch in model.batches.known if batch.given.batch]
-        return sorted([state for state in shown if state.state != "done"], key=lambda state: state.key)[:100]
+    def run_on_model(self, model: Model, _clocks: Clocks) -> Any:
+        states = [batch.info() for batch in model.batches.stored if batch.definition.batch]
+        return sorted([state for state in states if state.state != "done"], key=lambda state: state.key)[:100]
 
 
-Query = Info | Peek | Find | Names | LastRedrive | Subscriptions | Ticks | Tokens | Batched
+Query = (
+    QueueInfoQuery
+    | PeekQuery
+    | MessageQuery
+    | QueueNamesQuery
+    | LastRedriveQuery
+    | SubscriptionsQuery
+    | ScheduleQuery
+    | TokensQuery
+    | BatchesQuery
+)
 
 encode = msgspec.msgpack.Encoder().encode
 decode = msgspec.msgpack.Decoder(Query).decode

@@ -21,64 +21,66 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from raftq.chaos.simulation.checkers import Checkers, Liveness, Steadiness
+from raftq.chaos.simulation.checkers import Checkers, RecoveryChecker, StabilityChecker
 from raftq.chaos.simulation.clients import Clients
 from raftq.chaos.simulation.disk import folder_in_memory
+from raftq.chaos.simulation.event_loop import Clock, NodeLoop, Scheduler
 from raftq.chaos.simulation.faults import (
-    FILLING_BYTES,
+    FAULT_PROFILES,
     MIXED,
-    WEATHERS,
+    SATURATION_BYTES,
     Fault,
-    Weather,
+    FaultProfile,
+    choose_profile,
     clocks_ahead,
+    persistent_fault,
     schedule,
-    staying,
     storm,
-    weather_of,
 )
-from raftq.chaos.simulation.history import NodeView, Op, Seen, Violation
-from raftq.chaos.simulation.loop import Clock, NodeLoop, Scheduler
+from raftq.chaos.simulation.history import NodeView, Op, ReadResult, Violation
 from raftq.chaos.simulation.nemesis import Nemesis
 from raftq.chaos.simulation.network import Network
 from raftq.chaos.simulation.node import SimNode
+from raftq.chaos.simulation.run_results import Failure, Options, Result
 from raftq.chaos.simulation.trace import Trace
-from raftq.chaos.simulation.verdict import Failure, Options, Result
 from raftq.queues.commands import VERSION_MAX, Command
-from raftq.queues.views import View
+from raftq.queues.views.view import View
 from raftq.replication.raft import membership
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.progress import Flow, Timing
 from raftq.replication.replica import Committed, Fenced
-from raftq.storage.failures import StorageFailed
+from raftq.storage.errors import StorageFailed
 
 ELECTION_SECONDS: Final = 0.6
 #: Pause between two looks whether all nodes agree.
-_LOOK_SECONDS: Final = 0.05
+_POLL_SECONDS: Final = 0.05
 #: Share of seeds with bodies of many megabytes. They have the limits of the product, and the others small ones.
-_LARGE: Final = 0.04
-_NOT_SIZES: Final = ("timing", "tick", "checkpoint_pause", "disk_reserve_bytes", "slow_commit")
+_LARGE_BODY_SHARE: Final = 0.04
+_NON_SIZE_SETTINGS: Final = ("timing", "tick", "checkpoint_pause", "disk_reserve_bytes", "slow_commit")
 #: Part of the run's time for which one fault stays while clients write. In a run of the usual length, that is twice as
 #: long as writes may stop.
-_STAY: Final = 0.2
+_PERSISTENT_FAULT_SHARE: Final = 0.2
 #: Limits with which a few clients can fill slow links.
-_FILLING: Final = {
-    "flow": Flow(entries=256, bytes=FILLING_BYTES, append_bytes=FILLING_BYTES // 4, lag_bytes=10 * FILLING_BYTES),
-    "entry_bytes": FILLING_BYTES // 4,
-    "uncommitted_bytes": 4 * FILLING_BYTES,
+_SATURATION_LIMITS: Final = {
+    "flow": Flow(
+        entries=256, bytes=SATURATION_BYTES, append_bytes=SATURATION_BYTES // 4, lag_bytes=10 * SATURATION_BYTES
+    ),
+    "entry_bytes": SATURATION_BYTES // 4,
+    "uncommitted_bytes": 4 * SATURATION_BYTES,
     "waiting_commands": 200,
 }
 #: Sessions of each client, bytes of a body and longest pause, to fill links, and to see that writes go on.
-_TO_FILL: Final = (4, 8_000, 0.2)
-_TO_GO_ON: Final = (1, 100, 1.0)
+_SATURATING_LOAD: Final = (4, 8_000, 0.2)
+_LIGHT_LOAD: Final = (1, 100, 1.0)
 #: Machines that are not members at first. Their names come first, so a leader prefers the other nodes among equals.
 _SPARES: Final = 2
 
 
 def run(seed: int, options: Options | None = None, write: Callable[[str], None] | None = None) -> Result:
     """Run one seed. The same seed and commit always give the same result. `write` receives the lines of the trace."""
-    with folder_in_memory() as folder, _log_lines_in() as logged:
+    with folder_in_memory() as folder, _capture_logs() as add_log_sink:
         simulation = Simulation(seed, options or Options(), Path(folder), write)
-        logged(simulation.log)
+        add_log_sink(simulation.log)
         gc.disable()  # cycles are few, and what a finalizer does must not come at a moment of its own
         try:
             simulation.run()
@@ -98,23 +100,23 @@ class Simulation:
         self.scheduler = scheduler = Scheduler(seed)
         self.trace = Trace(scheduler, write)
         self.trace.state = self._state
-        dice = scheduler.dice_for("cluster")
+        rng = scheduler.rng_for("cluster")
         self.network = Network(scheduler, self.trace)
-        self.network.bytes_per_second = dice.choice([50e6, 1e6, 200e3])
-        size = options.nodes or dice.choice([3, 3, 3, 5, 5, 7])
+        self.network.bytes_per_second = rng.choice([50e6, 1e6, 200e3])
+        size = options.nodes or rng.choice([3, 3, 3, 5, 5, 7])
         self._names = [f"n{number}" for number in range(1, size + 1)]
-        self._weather = _weather(scheduler, options)
-        self._limits = _limits(scheduler, self._weather)
-        self._large = large = scheduler.dice_for("bodies").random() < _LARGE
+        self._profile = _choose_profile(scheduler, options)
+        self._limits = _choose_limits(scheduler, self._profile)
+        self._large = large = scheduler.rng_for("bodies").random() < _LARGE_BODY_SHARE
         if large:
             self.network.bytes_per_second = 1e9
-            self._limits = {name: self._limits[name] for name in _NOT_SIZES}
-        right = Clock(scheduler, monotonic=0.0, wall=0.0)
-        self.clients = NodeLoop(scheduler, right, dice, self._unexpected)  # type: ignore[abstract]
+            self._limits = {name: self._limits[name] for name in _NON_SIZE_SETTINGS}
+        true_clock = Clock(scheduler, monotonic=0.0, wall=0.0)
+        self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
         spares = [f"m{number}" for number in range(1, 1 + _SPARES)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
         # Half of the seeds begin with the newest version, the others with an earlier one.
-        version = min(1 + int(2 * (VERSION_MAX - 1) * dice.random()), VERSION_MAX)
+        version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
         for name in self._names:  # nodes of early versions take no commands for the leader
             self.nodes[name].version = VERSION_MAX if large else version
         if large:  # slow disks let commands share entries, and the slowest node often lacks the last one
@@ -124,113 +126,117 @@ class Simulation:
             self.nodes[name].name_in_use = False
         self._configuration = 0, membership.bootstrap({name: self.nodes[name].address for name in self._names})
         self.checkers = Checkers()
-        self._work = Clients(_Front(self), _Judge(self), rate=1.1 * options.operations / options.seconds, large=large)
+        self._workload = Clients(
+            _ClientCluster(self), _OperationListener(self), rate=1.1 * options.operations / options.seconds, large=large
+        )
         self.nemesis = Nemesis(self)
-        dice = scheduler.dice_for("faults")
-        if self._weather is None:
-            ahead = clocks_ahead(scheduler.dice_for("clocks"), options.seconds)
-            self.faults = ahead + schedule(dice, self._names, options.seconds)
+        rng = scheduler.rng_for("faults")
+        if self._profile is None:
+            ahead = clocks_ahead(scheduler.rng_for("clocks"), options.seconds)
+            self.faults = ahead + schedule(rng, self._names, options.seconds)
         else:
-            self.faults = storm(dice, self._names, options.seconds, self._weather)
+            self.faults = storm(rng, self._names, options.seconds, self._profile)
         self.failure: Failure | None = None
 
     def run(self) -> None:
         for name in self._names:
-            self.scheduler.after(self.nodes[name].dice.random() * 0.3, self.nodes[name].start)
-        self.nemesis.plan(self._chosen())
-        self.clients.call_soon(self._work.start)
+            self.scheduler.after(self.nodes[name].rng.random() * 0.3, self.nodes[name].start)
+        self.nemesis.plan(self._selected_faults())
+        self.clients.call_soon(self._workload.start)
         self.scheduler.run(self.options.seconds)
-        while self._work.operations.total() < self.options.operations and not self.scheduler.stopped:
+        while self._workload.operations.total() < self.options.operations and not self.scheduler.stopped:
             self.scheduler.run(self.scheduler.now + 1.0)
-        self._settle()
+        self._heal_and_verify()
 
-    def _chosen(self) -> list[Fault]:
+    def _selected_faults(self) -> list[Fault]:
         options = self.options
-        return self.faults if options.keep is None else [self.faults[at] for at in options.keep]
+        return self.faults if options.keep is None else [self.faults[index] for index in options.keep]
 
-    def _settle(self) -> None:
+    def _heal_and_verify(self) -> None:
         """End the faults. The cluster must recover in time and agree, and work while one fault stays. In half of the
         runs that is a minority that is down."""
         if self.scheduler.stopped:
             return
         self.trace.line("----", "faults end")
-        self._work.stop()
-        dying = self._weather is not None and self._weather.dying
-        dead = self._minority(dying) if dying or self.scheduler.dice_for("dead").random() < 0.5 else []
-        fault = None if dead or self._large else staying(self.scheduler.dice_for("staying"))
+        self._workload.stop()
+        dying = self._profile is not None and self._profile.dying
+        dead = self._choose_minority(dying) if dying or self.scheduler.rng_for("dead").random() < 0.5 else []
+        fault = None if dead or self._large else persistent_fault(self.scheduler.rng_for("staying"))
         if fault is not None and fault.kind == "full_links":
-            self._limits |= _FILLING
+            self._limits |= _SATURATION_LIMITS
             for node in self.nodes.values():  # they start with these limits
                 node.kill()
         self._recover(dead)
-        self._endure(fault)
+        self._run_under_fault(fault)
         if not self.scheduler.stopped:
             self._recover([])
         if not self.scheduler.stopped:
-            self.judge(self.checkers.at_rest, self._live())
+            self.run_check(self.checkers.at_rest, self._live_members())
 
-    def _minority(self, largest: bool) -> list[SimNode]:
+    def _choose_minority(self, largest: bool) -> list[SimNode]:
         """Choose a minority of voters, which includes those that lost their data and were not replaced yet. During a
         change of the members it is one before and after the change, also if the leader has yet to begin it."""
         committed = self._known_configuration()
         leaving = {*self.nemesis.leaving, *(member.replaces for member in committed.members.values() if member.voter)}
         after = Configuration({name: member for name, member in committed.members.items() if name not in leaving})
-        known = (committed, after, *(node.configuration for node in self._live()))
-        most = min(self._expendable(each) for each in known)
-        dice = self.scheduler.dice_for("minority")
-        return dice.sample(self._whole(committed), most if largest else dice.randint(0, most))
+        known = (committed, after, *(node.configuration for node in self._live_members()))
+        most = min(self._tolerable_failures(configuration) for configuration in known)
+        rng = self.scheduler.rng_for("minority")
+        return rng.sample(self._intact_voters(committed), most if largest else rng.randint(0, most))
 
-    def _expendable(self, configuration: Configuration) -> int:
+    def _tolerable_failures(self, configuration: Configuration) -> int:
         """Return how many more voters of `configuration` may fail."""
         voters = len(configuration.voters)
-        return max((voters - 1) // 2 - (voters - len(self._whole(configuration))), 0)
+        return max((voters - 1) // 2 - (voters - len(self._intact_voters(configuration))), 0)
 
-    def _whole(self, configuration: Configuration) -> list[SimNode]:
+    def _intact_voters(self, configuration: Configuration) -> list[SimNode]:
         """Return the voters that have their data."""
         named = {name: member.uuid for name, member in configuration.members.items()}
         voters = [self.nodes[name] for name in configuration.voters]
         return [
-            node for node in voters if node.name_in_use and node.out is None and named[node.id] in (None, node.uuid)
+            node
+            for node in voters
+            if node.name_in_use and node.exclusion is None and named[node.id] in (None, node.uuid)
         ]
 
     def _recover(self, dead: list[SimNode]) -> None:
         """Repair everything except the `dead` nodes, and wait until the others agree. Violations go to the checkers."""
         self.trace.line("----", f"all is mended but {', '.join(node.id for node in dead) or 'nothing'}")
         self.nemesis.heal(dead)
-        liveness = self.checkers.liveness = Liveness(self.scheduler.now, ELECTION_SECONDS)
-        self.clients.call_soon(self._work.probe)
+        liveness = self.checkers.liveness = RecoveryChecker(self.scheduler.now, ELECTION_SECONDS)
+        self.clients.call_soon(self._workload.probe)
         reached = False
         while not reached and not self.scheduler.stopped:
-            self.scheduler.run(self.scheduler.now + _LOOK_SECONDS)
-            reached = bool(self.judge(self._agree, liveness, len(dead)))
+            self.scheduler.run(self.scheduler.now + _POLL_SECONDS)
+            reached = bool(self.run_check(self._has_recovered, liveness, len(dead)))
 
-    def _endure(self, fault: Fault | None) -> None:
+    def _run_under_fault(self, fault: Fault | None) -> None:
         """Let clients write while `fault` or a dead minority stays."""
         if self.scheduler.stopped:
             return
         if fault is not None:
-            self.nemesis.stay(fault)
-        seconds = _STAY * self.options.seconds
+            self.nemesis.inject_persistent(fault)
+        seconds = _PERSISTENT_FAULT_SHARE * self.options.seconds
         until = self.scheduler.now + seconds
-        steadiness = self.checkers.liveness = Steadiness(self.scheduler.now, ELECTION_SECONDS, self._live())
+        stability = self.checkers.liveness = StabilityChecker(
+            self.scheduler.now, ELECTION_SECONDS, self._live_members()
+        )
         fills = fault is not None and fault.kind == "full_links"
-        self.clients.call_soon(self._work.write_for, seconds, *(_TO_FILL if fills else _TO_GO_ON))
+        self.clients.call_soon(self._workload.write_for, seconds, *(_SATURATING_LOAD if fills else _LIGHT_LOAD))
         while self.scheduler.now < until and not self.scheduler.stopped:
-            self.scheduler.run(self.scheduler.now + _LOOK_SECONDS)
-            self.judge(steadiness.look, self.scheduler.now, self._live())
+            self.scheduler.run(self.scheduler.now + _POLL_SECONDS)
+            self.run_check(stability.check, self.scheduler.now, self._live_members())
 
-    def _agree(self, liveness: Liveness, dead: int) -> bool:
-        live, members = self._live(), self.members()
-        whole = bool(dead) or (self.nemesis.doing is None and len(live) == len(members))
+    def _has_recovered(self, liveness: RecoveryChecker, dead: int) -> bool:
+        live, members = self._live_members(), self.members()
+        is_complete = bool(dead) or (self.nemesis.pending_tasks is None and len(live) == len(members))
         try:
-            return liveness.reached(self.scheduler.now, live, idle=self._work.idle and whole)
+            return liveness.has_recovered(self.scheduler.now, live, idle=self._workload.idle and is_complete)
         except Violation as late:
-            waiting = (
-                f"members {', '.join(members)}, operator at {self.nemesis.doing!r}, clients idle {self._work.idle}"
-            )
+            waiting = f"members {', '.join(members)}, operator at {self.nemesis.pending_tasks!r}, clients idle {self._workload.idle}"
             raise Violation(late.invariant, f"{late.details}; {waiting}") from None
 
-    def _live(self) -> list[NodeView]:
+    def _live_members(self) -> list[NodeView]:
         return [self.nodes[name] for name in self.members() if self.nodes[name].replica is not None]
 
     def close(self) -> None:
@@ -240,7 +246,7 @@ class Simulation:
 
     def result(self) -> Result:
         scheduler, network = self.scheduler, self.network
-        counted = Counter(self.nemesis.met)
+        counted = Counter(self.nemesis.fault_counts)
         counted.update({"messages lost": network.lost, "repeated": network.repeated, "overtaken": network.overtaken})
         return Result(
             seed=scheduler.seed,
@@ -248,7 +254,7 @@ class Simulation:
             trace_hash=scheduler.trace.hexdigest(),
             seconds=scheduler.now,
             steps=scheduler.steps,
-            operations=self._work.operations.total(),
+            operations=self._workload.operations.total(),
             schedule=self.faults,
             faults=dict(sorted(counted.items())),
             failure=self.failure,
@@ -257,8 +263,8 @@ class Simulation:
     # Interface for the nemesis
 
     def leader(self) -> SimNode | None:
-        found = [node for node in self.nodes.values() if node.replica is not None and node.role == "leader"]
-        return max(found, key=lambda node: node.term, default=None)
+        leaders = [node for node in self.nodes.values() if node.replica is not None and node.role == "leader"]
+        return max(leaders, key=lambda node: node.term, default=None)
 
     def members(self) -> list[str]:
         return list(self._known_configuration().members)
@@ -271,7 +277,7 @@ class Simulation:
         return member is not None and member.uuid == uuid
 
     def read_for(self, seconds: float) -> None:
-        self.clients.call_soon(self._work.read_for, seconds)
+        self.clients.call_soon(self._workload.read_for, seconds)
 
     def _known_configuration(self) -> Configuration:
         """Return the newest configuration that a leader has applied: before that, a change may still fail."""
@@ -287,21 +293,21 @@ class Simulation:
         return {"members": members, "peer_address": node.address, **self._limits}
 
     def started(self, node: SimNode) -> None:
-        self.judge(self.checkers.started, node)
+        self.run_check(self.checkers.started, node)
 
     def stepped(self, node: SimNode) -> None:
         if node.up:
-            self.judge(self.checkers.stepped, node)
+            self.run_check(self.checkers.stepped, node)
 
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None:
-        self.judge(self.checkers.sent, node.id, target, message)
+        self.run_check(self.checkers.sent, node.id, target, message)
 
     def entry_applied(self, node: SimNode, index: int, term: int, command: bytes) -> None:
-        self.judge(self.checkers.entry_applied, node.id, index, term, command)
+        self.run_check(self.checkers.entry_applied, node.id, index, term, command)
 
     def ended(self, node: SimNode, error: BaseException) -> None:
         if isinstance(error, Fenced):
-            node.out = error
+            node.exclusion = error
         elif not isinstance(error, StorageFailed):
             self.fail("no node ends by itself", f"{node.id}: {error!r}")
 
@@ -310,7 +316,7 @@ class Simulation:
 
     # Verdict
 
-    def judge(self, call: Callable[..., Any], *arguments: Any) -> Any:
+    def run_check(self, call: Callable[..., Any], *arguments: Any) -> Any:
         if self.failure is not None:
             return None
         try:
@@ -339,7 +345,7 @@ class Simulation:
         self.trace.line("log", line.replace(str(self.folder), ""))
 
 
-class _Judge:
+class _OperationListener:
     """Passes operations of clients to the checkers."""
 
     def __init__(self, simulation: Simulation) -> None:
@@ -349,21 +355,21 @@ class _Judge:
         simulation = self._simulation
         if simulation.trace.on:
             simulation.trace.line(op.client, f"asks {op.node}: {op.kind} {op.command[:1000]!r}")
-        simulation.judge(simulation.checkers.invoked, op)
+        simulation.run_check(simulation.checkers.invoked, op)
 
     def returned(self, op: Op) -> None:
         simulation = self._simulation
-        simulation.scheduler.note(repr((op.id, op.outcome, op.index, op.position)).encode())
+        simulation.scheduler.add_to_hash(repr((op.id, op.outcome, op.index, op.position)).encode())
         simulation.trace.line(op.client, f"is told {op.outcome} by {op.node}: {op.reply or op.view!r} at {op.index}")
-        simulation.judge(simulation.checkers.returned, op)
+        simulation.run_check(simulation.checkers.returned, op)
 
 
-class _Front:
+class _ClientCluster:
     """The cluster as clients see it (`clients.Cluster`)."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
-        self.dice_for = simulation.scheduler.dice_for
+        self.rng_for = simulation.scheduler.rng_for
 
     def nodes(self) -> Sequence[str]:
         return list(self._simulation.nodes)
@@ -374,30 +380,30 @@ class _Front:
     def submit(self, node: str, command: Command) -> asyncio.Future[Committed]:
         return self._simulation.nodes[node].propose(command)
 
-    def read(self, node: str, look: Callable[[View], Any]) -> asyncio.Future[Seen]:
-        return self._simulation.nodes[node].read(look)
+    def read(self, node: str, reader: Callable[[View], Any]) -> asyncio.Future[ReadResult]:
+        return self._simulation.nodes[node].read(reader)
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
         self._simulation.clients.create_task(coroutine)
 
 
-def _weather(scheduler: Scheduler, options: Options) -> Weather | None:
+def _choose_profile(scheduler: Scheduler, options: Options) -> FaultProfile | None:
     """Return None for the ordinary schedule."""
-    name = options.weather or weather_of(scheduler.dice_for("weather"))
-    return None if name == MIXED else WEATHERS[name]
+    name = options.weather or choose_profile(scheduler.rng_for("weather"))
+    return None if name == MIXED else FAULT_PROFILES[name]
 
 
-def _limits(scheduler: Scheduler, weather: Weather | None) -> dict[str, Any]:
+def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[str, Any]:
     """Return fields of `ReplicaConfig` that are small and differ between seeds, so that each limit is reached often."""
-    dice = scheduler.dice_for("limits")
+    rng = scheduler.rng_for("limits")
 
     def between(low: float, high: float) -> int:
-        return int(low * (high / low) ** dice.random())
+        return int(low * (high / low) ** rng.random())
 
     limits: dict[str, Any] = {
         "timing": Timing(election_min=0.3, election_max=ELECTION_SECONDS, heartbeat=0.1),
         "tick": 0.05,
-        "checkpoint_pause": dice.choice([0.0, 0.05, 0.2]),
+        "checkpoint_pause": rng.choice([0.0, 0.05, 0.2]),
         "checkpoint_bytes": between(200, 100_000),
         "flow": Flow(
             entries=between(2, 64),
@@ -415,24 +421,24 @@ def _limits(scheduler: Scheduler, weather: Weather | None) -> dict[str, Any]:
         "apply_bytes": between(200, 100_000),
         "slow_commit": 1.0,
     }
-    if weather is not None:
-        limits |= weather.limits | {"flow": msgspec.structs.replace(limits["flow"], **weather.flow)}
+    if profile is not None:
+        limits |= profile.limits | {"flow": msgspec.structs.replace(limits["flow"], **profile.flow)}
     return limits
 
 
 @contextmanager
-def _log_lines_in() -> Iterator[Callable[[Callable[[str], None]], None]]:
+def _capture_logs() -> Iterator[Callable[[Callable[[str], None]], None]]:
     """Write the nodes' log lines only to the trace."""
-    told: list[Callable[[str], None]] = []
+    sinks: list[Callable[[str], None]] = []
 
     def keep(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> str:
-        if told:
-            told[0](" ".join(f"{name}={value}" for name, value in event.items()))
+        if sinks:
+            sinks[0](" ".join(f"{name}={value}" for name, value in event.items()))
         raise structlog.DropEvent
 
     before = structlog.get_config()
     structlog.configure(processors=[keep], wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
     try:
-        yield told.append
+        yield sinks.append
     finally:
         structlog.configure(**before)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from raftq.chaos.simulation.loop import Scheduler
+from raftq.chaos.simulation.event_loop import Scheduler
 
 #: Fields of a message that the trace shows.
-_TELLING = (
+_TRACED_FIELDS = (
     "prev_index", "prev_term", "commit", "round", "ok", "match", "hint", "asked", "granted", "transfer",
     "last_index", "last_term", "index", "snapshot_term", "offset",
 )  # fmt: skip
@@ -27,11 +27,11 @@ class Trace:
             self._write(f"{self._scheduler.now:10.6f}  {node:<4} {role:<9} {term:>4}  {text}")
 
     def message(self, node: str, source: str, message: dict[str, Any]) -> None:
-        self.line(node, f"from {source}: {described(message)}")
+        self.line(node, f"from {source}: {describe_message(message)}")
 
 
-def described(message: dict[str, Any]) -> str:
-    fields = " ".join(f"{name}={message[name]}" for name in _TELLING if name in message)
+def describe_message(message: dict[str, Any]) -> str:
+    fields = " ".join(f"{name}={message[name]}" for name in _TRACED_FIELDS if name in message)
     entries = message.get("entries")
     if entries:
         first = message["prev_index"] + 1

@@ -22,9 +22,9 @@ from raftq.client.errors import FileInUse, FileRefused
 State = TypeVar("State")
 
 #: How long nodes keep the answers to requests that another process may have to repeat.
-KEEP_SECONDS = 7 * 86_400
+REPLY_CACHE_SECONDS = 7 * 86_400
 #: Maximum age of a sidecar whose last request is repeated. The difference covers wrong clocks and slow requests.
-TRUST_SECONDS = KEEP_SECONDS - 86_400
+RESUME_SECONDS_MAX = REPLY_CACHE_SECONDS - 86_400
 
 _FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
 
@@ -34,7 +34,7 @@ class Sidecar(Generic[State]):
 
     def __init__(self, path: Path, kind: type[State]) -> None:
         self.path = path
-        self._fd = _locked(path)
+        self._fd = _open_locked(path)
         try:
             #: State that was saved last, or None at the first start.
             self.state = _load(path, kind)
@@ -49,7 +49,7 @@ class Sidecar(Generic[State]):
         fd = os.open(new, _FLAGS | os.O_TRUNC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            write_whole(fd, msgspec.json.encode(state))
+            write_all(fd, msgspec.json.encode(state))
             os.fsync(fd)
             new.rename(self.path)
             sync_folder(self.path)
@@ -63,7 +63,7 @@ class Sidecar(Generic[State]):
         os.close(self._fd)
 
 
-def write_whole(fd: int, data: bytes | bytearray) -> None:
+def write_all(fd: int, data: bytes | bytearray) -> None:
     """Write all of `data`. A single os.write may write only a part of it."""
     rest = memoryview(data)
     while rest:
@@ -79,7 +79,7 @@ def sync_folder(path: Path) -> None:
         os.close(fd)
 
 
-def _locked(path: Path) -> int:
+def _open_locked(path: Path) -> int:
     while True:
         fd = os.open(path, _FLAGS, 0o600)
         try:

@@ -37,7 +37,7 @@ class WorkerLoop(LoopThread):
         self._process, self._thread = os.getpid(), threading.get_ident()
 
     @property
-    def is_here(self) -> bool:
+    def is_current_thread(self) -> bool:
         """The caller runs in the thread of the loop."""
         return threading.get_ident() == self._thread and os.getpid() == self._process
 
@@ -46,23 +46,23 @@ class WorkerLoop(LoopThread):
             coroutine.close()
             raise RuntimeError("a delivery can be settled only in the process of its worker")
         try:
-            answer = asyncio.run_coroutine_threadsafe(coroutine, self._worker_loop)
+            result = asyncio.run_coroutine_threadsafe(coroutine, self._worker_loop)
         except RuntimeError:
             coroutine.close()
             raise RuntimeError("the worker has ended, and its messages were released") from None
-        return answer.result()
+        return result.result()
 
 
-class Finished:
+class CompletedAwaitable:
     """A coroutine that has nothing left to do: awaiting it returns `_answer`."""
 
     __slots__ = ()
 
-    def _answer(self) -> Any:
+    def _await_result(self) -> Any:
         return None
 
     def send(self, _value: Any) -> NoReturn:
-        raise StopIteration(self._answer())
+        raise StopIteration(self._await_result())
 
     def throw(self, *error: Any) -> NoReturn:
         raise error[0]
@@ -71,15 +71,15 @@ class Finished:
 
     def __await__(self) -> Generator[Any, Any, Any]:
         yield from ()
-        return self._answer()
+        return self._await_result()
 
 
 def _in_any_thread(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
     @functools.wraps(method)
     def call(self: HandlerDelivery, *arguments: Any, **options: Any) -> Any:
         self.was_called = True
-        answer = self.call_method(method, arguments, options)
-        return Finished() if answer is None else answer
+        result = self.call_method(method, arguments, options)
+        return CompletedAwaitable() if result is None else result
 
     return call
 
@@ -101,7 +101,7 @@ class HandlerDelivery(Delivery):
     def call_method(self, method: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
         """Return the result of a method of the wrapped delivery. In the event loop, it must be awaited."""
         coroutine = method(self._wrapped, *arguments, **options)
-        return coroutine if self._loop.is_here else self._loop.run(coroutine)
+        return coroutine if self._loop.is_current_thread else self._loop.run(coroutine)
 
     ack = _in_any_thread(Delivery.ack)
     nack = _in_any_thread(Delivery.nack)

@@ -25,7 +25,7 @@ STUCK_MAX = 10_000
 _log = Log("raftq.worker")
 
 #: Level, queue, type of the error, and where it was raised. The text is left out, since it may differ between messages.
-_Kind = tuple[int, str, str, str]
+_FailureKey = tuple[int, str, str, str]
 
 
 @dataclass
@@ -38,13 +38,13 @@ class _Period:
 
 class FailureLog:
     def __init__(self) -> None:
-        self._periods: dict[_Kind, _Period] = {}
+        self._periods: dict[_FailureKey, _Period] = {}
         #: Queue and id of the messages that `log_stuck` has seen, the oldest first.
         self._stuck: dict[tuple[str, str], None] = {}
 
     def log(self, delivery: Delivery, error: BaseException, *, is_retried: bool) -> None:
         level = logging.WARNING if is_retried else logging.ERROR
-        kind = level, delivery.queue, type(error).__name__, _place(error)
+        kind = level, delivery.queue, type(error).__name__, _raise_location(error)
         is_new = kind not in self._periods
         if not self._admit(kind):
             return
@@ -71,7 +71,7 @@ class FailureLog:
                 exc_info=error,
             )
 
-    def _admit(self, kind: _Kind) -> bool:
+    def _admit(self, kind: _FailureKey) -> bool:
         """Count a failure, and return whether it gets a line."""
         if kind not in self._periods:
             self._periods[kind] = _Period(self._timer(kind))
@@ -88,10 +88,10 @@ class FailureLog:
             _log_omitted(kind, period)
         self._periods.clear()
 
-    def _timer(self, kind: _Kind) -> asyncio.TimerHandle:
-        return asyncio.get_running_loop().call_later(PERIOD_SECONDS, self._end, kind)
+    def _timer(self, kind: _FailureKey) -> asyncio.TimerHandle:
+        return asyncio.get_running_loop().call_later(PERIOD_SECONDS, self._roll_over, kind)
 
-    def _end(self, kind: _Kind) -> None:
+    def _roll_over(self, kind: _FailureKey) -> None:
         """Start the next period. After a period without failures, the kind counts as new again."""
         ended = self._periods.pop(kind)
         _log_omitted(kind, ended)
@@ -99,7 +99,7 @@ class FailureLog:
             self._periods[kind] = _Period(self._timer(kind))
 
 
-def _log_omitted(kind: _Kind, period: _Period) -> None:
+def _log_omitted(kind: _FailureKey, period: _Period) -> None:
     level, queue, error, _ = kind
     if period.omitted:
         _log.log(level, "%d more deliveries of %s failed with %s", period.omitted, queue, error)
@@ -116,9 +116,9 @@ def one_line(error: BaseException) -> str:
     return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
 
 
-def _place(error: BaseException) -> str:
+def _raise_location(error: BaseException) -> str:
     if isinstance(error.__cause__, RemoteTraceback):
-        return error.__cause__.place
+        return error.__cause__.location
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
         trace = trace.tb_next

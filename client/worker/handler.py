@@ -21,17 +21,25 @@ from raftq.client import tracing
 from raftq.client.client import AsyncClient
 from raftq.client.delivery import Delivery
 from raftq.client.errors import Busy, LeaseLost, RaftqError, Refused
-from raftq.client.leases import Work
+from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
-from raftq.client.worker import dead_letters, job_scopes, unawaited
+from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
 from raftq.client.worker.delivery import HandlerDelivery, Rejected, WorkerLoop
 from raftq.client.worker.failure_log import FailureLog, label, one_line
-from raftq.client.worker.kinds import kind_of, member_kinds
+from raftq.client.worker.kind_routing import kind_of, member_kinds
 from raftq.client.worker.parameters import Parameters, check_intact
-from raftq.client.worker.threads import CLEAN_UP_SECONDS, Escaped, Outcome, Threads, ended, name_of, wait
+from raftq.client.worker.thread_pool import (
+    CLEAN_UP_SECONDS,
+    Escaped,
+    Outcome,
+    ThreadPool,
+    cancel_and_wait,
+    name_of,
+    wait,
+)
 
 if TYPE_CHECKING:  # slow to import, and few workers need it
-    from raftq.client.worker.processes.processes import Processes
+    from raftq.client.worker.processes.pool import ProcessPool
 
 #: Maximum delay between two attempts.
 BACKOFF_SECONDS_MAX = 3600.0
@@ -41,7 +49,7 @@ DEFAULT_BACKOFF_SECONDS = 1.0
 DEFAULT_BACKOFF_SECONDS_MAX = 300.0
 JITTER = 0.25
 #: How long the settings of a queue are cached.
-SETTINGS_SECONDS = 10.0
+SETTINGS_CACHE_SECONDS = 10.0
 
 #: Wraps every call of a handler: `async def middleware(delivery, proceed): await proceed()`.
 Middleware = Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]
@@ -76,11 +84,11 @@ class HandlerContext(NamedTuple):
 
     client: AsyncClient
     loop: WorkerLoop
-    threads: Threads
+    threads: ThreadPool
     failures: FailureLog
     middlewares: list[Middleware]
     #: None if no handler runs in a process.
-    processes: Processes | None
+    processes: ProcessPool | None
 
 
 class Handler:
@@ -100,7 +108,7 @@ class Handler:
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(f"{name_of(function)} has a `yield`, so calling it would do nothing: remove the `yield`")
         self.name = name_of(function)
-        self.work = Work(self.name, timeout_seconds)
+        self.work = WorkSpec(self.name, timeout_seconds)
         self._function = function
         self.retries, self.dead_letter_queue = retries, dead_letter_queue
         self.parameters = Parameters(function, names)
@@ -118,7 +126,7 @@ class Handler:
         self.kind = kind if kind or takes is None else kind_of(takes.kind)
         self.member_kinds = member_kinds(takes and takes.kind)
 
-    async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, Work]:
+    async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
         """Return how often the message is tried, and how long each attempt may take. A subclass may look at the
         message."""
         return self.retries, self.work
@@ -140,8 +148,15 @@ class Handler:
 
     def replaces(self, other: Handler) -> bool:
         """Return whether an interactive program has defined the function again."""
-        places = {(each.__module__, getattr(each, "__qualname__", each)) for each in (self._function, other._function)}
-        return len(places) == 1 and places.pop()[0] == "__main__" and not hasattr(sys.modules["__main__"], "__file__")
+        identities = {
+            (function.__module__, getattr(function, "__qualname__", function))
+            for function in (self._function, other._function)
+        }
+        return (
+            len(identities) == 1
+            and identities.pop()[0] == "__main__"
+            and not hasattr(sys.modules["__main__"], "__file__")
+        )
 
     async def isolation(self, delivery: Delivery, context: HandlerContext) -> Isolation:
         """Return whether the message has to be handled alone.
@@ -156,7 +171,7 @@ class Handler:
         if settings.get("dead_letter_queue") is None and max_failures is None:
             return "none"  # it is never given up
         retries = (await self.options(delivery, context))[0].maximum
-        is_last = delivery.failures + 1 >= (max_failures or dead_letters.FAILURES_MAX)
+        is_last = delivery.failures + 1 >= (max_failures or queue_setup.FAILURES_MAX)
         if not is_last and (retries is None or delivery.failures <= retries):
             return "none"
         try:
@@ -167,11 +182,13 @@ class Handler:
             return "none"  # all failures were nacks
         return "alone" if retries is None or delivery.failures <= retries + 1 else "give up"
 
-    async def handle(self, delivery: Delivery, context: HandlerContext, worked: Callable[[], Awaitable[None]]) -> str:
+    async def handle(
+        self, delivery: Delivery, context: HandlerContext, on_work_done: Callable[[], Awaitable[None]]
+    ) -> str:
         """Call the function, then `worked`, and settle the message. Return the outcome: acked, nacked, rejected, or
         settled by the function. Raises the errors of the settlement."""
         result, error = await self._attempt(delivery, context)
-        await worked()
+        await on_work_done()
         if error is not None:
             return await self.fail(delivery, error, context)
         if delivery.settling:
@@ -226,7 +243,9 @@ class Handler:
         dead = settings["dead_letter_queue"]
         if dead is None and self.dead_letter_queue is not None:  # the queue was deleted and created again
             retries = self.retries.maximum
-            dead = await dead_letters.ensure(context.client, delivery.queue, self.dead_letter_queue, retries)
+            dead = await queue_setup.ensure_dead_letter_queue(
+                context.client, delivery.queue, self.dead_letter_queue, retries
+            )
         if dead is None:
             self._warn_of_no_dead_letter_queue(delivery, context.client, settings["max_failures"])
             return False
@@ -253,7 +272,7 @@ class Handler:
         self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None
     ) -> None:
         """Log an error for a message that a dead-letter queue would have taken by now, and that nothing will end."""
-        if delivery.failures + 1 >= dead_letters.FAILURES_MAX:
+        if delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             settings = await self._queue_settings(delivery.queue, context.client)
             if settings and settings["dead_letter_queue"] is None and settings["max_failures"] is None:
                 context.failures.log_stuck(delivery, reason, error)
@@ -267,7 +286,7 @@ class Handler:
                 label(delivery),
                 "permanently" if max_failures is None else f"until it is discarded after failure {max_failures}",
                 delivery.queue,
-                dead_letters.command(client, delivery.queue),
+                queue_setup.settings_command(client, delivery.queue),
             )
 
     async def fail(self, delivery: Delivery, error: BaseException, context: HandlerContext) -> str:
@@ -304,56 +323,60 @@ class Handler:
                 self._settings = dict(await client.queue_settings(queue))
             except RaftqError:
                 self._settings = {}
-            self._settings_until = time.monotonic() + SETTINGS_SECONDS
+            self._settings_until = time.monotonic() + SETTINGS_CACHE_SECONDS
         return self._settings
 
     async def _attempt(self, delivery: Delivery, context: HandlerContext) -> Outcome:
         """Call the function in a task of its own, which can be abandoned. Raises CancelledError if the worker stops."""
-        handed, outcomes = HandlerDelivery(delivery, context.loop), list[Outcome]()
+        handler_delivery, outcomes = HandlerDelivery(delivery, context.loop), list[Outcome]()
         retries, work = await self.options(delivery, context)
         if work is not self.work:
             delivery.take(work)
 
         async def call() -> None:  # a task that has cancelled itself returns nothing
             delivery.work_in(asyncio.current_task())
-            outcomes.append(await self._outcome(handed, context, work))
+            outcomes.append(await self._outcome(handler_delivery, context, work))
             if work.timeout_seconds is not None:
-                handed.finish()
+                handler_delivery.finish()
 
         is_last = retries.maximum is not None and delivery.failures >= retries.maximum
-        if is_last or delivery.failures + 1 >= dead_letters.FAILURES_MAX:
-            handed.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
+        if is_last or delivery.failures + 1 >= queue_setup.FAILURES_MAX:
+            handler_delivery.intercept_nack(partial(self._on_late_nack, delivery, context, is_last))
 
         task, cancelled = asyncio.create_task(call()), None
         in_process = context.processes is not None and context.processes.has(self)
         try:
-            is_late = await _is_late(task, delivery, work, CLEAN_UP_SECONDS if in_process else 0.0)
+            timed_out = await _wait_or_time_out(task, delivery, work, CLEAN_UP_SECONDS if in_process else 0.0)
         except asyncio.CancelledError as error:
-            is_late, cancelled = False, error
-        await ended(task, self.name, always=in_process)  # a process is killed
+            timed_out, cancelled = False, error
+        await cancel_and_wait(task, self.name, always=in_process)  # a process is killed
         delivery.work_in(asyncio.current_task())
         outcome = outcomes[0] if outcomes else Outcome(error=asyncio.CancelledError())
         if outcome.error is not None:
-            handed.intercept_nack(None)  # the worker's own nack follows
+            handler_delivery.intercept_nack(None)  # the worker's own nack follows
         if isinstance(outcome.error, asyncio.CancelledError):
             if cancelled is not None:
                 raise cancelled
             if delivery.lost:
                 return Outcome(error=LeaseLost("the work was cancelled"))
-            if is_late:
-                late = work.late()
-                late.__cause__ = outcome.error
-                return Outcome(error=late)
-        elif outcome.error is None and handed.was_called and not delivery.settling:
+            if timed_out:
+                timeout_error = work.timeout_error()
+                timeout_error.__cause__ = outcome.error
+                return Outcome(error=timeout_error)
+        elif outcome.error is None and handler_delivery.was_called and not delivery.settling:
             await asyncio.sleep(0)  # a task that the function has started may be about to settle the message
         return outcome
 
-    async def _outcome(self, delivery: HandlerDelivery, context: HandlerContext, work: Work) -> Outcome:
+    async def _outcome(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Outcome:
         """Call the function within the middlewares."""
-        trace = tracing.handling(delivery.queue, delivery.id, delivery.attributes)
+        trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
         try:
             in_loop = self.is_async or context.middlewares
-            with trace, job_scopes.app_context() if in_loop else nullcontext(), unawaited.refused():
+            with (
+                trace,
+                per_job_context.app_context() if in_loop else nullcontext(),
+                unawaited_coroutines.raise_if_unawaited(),
+            ):
                 return Outcome(await self._proceed(delivery, context, work))
         except Escaped as escaped:
             return Outcome(error=escaped.__cause__)
@@ -363,12 +386,12 @@ class Handler:
     @contextmanager
     def _thread_scope(self, delivery: HandlerDelivery, context: HandlerContext) -> Iterator[None]:
         """Surround the function in its thread. Middlewares share their application context with the function."""
-        with nullcontext() if self.is_async or context.middlewares else job_scopes.app_context():
+        with nullcontext() if self.is_async or context.middlewares else per_job_context.app_context():
             yield
         if not self.is_async:
             delivery.finish()  # the event loop may be blocked, and learn of the result much later
 
-    async def _proceed(self, delivery: HandlerDelivery, context: HandlerContext, work: Work) -> Any:
+    async def _proceed(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Any:
         """Call the middlewares, the first one outermost, and the function in the innermost one. Return its result."""
         ended, result = False, None
 
@@ -396,7 +419,7 @@ class Handler:
         return result
 
 
-async def _is_late(task: asyncio.Task[None], delivery: Delivery, work: Work, more_seconds: float) -> bool:
+async def _wait_or_time_out(task: asyncio.Task[None], delivery: Delivery, work: WorkSpec, more_seconds: float) -> bool:
     """Wait until the task is done or its lease is lost. Return True if it takes too long.
 
     more_seconds: how long it may still clean up after its timeout."""
@@ -422,7 +445,7 @@ async def _ack_with_result(delivery: Delivery, result: Any) -> None:
             if not has_warned:
                 _log.warning("%s is done, and waits until its result can be stored: %s", label(delivery), error)
                 has_warned = True
-        await asyncio.sleep(dead_letters.PAUSE_SECONDS)
+        await asyncio.sleep(queue_setup.PAUSE_SECONDS)
 
 
 async def _call_middleware(middleware: Middleware, delivery: Delivery, proceed: Callable[[], Awaitable[None]]) -> None:

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from raftq.client import tracing
+from raftq.client.current_delivery import current_delivery
 from raftq.client.delivery import Delivery
-from raftq.client.running_job import current_delivery
 
 #: Fields that each record gets, unless the program sets them with `extra`.
 NAMES = ("queue", "message_id", "delivery", "trace_id")
@@ -31,7 +31,7 @@ class LogFields(logging.Filter):
 
 
 @contextmanager
-def about(delivery: Delivery) -> Iterator[None]:
+def delivery_context(delivery: Delivery) -> Iterator[None]:
     """Let the lines of the block belong to the message, also those of threads that it calls."""
     token = current_delivery.set(delivery)
     try:

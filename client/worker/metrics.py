@@ -38,7 +38,7 @@ class DeliveryCounts:
             self.ended[queue, count.outcome] += 1
             self.seconds[queue] += time.monotonic() - began  # type: ignore[assignment]
 
-    def begun(self, queue: str) -> int:
+    def started(self, queue: str) -> int:
         """Return the number of deliveries of the queue, with those that are running."""
         return self.in_hand[queue] + sum(count for (name, _), count in self.ended.items() if name == queue)
 
@@ -59,14 +59,16 @@ def _by_queue(counts: Counter[str]) -> list[tuple[str, float]]:
     return [(f'queue="{queue}"', count) for queue, count in counts.items()]
 
 
-def _metric(name: str, kind: str, about: str, values: Iterable[tuple[str, float]]) -> str:
+def _metric(name: str, kind: str, help_text: str, values: Iterable[tuple[str, float]]) -> str:
     name = f"raftq_worker_{name}"
     lines = [f"{name}{{{labels}}} {value}\n" for labels, value in values]
-    return f"# HELP {name} {about}\n# TYPE {name} {kind}\n" + "".join(lines)
+    return f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n" + "".join(lines)
 
 
 @asynccontextmanager
-async def serving(host: str, port: int, counts: DeliveryCounts, is_stopping: Callable[[], bool]) -> AsyncIterator[int]:
+async def serve_metrics(
+    host: str, port: int, counts: DeliveryCounts, is_stopping: Callable[[], bool]
+) -> AsyncIterator[int]:
     """Serve /healthz and /metrics, and yield the port. With port 0 the system chooses one. Raises OSError if the port
     is in use."""
     from aiohttp import web  # slow to import, and few workers need it

@@ -16,14 +16,14 @@ from typing import Any
 
 import msgspec
 
-from raftq.client.bodies import plain
+from raftq.client.body_encoding import encode_hook
 from raftq.client.delivery import Delivery
 from raftq.client.log import Log
 from raftq.client.sync import SyncDelivery
 from raftq.client.worker.delivery import HandlerDelivery, Rejected
-from raftq.client.worker.differences import first_difference
-from raftq.client.worker.readers import reader, result_reader
-from raftq.client.worker.threads import name_of
+from raftq.client.worker.json_round_trip import first_difference
+from raftq.client.worker.thread_pool import name_of
+from raftq.client.worker.type_conversion import reader, result_reader
 
 #: Types of raftq that a program may import only under `if TYPE_CHECKING`.
 RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
@@ -31,10 +31,10 @@ RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
 RESULT_MARK = "raftq_body_is_result"
 
 #: Errors of pydantic that depend on the program's own code or on the time. Its errors about files have no `url`.
-_CHANGING = re.compile("value_error|assertion_error|.*_(past|future)")
+_NONDETERMINISTIC_ERRORS = re.compile("value_error|assertion_error|.*_(past|future)")
 
 #: Returns an argument for a message.
-Fill = Callable[[HandlerDelivery], Any]
+ArgumentGetter = Callable[[HandlerDelivery], Any]
 
 _log = Log("raftq.worker")
 
@@ -43,10 +43,10 @@ class Parameters:
     """names: names that annotations of the function may use, in addition to the globals of its module."""
 
     def __init__(self, function: Callable[..., Any], names: Mapping[str, Any]) -> None:
-        self._fills: list[Fill] = []
+        self._getters: list[ArgumentGetter] = []
         #: Fills the parameter that takes the body. None: the function takes only the delivery. A function without
         #: parameters expects no body, which is null.
-        self.body: Body | None = None
+        self.body: BodyConverter | None = None
         taken: set[str] = set()
         _refuse_method_without_object(function)
         for parameter in _signature(function).parameters.values():
@@ -54,7 +54,7 @@ class Parameters:
                 continue
             if parameter.kind is parameter.KEYWORD_ONLY and parameter.default is not parameter.empty:
                 continue
-            kind, fill = _filled(function, parameter, names, taken)
+            kind, getter = _classify_parameter(function, parameter, names, taken)
             if parameter.kind is parameter.KEYWORD_ONLY or kind in taken:
                 if parameter.default is parameter.empty:
                     call = f"{name_of(function)}({', '.join(_signature(function).parameters)})"
@@ -63,22 +63,22 @@ class Parameters:
             if kind == "delivery" and parameter.annotation is parameter.empty:
                 _warn_of_untyped(function, parameter.name)
             taken.add(kind)
-            self._fills.append(fill)
-            if isinstance(fill, Body):
-                self.body = fill
-        if not self._fills:
+            self._getters.append(getter)
+            if isinstance(getter, BodyConverter):
+                self.body = getter
+        if not self._getters:
             kinds = {parameter.kind for parameter in _signature(function).parameters.values()}
             if kinds <= {inspect.Parameter.KEYWORD_ONLY}:
-                self.body = Body(NoneType)
+                self.body = BodyConverter(NoneType)
             else:
-                self._fills.append(_fill_of_anything(function))
+                self._getters.append(_varargs_getter(function))
 
     def arguments(self, delivery: HandlerDelivery) -> list[Any]:
         """Raises Rejected if the body does not fit."""
-        return [fill(delivery) for fill in self._fills]
+        return [getter(delivery) for getter in self._getters]
 
 
-def returned(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable[[Any], Any]:
+def result_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable[[Any], Any]:
     """Return how to convert a result into the type that the function is annotated to return. Raises TypeError if no
     result can be converted into it."""
     kind = _signature(function).return_annotation
@@ -86,7 +86,7 @@ def returned(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable
         return lambda value: value
     parameter = inspect.Parameter("result", inspect.Parameter.POSITIONAL_ONLY, annotation=kind)
     try:
-        return result_reader(_resolved(function, parameter, dict(names)))
+        return result_reader(_resolve_annotation(function, parameter, dict(names)))
     except TypeError as error:
         raise TypeError(f"the result of {name_of(function)} cannot be kept: {error}") from error
 
@@ -129,7 +129,7 @@ def _signature(function: Callable[..., Any]) -> inspect.Signature:
     return inspect.signature(function)
 
 
-def _fill_of_anything(function: Callable[..., Any]) -> Fill:
+def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:
     """Return how to fill `*args`. Raises TypeError for a function: its decorator hides the real parameters."""
     if isinstance(function, FunctionType):
         raise TypeError(
@@ -139,9 +139,9 @@ def _fill_of_anything(function: Callable[..., Any]) -> Fill:
     return _delivery
 
 
-def _filled(
+def _classify_parameter(
     function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any], taken: set[str]
-) -> tuple[str, Fill]:
+) -> tuple[str, ArgumentGetter]:
     """Return what the parameter takes, and how to fill it: `delivery`, `body`, or its name for an option.
 
     A parameter is an option if it has a default, another parameter takes something, and it cannot be meant for the rest
@@ -153,28 +153,28 @@ def _filled(
     if parameter.annotation is parameter.empty:
         return option if may_be_option and default is not None else ("delivery", _delivery)
     try:
-        kind, (takes, fill) = _typed(function, parameter, names)
+        kind, (takes, getter) = _classify_annotated(function, parameter, names)
     except TypeError:
         if may_be_option:
             return option
         raise
     if takes == "body" and may_be_option and "body" not in taken:
         if kind in (bool, bool | None):
-            return parameter.name, functools.partial(_body_or_default, fill, default)
+            return parameter.name, functools.partial(_body_or_default, getter, default)
         if not isinstance(default, dict | list | None):
             _log.warning(
                 "%s: the body of each message goes into %r. If that is an option, write `*,` before it",
                 name_of(function),
                 parameter.name,
             )
-    return takes, fill
+    return takes, getter
 
 
-def _typed(
+def _classify_annotated(
     function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any]
-) -> tuple[Any, tuple[str, Fill]]:
+) -> tuple[Any, tuple[str, ArgumentGetter]]:
     """Return the type of the parameter, `delivery` or `body`, and how to fill it. Raises TypeError if nothing fits."""
-    kind = _resolved(function, parameter, dict(names))
+    kind = _resolve_annotation(function, parameter, dict(names))
     offered = {kind, *typing.get_args(kind)}
     if SyncDelivery in offered:
         if inspect.iscoroutinefunction(function):
@@ -183,7 +183,7 @@ def _typed(
     if Delivery in offered:
         return kind, ("delivery", _delivery)
     try:
-        return kind, ("body", Body(kind))
+        return kind, ("body", BodyConverter(kind))
     except TypeError as error:
         raise TypeError(f"{name_of(function)} cannot be a handler: {parameter.name!r}: {error}") from error
 
@@ -192,7 +192,7 @@ def _delivery(delivery: HandlerDelivery) -> Delivery:
     return delivery
 
 
-def _resolved(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
+def _resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
     """Return the type with which the parameter is annotated."""
 
     def bare() -> None: ...
@@ -203,7 +203,7 @@ def _resolved(function: Callable[..., Any], parameter: inspect.Parameter, names:
         return typing.get_type_hints(bare, known, include_extras=True)["parameter"]
     except NameError as error:
         if error.name in RAFTQ_TYPES and error.name not in names:
-            return _resolved(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
+            return _resolve_annotation(function, parameter, {**names, error.name: RAFTQ_TYPES[error.name]})
         raise TypeError(
             f"{name_of(function)}: {parameter.name!r} is annotated with {parameter.annotation}, but {error.name} is "
             "not defined at run time: import it outside of `if TYPE_CHECKING:`"
@@ -218,7 +218,7 @@ def _innermost(function: Callable[..., Any]) -> Any:
     return function if hasattr(function, "__globals__") else type(function).__call__
 
 
-class Body:
+class BodyConverter:
     """Fills a parameter of the type `kind` with the body. Text that does not fit may be JSON: curl and the command line
     send JSON as text. Raises TypeError if no body can be converted into the type."""
 
@@ -228,13 +228,13 @@ class Body:
 
     def __call__(self, delivery: Delivery) -> Any:
         is_result = self.kind is bytes and delivery.parts is not None and RESULT_MARK in delivery.attributes
-        value, errors = self._converted(delivery.body, is_result=is_result)
+        value, errors = self._convert(delivery.body, is_result=is_result)
         if errors:
             raise Rejected(f"the body does not fit the handler: {_reason(errors[-1])}") from errors[-1]
         return value
 
     def fits(self, body: Any) -> bool:
-        return not self._converted(body)[1]
+        return not self._convert(body)[1]
 
     def mismatch(self, body: Any, *, may_be_rewritten: bool = False) -> str | None:
         """Return why a worker will reject this body when it arrives, or will get another value. None: it will not, or
@@ -245,8 +245,10 @@ class Body:
             return None
         try:
             is_binary = isinstance(body, bytes | bytearray | memoryview)
-            received = bytes(body) if is_binary else msgspec.json.decode(msgspec.json.encode(body, enc_hook=plain))
-            value, errors = self._converted(received)
+            received = (
+                bytes(body) if is_binary else msgspec.json.decode(msgspec.json.encode(body, enc_hook=encode_hook))
+            )
+            value, errors = self._convert(received)
             if not errors:
                 # Most bodies are equal, which is much faster to find out.
                 path = None if value == body else first_difference(self.kind, body, value)
@@ -255,7 +257,7 @@ class Body:
             return None
         return None if may_be_rewritten or any(map(_may_pass_elsewhere, errors)) else _reason(errors[-1])
 
-    def _converted(self, body: Any, *, is_result: bool = False) -> tuple[Any, list[Exception]]:
+    def _convert(self, body: Any, *, is_result: bool = False) -> tuple[Any, list[Exception]]:
         """Return the value, or why each interpretation of the body does not fit."""
         read = self._read_result if is_result else self._read
         errors: list[Exception] = []
@@ -282,15 +284,15 @@ def check_intact(result: Any) -> None:
                 seen.add(id(value))
                 pending += value.values() if isinstance(value, dict) else value
         elif not isinstance(value, str | int | float | bytes | None):
-            body = _body_of(value.__class__)
+            body = _converter_for(value.__class__)
             if body is not None and (reason := body.mismatch(value, may_be_rewritten=True)):
                 raise ValueError(f"{type(value).__name__}: {reason}")
 
 
 @functools.lru_cache(maxsize=256)
-def _body_of(kind: type) -> Body | None:
+def _converter_for(kind: type) -> BodyConverter | None:
     try:
-        return Body(kind)
+        return BodyConverter(kind)
     except (TypeError, NameError):
         return None
 
@@ -300,12 +302,12 @@ def _may_pass_elsewhere(error: Exception) -> bool:
     errors = getattr(error, "errors", None)
     if errors is None:
         return error.__cause__ is not None
-    return any("url" not in each or _CHANGING.fullmatch(each["type"]) for each in errors())
+    return any("url" not in detail or _NONDETERMINISTIC_ERRORS.fullmatch(detail["type"]) for detail in errors())
 
 
-def _body_or_default(fill: Fill, default: Any, delivery: HandlerDelivery) -> Any:
+def _body_or_default(getter: ArgumentGetter, default: Any, delivery: HandlerDelivery) -> Any:
     try:
-        return fill(delivery)
+        return getter(delivery)
     except Rejected:
         return default
 
@@ -331,4 +333,4 @@ def _reason(error: Exception) -> str:
     errors = getattr(error, "errors", None)
     if errors is None:
         return str(error)
-    return "; ".join(f"{'.'.join(map(str, each['loc'])) or 'body'}: {each['msg']}" for each in errors())
+    return "; ".join(f"{'.'.join(map(str, detail['loc'])) or 'body'}: {detail['msg']}" for detail in errors())

@@ -21,7 +21,7 @@ from raftq.client.log import Log
 
 NUMBERS = (signal.SIGTERM, signal.SIGINT)
 #: How long a program may take to end after its worker, before a signal has its usual effect.
-PROGRAM_SECONDS = 5.0
+EXIT_GRACE_SECONDS = 5.0
 
 _log = Log("raftq.worker")
 
@@ -52,7 +52,7 @@ def stopped_by_signals(stop: Callable[[], object]) -> Iterator[None]:
     worker = _Worker(asyncio.get_running_loop(), stop)
     for number in NUMBERS:
         handler = signal.getsignal(number)
-        if _is_usual(handler):
+        if _is_default_handler(handler):
             handle(number, _stop_workers)
         elif handler is not _stop_workers:
             _log.info("the program handles %s itself, so it has to stop its worker", signal.Signals(number).name)
@@ -65,10 +65,12 @@ def stopped_by_signals(stop: Callable[[], object]) -> Iterator[None]:
         _workers.remove(worker)
         if not _workers:
             for number in NUMBERS:
-                _give_back(number)
+                _restore_handler(number)
             if _received is not None:
                 tasks = asyncio.all_tasks()
-                worker.loop.call_later(PROGRAM_SECONDS, _end_program, _received, asyncio.current_task(), tasks)
+                worker.loop.call_later(
+                    EXIT_GRACE_SECONDS, _reraise_if_still_running, _received, asyncio.current_task(), tasks
+                )
 
 
 def handle(number: int, handler: Callable[[int, FrameType | None], object]) -> None:
@@ -77,15 +79,15 @@ def handle(number: int, handler: Callable[[int, FrameType | None], object]) -> N
     _handlers[number] = _Handler(handler, signal.signal(number, handler))
 
 
-def leave(_number: int, _frame: FrameType | None) -> None:
+def exit_cleanly(_number: int, _frame: FrameType | None) -> None:
     """End a program that has nothing but a worker, before that runs."""
     sys.exit(0)
 
 
-def _is_usual(handler: Any) -> bool:
+def _is_default_handler(handler: Any) -> bool:
     """Return whether the program has not set this handler. `asyncio.run` sets one for SIGINT."""
     is_of_asyncio = isinstance(getattr(getattr(handler, "func", None), "__self__", None), asyncio.Runner)
-    return is_of_asyncio or handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler, leave)
+    return is_of_asyncio or handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler, exit_cleanly)
 
 
 def _stop_workers(number: int, _frame: FrameType | None) -> None:
@@ -96,21 +98,21 @@ def _stop_workers(number: int, _frame: FrameType | None) -> None:
         for worker in running:
             worker.loop.call_soon_threadsafe(worker.stop)
     else:  # others, such as uvicorn, have put this handler back after the last worker
-        _give_back(number)
+        _restore_handler(number)
         signal.raise_signal(number)
 
 
-def _give_back(number: int) -> None:
+def _restore_handler(number: int) -> None:
     handler = _handlers.get(number)
     if handler is not None and signal.getsignal(number) is handler.ours:
-        signal.signal(number, signal.SIG_DFL if handler.previous is leave else handler.previous)
+        signal.signal(number, signal.SIG_DFL if handler.previous is exit_cleanly else handler.previous)
 
 
-def _end_program(number: int, task: asyncio.Task[Any] | None, tasks: set[asyncio.Task[Any]]) -> None:
+def _reraise_if_still_running(number: int, task: asyncio.Task[Any] | None, tasks: set[asyncio.Task[Any]]) -> None:
     """Let the signal have its usual effect, unless the program ends or the task that ran the worker goes on."""
-    if (task is None or task.done()) and any(not one.done() and not one.cancelling() for one in tasks):
+    if (task is None or task.done()) and any(not other.done() and not other.cancelling() for other in tasks):
         name = signal.Signals(number).name
-        _log.info("the program still runs %g s after its worker: it gets the %s, too", PROGRAM_SECONDS, name)
+        _log.info("the program still runs %g s after its worker: it gets the %s, too", EXIT_GRACE_SECONDS, name)
         signal.raise_signal(number)
 
 
@@ -132,5 +134,5 @@ def _after_fork() -> None:
 def _in_child() -> None:
     _workers.clear()
     for number in _handlers:
-        _give_back(number)
+        _restore_handler(number)
     _after_fork()

@@ -18,21 +18,21 @@ from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
 from typing import Any, ParamSpec, TypeVar, cast
 
 from raftq.client import environment
-from raftq.client.calls import Patience
-from raftq.client.checks import check_attempts, check_count, check_list, check_seconds, queue_name
 from raftq.client.client import AsyncClient
-from raftq.client.codec import Codec, Coding
+from raftq.client.codec import Codec, PayloadCodec
 from raftq.client.log import Log
-from raftq.client.worker import metrics, unawaited
-from raftq.client.worker.function import HandlerFunction
+from raftq.client.request_retries import Patience
+from raftq.client.validation import check_attempts, check_count, check_list, check_seconds, queue_name
+from raftq.client.worker import metrics, unawaited_coroutines
 from raftq.client.worker.handler import Handler, Middleware, Retries
+from raftq.client.worker.handler_function import HandlerFunction
 from raftq.client.worker.metrics import DeliveryCounts
-from raftq.client.worker.parameters import returned
-from raftq.client.worker.processes.messages import Key
-from raftq.client.worker.processes.program import ChildProgram, Place, refuse_in_child
-from raftq.client.worker.run import Limits, Served, WorkerRun
+from raftq.client.worker.parameters import result_converter
+from raftq.client.worker.processes.messages import HandlerKey
+from raftq.client.worker.processes.worker_import import ChildProgram, WorkerLocation, refuse_in_child
+from raftq.client.worker.run_loop import Limits, QueueBinding, WorkerRun
 from raftq.client.worker.signals import stopped_by_signals
-from raftq.client.worker.threads import name_of
+from raftq.client.worker.thread_pool import name_of
 from raftq.client.worker.worker_client import WorkerClient
 
 P = ParamSpec("P")
@@ -91,7 +91,7 @@ class Worker:
             raise ValueError("the worker uses the patience of your AsyncClient: set it there")
         if codec is not None and isinstance(urls, AsyncClient):
             raise ValueError("the worker uses the codec of your AsyncClient: set it there")
-        Coding(codec)  # it raises TypeError
+        PayloadCodec(codec)  # it raises TypeError
         self.concurrency, self.total_concurrency, self.processes = concurrency, total_concurrency, processes
         self.grace_seconds = grace_seconds
         self.health_port, self.health_host = health_port, health_host
@@ -100,11 +100,11 @@ class Worker:
         self.counts = DeliveryCounts()
         self.tallies = self.counts  # its former name
         self.urls = urls
-        self.place: Place | None = None
+        self.place: WorkerLocation | None = None
         self._client = WorkerClient(lambda: self.urls, patience, codec)
         self._on_start: list[Callable[[], Any]] = []
         self._on_stop: list[Callable[[], Any]] = []
-        self._served: list[Served] = []
+        self._bindings: list[QueueBinding] = []
         self._middlewares: list[Middleware] = []
         self._run: WorkerRun | None = None
 
@@ -175,42 +175,42 @@ class Worker:
             handler.result_seconds, handler.process = result_seconds, process
             if process and handler.is_async:
                 raise TypeError(f"{handler.name} is async, so it cannot run in a process: write `def`")
-            served = self._serve(Served(name, [handler], concurrency, options))
-            read = None if result_seconds is None else returned(function, names)
+            served = self._add_binding(QueueBinding(name, [handler], concurrency, options))
+            read = None if result_seconds is None else result_converter(function, names)
             sent = lambda: handler.kind if handler.has_own_kind or len(served.handlers) > 1 else None  # noqa: E731
             self._client.add_methods(function, name, read, handler.parameters.body, self._middlewares, sent)
             return cast("HandlerFunction[P, R]", function)
 
         return register
 
-    def _serve(self, new: Served) -> Served:
+    def _add_binding(self, new: QueueBinding) -> QueueBinding:
         """Add a handler, next to those for other kinds of messages of its queue. Raises ValueError if its messages
         already have one. In a notebook, the same cell may run again."""
         [handler], groups = new.handlers, new.options["groups"]
-        for at, served in enumerate(self._served):
-            others = served.options["groups"]
-            if served.queue != new.queue or (groups and others and set(groups).isdisjoint(others)):
+        for index, binding in enumerate(self._bindings):
+            others = binding.options["groups"]
+            if binding.queue != new.queue or (groups and others and set(groups).isdisjoint(others)):
                 continue
-            kept = [one for one in served.handlers if groups != others or not handler.replaces(one)]
-            if not kept:
+            remaining = [other for other in binding.handlers if groups != others or not handler.replaces(other)]
+            if not remaining:
                 # A running worker reads this list, so it calls the new function. New options apply from its next run.
-                served.handlers[:] = [handler]
-                self._served[at] = new._replace(handlers=served.handlers)
-                return self._served[at]
-            kinds, names = {one.kind for one in kept}, ", ".join(one.name for one in kept)
+                binding.handlers[:] = [handler]
+                self._bindings[index] = new._replace(handlers=binding.handlers)
+                return self._bindings[index]
+            kinds, names = {other.kind for other in remaining}, ", ".join(other.name for other in remaining)
             if groups != others or None in {*kinds, handler.kind} or handler.kind in kinds:
                 raise ValueError(
                     f"{new.queue} already has the handler {names}, which would share the messages. Give {handler.name} "
                     "another queue, or a dataclass or a `kind` of its own, or subscribe both queues to a topic"
                 )
-            if new[2:] != served[2:]:
+            if new[2:] != binding[2:]:
                 raise ValueError(
                     f"{names} and {handler.name} share the messages of {new.queue}: give them the same concurrency, "
                     "prefetch and lease_seconds"
                 )
-            served.handlers[:] = [*kept, handler]
-            return served
-        self._served.append(new)
+            binding.handlers[:] = [*remaining, handler]
+            return binding
+        self._bindings.append(new)
         return new
 
     def middleware(self, function: M) -> M:
@@ -265,40 +265,44 @@ class Worker:
         processes: False: handlers run in threads instead of processes, so the mocks of a test apply.
         """
         refuse_in_child()
-        served = self._chosen(queues)
+        bindings = self._select_bindings(queues)
         limits = Limits(self.concurrency, self.total_concurrency, self.processes if processes else 0)
-        self._run = run = WorkerRun(served, self.counts, limits, self.grace_seconds)
-        with self._signals(signals), unawaited.detected():
+        self._run = run = WorkerRun(bindings, self.counts, limits, self.grace_seconds)
+        with self._signals(signals), unawaited_coroutines.detection_enabled():
             async with self._health(), self._client.opened() as (client, loop):
                 if not isinstance(self.urls, AsyncClient):
                     urls = self.urls or environment.urls()
                     nodes = urls if isinstance(urls, str) else ", ".join(urls)
-                    _log.info("working on %s, at %s", ", ".join(one.queue for one in served), nodes)
+                    _log.info("working on %s, at %s", ", ".join(binding.queue for binding in bindings), nodes)
                 async with run.context(client, loop, self, self._middlewares, self._on_stop):
                     await run.serve(self._on_start, until_empty)
 
-    def child_program(self, _keys: Iterable[Key]) -> ChildProgram:
+    def child_program(self, _keys: Iterable[HandlerKey]) -> ChildProgram:
         """Return what the processes of handlers use of this worker. They run the handlers with these keys."""
-        return ChildProgram({one.key: one.handlers for one in self._served}, self._on_start, self._on_stop)
+        return ChildProgram(
+            {binding.key: binding.handlers for binding in self._bindings}, self._on_start, self._on_stop
+        )
 
-    def _chosen(self, queues: Sequence[str]) -> list[Served]:
-        if not self._served:
+    def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
+        if not self._bindings:
             raise ValueError(
                 'the worker has no handlers: put @worker.handler("queue") above a function. If they are in other '
                 "modules, run the worker from one that imports these"
             )
         check_list("queues", queues, '["emails"]')
-        handled = dict.fromkeys(one.queue for one in self._served)
+        handled = dict.fromkeys(binding.queue for binding in self._bindings)
         if unknown := [queue for queue in queues if queue not in handled]:
             raise ValueError(f"no handler for {', '.join(unknown)}: there are handlers for {', '.join(handled)}")
-        return [one for one in self._served if not queues or one.queue in queues]
+        return [binding for binding in self._bindings if not queues or binding.queue in queues]
 
     @asynccontextmanager
     async def _health(self) -> AsyncIterator[None]:
         if self.health_port is None:
             yield
             return
-        async with metrics.serving(self.health_host, self.health_port, self.counts, lambda: self.is_stopping) as port:
+        async with metrics.serve_metrics(
+            self.health_host, self.health_port, self.counts, lambda: self.is_stopping
+        ) as port:
             _log.info("health and metrics at http://%s:%d", self.health_host, port)
             yield
 

@@ -18,17 +18,17 @@ from typing import Any, NoReturn
 import msgspec
 
 from raftq.client import environment
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
-from raftq.client.codec import Codec, readable
+from raftq.client.codec import Codec, require_decoded
 from raftq.client.errors import JobFailed, NotFound
 from raftq.client.models import EnqueuedMessage, Job
+from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
-from raftq.client.worker.delivery import Finished, WorkerLoop
-from raftq.client.worker.function import Recipient
-from raftq.client.worker.methods import NAMES, Method
-from raftq.client.worker.parameters import Body
-from raftq.client.worker.threads import name_of
+from raftq.client.worker.delivery import CompletedAwaitable, WorkerLoop
+from raftq.client.worker.handler_function import EnqueueTarget
+from raftq.client.worker.handler_methods import NAMES, HandlerMethod
+from raftq.client.worker.parameters import BodyConverter
+from raftq.client.worker.thread_pool import name_of
 
 #: Type of the worker's argument `urls`.
 Urls = str | Sequence[str] | AsyncClient | None
@@ -40,7 +40,7 @@ class WorkerClient:
     """patience, codec: of the clients that it creates."""
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
-        self._urls, self._given = urls, {"patience": patience, "codec": codec}
+        self._urls, self._client_options = urls, {"patience": patience, "codec": codec}
         #: Client and loop of the running worker, with the id of its process.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
         self._lock = threading.Lock()
@@ -66,7 +66,7 @@ class WorkerClient:
         function: Any,
         queue: str,
         read: Callable[[Any], Any] | None,
-        body: Body | None,
+        body: BodyConverter | None,
         middlewares: Sized,
         kind: Callable[[], str | None],
     ) -> None:
@@ -74,13 +74,13 @@ class WorkerClient:
         `function` is one.
 
         read: converts a result. None: the handler keeps none.
-        body, middlewares, kind: see `Recipient`."""
+        body, middlewares, kind: see `EnqueueTarget`."""
         name, is_async = name_of(function), inspect.iscoroutinefunction(inspect.unwrap(function))
         existing = getattr(function, "enqueue", None)
         with suppress(AttributeError):  # methods and functions written in C have no attributes
             if existing is None:
-                recipient = Recipient(name, queue, body, middlewares, kind, self._may_have_codec)
-                for method in self._methods(recipient, is_async=is_async):
+                target = EnqueueTarget(name, queue, body, middlewares, kind, self._may_have_codec)
+                for method in self._methods(target, is_async=is_async):
                     if getattr(function, vars(method)["__name__"], None) is None:
                         setattr(function, vars(method)["__name__"], method)
                 if read is None:
@@ -98,23 +98,23 @@ class WorkerClient:
                 for refused in (*NAMES, "result", "results"):
                     setattr(function, refused, partial(_refuse, ValueError, several))
 
-    def _methods(self, to: Recipient, *, is_async: bool) -> list[Method]:
-        enqueue = Method.of(to, "enqueue", self.enqueue_in_a_thread)
-        enqueue_many = Method.of(to, "enqueue_many", self.enqueue_many_in_a_thread)
+    def _methods(self, target: EnqueueTarget, *, is_async: bool) -> list[HandlerMethod]:
+        enqueue = HandlerMethod.of(target, "enqueue", self.enqueue_in_a_thread)
+        enqueue_many = HandlerMethod.of(target, "enqueue_many", self.enqueue_many_in_a_thread)
         return [
-            _AsyncEnqueue.of(to, "enqueue", self.enqueue) if is_async else enqueue,
-            _AsyncEnqueueMany.of(to, "enqueue_many", self.enqueue_many) if is_async else enqueue_many,
-            Method.of(to, "aenqueue", self.enqueue),
-            Method.of(to, "aenqueue_many", self.enqueue_many),
-            Method.of(to, "message", Recipient.message),
-            Method.of(to, "with_result", Recipient.with_result),
+            _AsyncEnqueue.of(target, "enqueue", self.enqueue) if is_async else enqueue,
+            _AsyncEnqueueMany.of(target, "enqueue_many", self.enqueue_many) if is_async else enqueue_many,
+            HandlerMethod.of(target, "aenqueue", self.enqueue),
+            HandlerMethod.of(target, "aenqueue_many", self.enqueue_many),
+            HandlerMethod.of(target, "message", EnqueueTarget.message),
+            HandlerMethod.of(target, "with_result", EnqueueTarget.with_result),
         ]
 
     def _may_have_codec(self) -> bool:
         urls = self._urls()
         if isinstance(urls, AsyncClient):
             return urls.arguments is None or urls.arguments.get("codec") is not None
-        return self._given["codec"] is not None
+        return self._client_options["codec"] is not None
 
     @property
     def _running(self) -> tuple[AsyncClient, WorkerLoop] | None:
@@ -126,31 +126,33 @@ class WorkerClient:
     def running(self) -> AsyncClient:
         if self._running is None:
             raise RuntimeError("worker.client exists only while the worker runs: use it in handlers and hooks")
-        if not self._running[1].is_here:
+        if not self._running[1].is_current_thread:
             raise RuntimeError(
                 "worker.client is for async functions, and this one runs in a thread: make it `async def`, or share "
                 "one raftq.Client between its calls"
             )
         return self._running[0]
 
-    async def enqueue(self, to: Recipient, /, *bodies: Any, **options: Any) -> Any:
-        return await self._ask(to.enqueuing(bodies, options))
+    async def enqueue(self, target: EnqueueTarget, /, *bodies: Any, **options: Any) -> Any:
+        return await self._with_client(target.prepare_enqueue(bodies, options))
 
-    def enqueue_in_a_thread(self, to: Recipient, /, *bodies: Any, **options: Any) -> Any:
+    def enqueue_in_a_thread(self, target: EnqueueTarget, /, *bodies: Any, **options: Any) -> Any:
         """Raises RuntimeError in an event loop, which it would block."""
         _refuse_in_a_loop("enqueue", "handler.aenqueue(body)")
-        return self._ask_in_a_thread(to.enqueuing(bodies, options))
+        return self._with_client_blocking(target.prepare_enqueue(bodies, options))
 
-    async def enqueue_many(self, to: Recipient, /, bodies: Iterable[Any], **options: Any) -> list[EnqueuedMessage]:
-        send = to.enqueuing_many(bodies, options)
-        return [] if send is None else (await self._ask(send)).messages
+    async def enqueue_many(
+        self, target: EnqueueTarget, /, bodies: Iterable[Any], **options: Any
+    ) -> list[EnqueuedMessage]:
+        send = target.prepare_enqueue_many(bodies, options)
+        return [] if send is None else (await self._with_client(send)).messages
 
     def enqueue_many_in_a_thread(
-        self, to: Recipient, /, bodies: Iterable[Any], **options: Any
+        self, target: EnqueueTarget, /, bodies: Iterable[Any], **options: Any
     ) -> list[EnqueuedMessage]:
         _refuse_in_a_loop("enqueue_many", "handler.aenqueue_many(bodies)")
-        send = to.enqueuing_many(bodies, options)
-        return [] if send is None else self._ask_in_a_thread(send).messages
+        send = target.prepare_enqueue_many(bodies, options)
+        return [] if send is None else self._with_client_blocking(send).messages
 
     @property
     def needs_loop(self) -> bool:
@@ -159,43 +161,43 @@ class WorkerClient:
         return self._running is None and isinstance(urls, AsyncClient) and urls.arguments is None
 
     async def _result(self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0) -> Any:
-        job = await self._ask(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
-        return _value(queue, read, job)
+        job = await self._with_client(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
+        return _job_result(queue, read, job)
 
     def _result_in_a_thread(
         self, queue: str, read: Callable[[Any], Any], message: str, *, wait_seconds: float = 0.0
     ) -> Any:
         _refuse_in_a_loop("result", "asyncio.to_thread(handler.result, id)")
-        job = self._ask_in_a_thread(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
-        return _value(queue, read, job)
+        job = self._with_client_blocking(lambda client: client.job(queue, message, wait_seconds=wait_seconds))
+        return _job_result(queue, read, job)
 
     async def _results(
         self, queue: str, read: Callable[[Any], Any], messages: Sequence[str], *, wait_seconds: float = 0.0
     ) -> list[Any]:
-        jobs = await self._ask(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
-        return [_value(queue, read, job) for job in jobs]
+        jobs = await self._with_client(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        return [_job_result(queue, read, job) for job in jobs]
 
     def _results_in_a_thread(
         self, queue: str, read: Callable[[Any], Any], messages: Sequence[str], *, wait_seconds: float = 0.0
     ) -> list[Any]:
         _refuse_in_a_loop("results", "asyncio.to_thread(handler.results, ids)")
-        jobs = self._ask_in_a_thread(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
-        return [_value(queue, read, job) for job in jobs]
+        jobs = self._with_client_blocking(lambda client: client.jobs(queue, messages, wait_seconds=wait_seconds))
+        return [_job_result(queue, read, job) for job in jobs]
 
-    async def _ask(self, ask: Callable[[Any], Any]) -> Any:
+    async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
         """ask: calls a method of an AsyncClient or of a Client."""
         urls = self._urls()
-        if self._running is not None and self._running[1].is_here:
-            return await ask(self.running)
+        if self._running is not None and self._running[1].is_current_thread:
+            return await operation(self.running)
         if isinstance(urls, AsyncClient) and self._running is None:
-            return await ask(urls)
-        return await asyncio.to_thread(self._ask_in_a_thread, ask)
+            return await operation(urls)
+        return await asyncio.to_thread(self._with_client_blocking, operation)
 
-    def _ask_in_a_thread(self, ask: Callable[[Any], Any]) -> Any:
+    def _with_client_blocking(self, operation: Callable[[Any], Any]) -> Any:
         if self._running is not None:
             client, loop = self._running
-            return loop.run(ask(client))
-        return ask(self._separate_client())
+            return loop.run(operation(client))
+        return operation(self._separate_client())
 
     def _separate_client(self) -> Client:
         urls = self._urls()
@@ -209,10 +211,10 @@ class WorkerClient:
             return self._separate[1]
 
     def _arguments(self, urls: str | Sequence[str] | None) -> dict[str, Any]:
-        return {"urls": urls or environment.urls(), **self._given, **environment.access()._asdict()}
+        return {"urls": urls or environment.urls(), **self._client_options, **environment.access()._asdict()}
 
 
-class _AsyncEnqueue(Method):
+class _AsyncEnqueue(HandlerMethod):
     """`enqueue` of an async handler. Without an event loop, nothing may await a coroutine, so it sends at once."""
 
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
@@ -230,24 +232,24 @@ class _AsyncEnqueueMany(_AsyncEnqueue):
         return _ManyEnqueuedNow(client.enqueue_many_in_a_thread(*arguments, **options))
 
 
-class _ManyEnqueuedNow(list[EnqueuedMessage], Finished):
+class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
     """Like `EnqueuedNow`, for `enqueue_many`."""
 
     def __hash__(self) -> int:  # type: ignore[override]
         return hash(tuple(message.id for message in self))
 
-    def _answer(self) -> list[EnqueuedMessage]:
+    def _await_result(self) -> list[EnqueuedMessage]:
         return list(self)
 
 
-class EnqueuedNow(EnqueuedMessage, Finished):
+class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
     """An enqueued message that can also be awaited, like the coroutine that a program gets in an event loop. That
     returns an ordinary one: a worker awaits what a handler returns until it cannot be awaited."""
 
     def __hash__(self) -> int:  # asyncio.gather keeps what it awaits in a dict
         return hash(self.id)
 
-    def _answer(self) -> EnqueuedMessage:
+    def _await_result(self) -> EnqueuedMessage:
         return EnqueuedMessage(**dict(self))
 
 
@@ -255,7 +257,7 @@ def _refuse(kind: type[Exception], text: str, /, *_arguments: Any, **_options: A
     raise kind(text)
 
 
-def _value(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
+def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
     """Return the result of a job. Raises JobFailed, TimeoutError and NotFound."""
     if job.state == "unknown":
         text = f"There is no message {job.id} in {queue}, and how it has ended is not kept: see result_seconds."
@@ -265,7 +267,7 @@ def _value(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
     if job.state != "acked":
         raise TimeoutError(f"the work on message {job.id} of {queue} is not done: it is {job.state}")
     try:
-        return read(readable(job.result))
+        return read(require_decoded(job.result))
     except msgspec.ValidationError as error:
         if job.result is not None:
             raise

@@ -1,6 +1,6 @@
 """Options of new messages that few of them have.
 
-An option is a struct that extends `MessageOption`, and stands in the module of its feature. `EnqueueWith` is an enqueue
+An option is a struct that extends `MessageOption`, and stands in the module of its feature. `EnqueueWithOptions` is an enqueue
 with options.
 """
 
@@ -13,9 +13,9 @@ from typing import Any, ClassVar
 import msgspec
 
 from raftq.queues import enqueue
-from raftq.queues.command import TOO_EARLY, Effect, Refused, any_of, applies
-from raftq.queues.enqueue import Enqueue, Enqueued, Part, count_packed
-from raftq.queues.records import Place
+from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, union_of_subclasses
+from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_packed
+from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -26,49 +26,49 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
     #: The first machine version that has the option.
     since: ClassVar[int] = 10
 
-    def refusal(self, state: State) -> Refused | None:
+    def validate(self, state: State) -> Refused | None:
         """Return why the messages cannot have the option, or None."""
         return None
 
-    def stored(self, state: State, meta: Meta, places: Sequence[Place]) -> None:
+    def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         """New messages with this option are at these places, in the order of the request."""
         raise NotImplementedError
 
-    def promised(self, state: State) -> MessageOption:
+    def on_reserve(self, state: State) -> MessageOption:
         """A message with this option will be sent later. Return what to keep until then."""
         return self
 
-    def dropped(self, state: State) -> Sequence[Any]:
+    def on_drop(self, state: State) -> Sequence[Any]:
         """The message that was promised will never be sent. Return the promised messages that were to follow it."""
         return ()
 
 
-def runs(places: Sequence[Place]) -> Iterator[tuple[Place, int, int]]:
+def consecutive_runs(positions: Sequence[MessagePosition]) -> Iterator[tuple[MessagePosition, int, int]]:
     """Yield the first place, its position, and the number of messages, for each run of consecutive numbers."""
     start = 0
-    for at in range(1, len(places) + 1):
-        queue, priority, number = places[start]
-        if at == len(places) or places[at] != (queue, priority, number + at - start):
-            yield places[start], start, at - start
-            start = at
+    for offset in range(1, len(positions) + 1):
+        queue, priority, number = positions[start]
+        if offset == len(positions) or positions[offset] != (queue, priority, number + offset - start):
+            yield positions[start], start, offset - start
+            start = offset
 
 
-class Chosen(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+class AppliedOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
     #: A `MessageOption`.
     option: msgspec.Raw
     #: Positions of its messages in the request. None: all.
-    positions: list[int] | None = None
+    request_indexes: list[int] | None = None
 
 
-class EnqueueWith(Enqueue, tag=42):
+class EnqueueWithOptions(Enqueue, tag=42):
     since = 10
-    needed_for = "Batches and the newer options of messages"
-    options: list[Chosen] = []
+    feature_name = "Batches and the newer options of messages"
+    options: list[AppliedOption] = []
 
 
 @cache
 def _decoder() -> msgspec.msgpack.Decoder[MessageOption]:
-    return msgspec.msgpack.Decoder(any_of(MessageOption))
+    return msgspec.msgpack.Decoder(union_of_subclasses(MessageOption))
 
 
 def decode(option: msgspec.Raw) -> MessageOption:
@@ -76,42 +76,42 @@ def decode(option: msgspec.Raw) -> MessageOption:
 
 
 def weight(state: State, command: Enqueue) -> int:
-    options = command.options if isinstance(command, EnqueueWith) else ()
-    return enqueue.weight(state, command) + sum([1 + len(chosen.positions or ()) for chosen in options])
+    options = command.options if isinstance(command, EnqueueWithOptions) else ()
+    return enqueue.weight(state, command) + sum([1 + len(applied.request_indexes or ()) for applied in options])
 
 
-def refusal(state: State, command: Enqueue) -> Refused | None:
+def validate_command(state: State, command: Enqueue) -> Refused | None:
     """Return why the messages cannot have the options of the command, or None."""
-    if not isinstance(command, EnqueueWith):
+    if not isinstance(command, EnqueueWithOptions):
         return None
     if state.cluster.version < command.since:
         return Refused("conflict", TOO_EARLY)
-    return refusal_of(state, command.options, sum(map(count_packed, command.parts)))
+    return validate_options(state, command.options, sum(map(count_packed, command.parts)))
 
 
-def refusal_of(state: State, options: Sequence[Chosen], count: int) -> Refused | None:
+def validate_options(state: State, options: Sequence[AppliedOption], count: int) -> Refused | None:
     """Return why `count` messages cannot have these options, or None."""
-    for chosen in options:
-        if not all(0 <= position < count for position in chosen.positions or ()):
+    for applied in options:
+        if not all(0 <= index < count for index in applied.request_indexes or ()):
             return Refused("invalid", "options: must name messages of the request")
-        found = decode(chosen.option).refusal(state)
+        found = decode(applied.option).validate(state)
         if found is not None:
             return found
     return None
 
 
-def stored(state: State, meta: Meta, command: Enqueue, reply: Enqueued) -> Enqueued:
+def apply_command_options(state: State, meta: Meta, command: Enqueue, reply: Enqueued) -> Enqueued:
     """Give the messages that the command has stored their options."""
-    if isinstance(command, EnqueueWith):
-        give(state, meta, command.options, command.parts, reply.messages())
+    if isinstance(command, EnqueueWithOptions):
+        apply_options(state, meta, command.options, command.parts, reply.messages())
     return reply
 
 
-def give(
+def apply_options(
     state: State,
     meta: Meta,
-    options: Sequence[Chosen],
-    parts: Sequence[Part],
+    options: Sequence[AppliedOption],
+    parts: Sequence[EnqueuePart],
     messages: Sequence[tuple[int, int, int, bool] | None],
 ) -> None:
     """Give new messages their options. Duplicates get none, and neither do messages that later ones of the command have
@@ -119,24 +119,26 @@ def give(
 
     messages: from `Enqueued.messages`, in the order of the request. None for one that was not stored."""
     replacing = any(part.replace_keys for part in parts)
-    for option, positions in [(decode(chosen.option), chosen.positions) for chosen in options]:
-        mine = messages if positions is None else [messages[position] for position in positions]
-        places = [message[:3] for message in mine if message is not None and not message[3]]
+    for option, indexes in [(decode(applied.option), applied.request_indexes) for applied in options]:
+        selected = messages if indexes is None else [messages[index] for index in indexes]
+        positions = [message[:3] for message in selected if message is not None and not message[3]]
         if replacing:
-            places = [place for place in places if _lives(state, *place)]
-        if places:
-            option.stored(state, meta, places)
+            positions = [position for position in positions if _is_live(state, *position)]
+        if positions:
+            option.on_store(state, meta, positions)
 
 
-def _lives(state: State, queue: int, priority: int, number: int) -> bool:
-    state.batches.close(queue)
-    return state.batches.find_live(queue, priority, number) is not None
+def _is_live(state: State, queue: int, priority: int, number: int) -> bool:
+    state.blocks.close(queue)
+    return state.blocks.find_live(queue, priority, number) is not None
 
 
-@applies(EnqueueWith, weight=weight)
-def enqueue_with(state: State, meta: Meta, command: EnqueueWith) -> tuple[Enqueued | Refused, list[Effect]]:
-    refused = refusal(state, command)
-    if refused is not None:
-        return refused, []
+@handles(EnqueueWithOptions, weight=weight)
+def enqueue_with_options(
+    state: State, meta: Meta, command: EnqueueWithOptions
+) -> tuple[Enqueued | Refused, list[Effect]]:
+    refusal = validate_command(state, command)
+    if refusal is not None:
+        return refusal, []
     reply, effects = enqueue.enqueue(state, meta, command)
-    return reply if isinstance(reply, Refused) else stored(state, meta, command, reply), effects
+    return reply if isinstance(reply, Refused) else apply_command_options(state, meta, command, reply), effects

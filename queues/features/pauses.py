@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import msgspec
 
-from raftq.queues import records, settings
-from raftq.queues.command import Effect, Refused, applies
+from raftq.queues import definitions, records
+from raftq.queues.command_base import Effect, Refused, handles
+from raftq.queues.definitions import DefineQueue, QueueDefined
 from raftq.queues.features import partitions
+from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.moments import Feature
 from raftq.queues.records import QueueRecord, QueueSettings
-from raftq.queues.settings import DefineQueue, QueueDefined
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -51,21 +51,21 @@ class Pauses(Feature):
             return msgspec.structs.replace(settings, paused=True)
         return settings
 
-    def defined(self, _meta: Meta, queue: QueueRecord, before: QueueSettings, _of_queues: int) -> bool:
+    def on_define(self, _meta: Meta, queue: QueueRecord, before: QueueSettings, _of_queues: int) -> bool:
         if before.paused and not queue.settings.paused:
-            self.deleted(queue.key)
+            self.on_queue_delete(queue.key)
         return False
 
-    def deleted(self, key: str) -> None:
+    def on_queue_delete(self, key: str) -> None:
         if self._has(key):
             self._txn.delete(PAUSE + key.encode())
 
 
-@applies(PauseQueue, weight=settings.weight, takes_names=True)
+@handles(PauseQueue, weight=definitions.weight, accepts_partitioned=True)
 def pause(state: State, meta: Meta, command: PauseQueue) -> tuple[QueueDefined | Refused, list[Effect]]:
     reply, effects = partitions.define(state, meta, command)
     if isinstance(reply, QueueDefined) and reply.settings is not None and reply.settings.paused:
-        name = state.names.get(command.queue)
+        name = state.partitioned.get(command.queue)
         for key in [command.queue] if name is None else name.queues:
-            state.of(Pauses).add(key)
+            state.component(Pauses).add(key)
     return reply, effects

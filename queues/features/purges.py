@@ -12,7 +12,16 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.queues import dedup, keys, retries
-from raftq.queues.command import Effect, QueueCommand, Refused, Reply, RequestKey, applies, became_ready, unknown_queue
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    RequestKey,
+    handles,
+    ready_effects,
+    unknown_queue,
+)
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
@@ -29,7 +38,7 @@ class PurgeQueueAndIds(PurgeQueue, tag=32):
     """A purge that also forgets all dedup ids, so that the same messages can be enqueued again."""
 
     since = 7
-    repeats = PurgeQueue
+    retry_of = PurgeQueue
 
 
 class Purged(Reply, tag=10):
@@ -49,7 +58,7 @@ class MessageDeleted(Reply, tag=11):
     """The message was ready or delayed, and is removed."""
 
 
-@applies(PurgeQueue, PurgeQueueAndIds)
+@handles(PurgeQueue, PurgeQueueAndIds)
 def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refused, list[Effect]]:
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
@@ -57,18 +66,18 @@ def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refu
     count = queue.ready + queue.leased + queue.delayed
     if count:
         state.waiting.schedule_retention(queue, None)
-        for feature in state.moments.features:
-            feature.emptied(queue)
+        for feature in state.hooks.features:
+            feature.before_clear(queue)
         state.queues.renumber(queue)
         queue.heads = []
-        queue.ready = queue.leased = queue.delayed = queue.bytes = queue.keyed = queue.blocked = 0
+        queue.ready = queue.leased = queue.delayed = queue.bytes = queue.with_replace_key = queue.blocked = 0
         queue.removed += count
     if isinstance(command, PurgeQueueAndIds):
         dedup.forget(state, queue)
     return Purged(count), []
 
 
-@applies(DeleteMessage)
+@handles(DeleteMessage)
 def delete(state: State, meta: Meta, command: DeleteMessage) -> tuple[MessageDeleted | Refused, list[Effect]]:
     reply, effects = remove(state, meta, command, "deleted")
     if reply is None:
@@ -86,14 +95,14 @@ def remove(state: State, meta: Meta, command: Any, reason: str) -> tuple[Message
     if command.queue_number != queue.number or not known:
         return _unknown(), []
     ready = queue.leasable
-    piece = state.waiting.pull(queue, priority, number)
-    if piece is None:
-        if state.batches.find_live(queue.number, priority, number) is None:
+    message_range = state.waiting.remove(queue, priority, number)
+    if message_range is None:
+        if state.blocks.find_live(queue.number, priority, number) is None:
             return _unknown(), []
         return None, []
-    retries.remove(state, meta, queue, piece, reason)
+    retries.remove(state, meta, queue, message_range, reason)
     state.queues.mark_changed(queue)
-    return MessageDeleted(), became_ready(state, queue, ready)
+    return MessageDeleted(), ready_effects(state, queue, ready)
 
 
 def _unknown() -> Refused:

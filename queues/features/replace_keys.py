@@ -9,17 +9,17 @@ messages need no lookup.
 from __future__ import annotations
 
 from raftq.queues import keys, retries
-from raftq.queues.enqueue import Part
+from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.moments import Feature
-from raftq.queues.records import Piece, QueueRecord
+from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
 #: queue priority number -> replace key: live message with a replace key; empty: a newer message has it
-KEYED = table(b"o", removed=11)
+REPLACE_KEY = table(b"o", cleanup_order=11)
 #: queue replace key -> key in o: the newest message with that replace key
-NEWEST = table(b"k", removed=12)
+NEWEST = table(b"k", cleanup_order=12)
 
 #: Value in KEYED instead of the replace key: a newer message has it.
 _SUPERSEDED = b""
@@ -31,56 +31,58 @@ class ReplaceKeys(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
 
-    def concerns(self, queue: QueueRecord) -> bool:
-        return queue.keyed > 0
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.with_replace_key > 0
 
-    def marks(self, queue: QueueRecord, part: Part) -> list[_Mark | None] | None:
+    def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[_Mark | None] | None:
         if part.replace_keys is None:
             return None
-        return [None if key is None else (key, at) for at, key in enumerate(part.replace_keys)]
+        return [None if key is None else (key, offset) for offset, key in enumerate(part.replace_keys)]
 
-    def storing(self, meta: Meta, queue: QueueRecord, mark: _Mark) -> None:
+    def before_store(self, meta: Meta, queue: QueueRecord, mark: _Mark) -> None:
         """Remove the older message with that key. If it is leased, it will be removed when its lease returns it."""
-        place = self._txn.get(_newest(queue.number, mark[0])) if queue.keyed else None
-        if place is None:
+        position_key = self._txn.get(_newest_key(queue.number, mark[0])) if queue.with_replace_key else None
+        if position_key is None:
             return
-        piece = self._state.waiting.pull(queue, *keys.place_of(place))
-        if piece is None:
-            self._txn.put(place, _SUPERSEDED)
+        message_range = self._state.waiting.remove(queue, *keys.position_of(position_key))
+        if message_range is None:
+            self._txn.put(position_key, _SUPERSEDED)
         else:
-            retries.remove(self._state, meta, queue, piece, "replaced")
+            retries.remove(self._state, meta, queue, message_range, "replaced")
 
-    def stored(self, queue: QueueRecord, mark: _Mark, priority: int, number: int) -> None:
-        place = keys.place(KEYED, queue.number, priority, number)
-        self._txn.put(place, mark[0].encode())
-        self._txn.put(_newest(queue.number, mark[0]), place)
-        if not queue.keyed:
-            self._state.moments.of.pop(queue.number, None)
-        queue.keyed += 1
+    def after_store(self, queue: QueueRecord, mark: _Mark, priority: int, number: int) -> None:
+        position_key = keys.position_key(REPLACE_KEY, queue.number, priority, number)
+        self._txn.put(position_key, mark[0].encode())
+        self._txn.put(_newest_key(queue.number, mark[0]), position_key)
+        if not queue.with_replace_key:
+            self._state.hooks.by_queue.pop(queue.number, None)
+        queue.with_replace_key += 1
 
-    def returned(self, meta: Meta, queue: QueueRecord, pieces: list[Piece], failure: str | None) -> list[Piece]:
-        left = []
-        for piece in pieces:
-            if self._key(queue, piece) == _SUPERSEDED:
-                retries.remove_failed(self._state, meta, queue, piece, "replaced", failure)
+    def before_requeue(
+        self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
+    ) -> list[MessageRange]:
+        remaining = []
+        for message_range in ranges:
+            if self._replace_key_of(queue, message_range) == _SUPERSEDED:
+                retries.remove_failed(self._state, meta, queue, message_range, "replaced", failure)
             else:
-                left.append(piece)
-        return left
+                remaining.append(message_range)
+        return remaining
 
-    def freed(self, queue: QueueRecord, piece: Piece) -> None:
-        replace_key = self._key(queue, piece)
+    def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        replace_key = self._replace_key_of(queue, message_range)
         if replace_key is None:
             return
-        self._txn.delete(keys.place(KEYED, queue.number, piece.priority, piece.first))
-        queue.keyed -= 1
+        self._txn.delete(keys.position_key(REPLACE_KEY, queue.number, message_range.priority, message_range.first))
+        queue.with_replace_key -= 1
         if replace_key != _SUPERSEDED:
-            self._txn.delete(_newest(queue.number, replace_key.decode()))
+            self._txn.delete(_newest_key(queue.number, replace_key.decode()))
 
-    def _key(self, queue: QueueRecord, piece: Piece) -> bytes | None:
-        if not queue.keyed or not piece.aside or piece.batch_count != 1:
+    def _replace_key_of(self, queue: QueueRecord, message_range: MessageRange) -> bytes | None:
+        if not queue.with_replace_key or not message_range.in_side_table or message_range.block_count != 1:
             return None
-        return self._txn.get(keys.place(KEYED, queue.number, piece.priority, piece.first))
+        return self._txn.get(keys.position_key(REPLACE_KEY, queue.number, message_range.priority, message_range.first))
 
 
-def _newest(queue: int, replace_key: str) -> bytes:
-    return keys.of_queue(NEWEST, queue) + replace_key.encode()
+def _newest_key(queue: int, replace_key: str) -> bytes:
+    return keys.queue_prefix(NEWEST, queue) + replace_key.encode()

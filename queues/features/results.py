@@ -20,29 +20,29 @@ from typing import Final, Literal, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from raftq.queues import keys, leases, packing, records, retries
-from raftq.queues.command import Effect, QueueCommand, Refused, Reply, applies
-from raftq.queues.expiry import MOMENTS, ON_ALONE, READ_BYTES, Step
+from raftq.queues import keys, leases, message_format, records, retries
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features import purges
-from raftq.queues.features.options import Options
+from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
-from raftq.queues.leases import DONE, Ack, Extend, Leased, Range, Settled, Slots
-from raftq.queues.moments import Feature, Follow
-from raftq.queues.packing import DeadLetter
+from raftq.queues.leases import DONE, Ack, Extend, Leased, LeasedRange, Settled, Slots
+from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery, Reads
-from raftq.queues.records import Piece, Place, QueueKey, QueueRecord
+from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta, Tables
 
 #: queue priority number -> JobRecord: what is known of the work on a live message
-JOB = table(b"W", removed=20)
+JOB = table(b"W", cleanup_order=20)
 #: queue priority first -> EndRecord: how messages ended
-ENDED = table(b"F", removed=21)
+OUTCOME = table(b"F", cleanup_order=21)
 
 #: Results of several messages share a record up to this size.
-_SHARED_BYTES: Final = 4096
+_RECORD_BYTES_TARGET: Final = 4096
 #: Least time between two looks whether a message still lives whose end is kept longer for that.
-_AGAIN_MS: Final = 60_000
+_RECHECK_MS: Final = 60_000
 #: Stands for a result that was too large while a disk was almost full. It is not JSON.
 NO_ROOM: Final = b"-"
 #: Maximum size of a result that is kept then: a number or a truth value.
@@ -56,24 +56,24 @@ _PROGRESS_VERSION: Final = 10
 STAYS_DEAD_VERSION: Final = 11
 
 #: The place of the first message, and the number of messages.
-Ended = tuple[Place, int]
+CompletedRange = tuple[MessagePosition, int]
 
 
 class AckWithResults(Ack, tag=39):
     """An ack that says what the work has returned. A queue without `result_ms` does not keep it."""
 
     since = 9
-    repeats = Ack
+    retry_of = Ack
     #: For each of the `leases`, the JSON text of each slot's result. An empty text is no result.
     results: list[list[bytes]] = []
 
-    def grows(self) -> bool:
+    def needs_disk_space(self) -> bool:
         """Other acks must continue on a full disk, because they make room."""
         return len(records.encode(self)) > SMALL_BYTES_MAX
 
     def without_large_results(self) -> AckWithResults:
         """Return a command that nodes accept while a disk is almost full, so that work is not repeated."""
-        small = [[one if len(one) <= _TINY_BYTES_MAX else NO_ROOM for one in of_lease] for of_lease in self.results]
+        small = [[item if len(item) <= _TINY_BYTES_MAX else NO_ROOM for item in of_lease] for of_lease in self.results]
         return AckWithResults(self.queue, self.queue_number, self.leases, self.request, small)
 
 
@@ -81,7 +81,7 @@ class ExtendAndReport(Extend, tag=40):
     """An extension that says how far the work is, and learns which messages were cancelled."""
 
     since = 9
-    repeats = Extend
+    retry_of = Extend
     #: JSON text of any value, which the messages keep. Empty: they keep what they have.
     progress: bytes = b""
 
@@ -98,7 +98,7 @@ class CancelMessage(QueueCommand, tag=41):
     """
 
     since = 9
-    needed_for = "Cancelled messages"
+    feature_name = "Cancelled messages"
     queue: QueueKey
     queue_number: int
     priority: int
@@ -118,10 +118,10 @@ class JobRecord(msgspec.Struct, array_like=True, gc=False):
     #: The message is leased, and must not be leased again.
     cancelled: bool = False
     #: A dead letter, or a redriven message: the place under which its end is kept.
-    first: Place | None = None
+    original_position: MessagePosition | None = None
 
 
-class EndRecord(msgspec.Struct, array_like=True, gc=False):
+class OutcomeRecord(msgspec.Struct, array_like=True, gc=False):
     """How messages with consecutive numbers ended."""
 
     count: int
@@ -139,10 +139,10 @@ class EndRecord(msgspec.Struct, array_like=True, gc=False):
     #: Why its work failed last, if its nack said so.
     nack_reason: str | None = None
     #: Where a dead letter or a redriven message went. The record is kept at least as long as it lives there.
-    place: Place | None = None
+    position: MessagePosition | None = None
 
 
-class End(NamedTuple):
+class MessageOutcome(NamedTuple):
     """How a message has ended, or where it lives after a redrive."""
 
     state: Literal["acked", "dead", "moved"]
@@ -153,11 +153,11 @@ class End(NamedTuple):
     reason: str
     nack_reason: str | None
     #: Key of the queue that the message is in, its priority and its number. None if it is gone.
-    place: tuple[str, int, int] | None
+    position: tuple[str, int, int] | None
 
 
 decode_job = msgspec.msgpack.Decoder(JobRecord).decode
-decode_end = msgspec.msgpack.Decoder(EndRecord).decode
+decode_outcome = msgspec.msgpack.Decoder(OutcomeRecord).decode
 
 
 def queues_in(txn: Tables, table: bytes) -> Iterator[int]:
@@ -166,19 +166,26 @@ def queues_in(txn: Tables, table: bytes) -> Iterator[int]:
     while (found := next(iter(txn.scan(low, table + b"\xff")), None)) is not None:
         number = keys.queue_of(found[0])
         yield number
-        low = keys.of_queue(table, number + 1)
+        low = keys.queue_prefix(table, number + 1)
 
 
-class Watcher(Protocol):
+class OutcomeListener(Protocol):
     """A feature that keeps something of messages as long as their end is kept."""
 
-    def ended(
-        self, meta: Meta, place: Place, queue: QueueRecord, piece: Piece, first: int, count: int, lease_id: int | None
+    def on_outcome_stored(
+        self,
+        meta: Meta,
+        position: MessagePosition,
+        queue: QueueRecord,
+        message_range: MessageRange,
+        first: int,
+        count: int,
+        lease_id: int | None,
     ) -> None:
         """The end of `count` messages of the piece, from the number `first` on, is kept under that place. They are not
         freed yet. lease_id: the lease that has acked them."""
 
-    def forgotten(self, place: Place, count: int) -> int:
+    def on_outcome_expired(self, position: MessagePosition, count: int) -> int:
         """The end of these messages is no longer kept. Return the number of removed records."""
 
 
@@ -186,292 +193,320 @@ class Results(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
         #: Queue key -> how long the queue keeps how its messages ended.
-        self._kept_ms = state.of(Options).kept_ms
+        self._retention_ms = state.component(QueueOptions).result_retention_ms
         #: Numbers of the queues that may have records in JOB. All others have none.
         self.queues = set(queues_in(state.txn, JOB))
         #: Messages that ended since the last `Machine.take_ended`, and whose end is kept.
-        self.ended: list[Ended] = []
+        self.completed: list[CompletedRange] = []
         #: The results of the ack that is being applied: lease id -> slot -> JSON text.
-        self.given: dict[int, dict[int, bytes]] = {}
-        self.watchers: list[Watcher] = []
+        self.pending_results: dict[int, dict[int, bytes]] = {}
+        self.listeners: list[OutcomeListener] = []
 
-    def concerns(self, queue: QueueRecord) -> bool:
-        return queue.number in self.queues or queue.key in self._kept_ms
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.number in self.queues or queue.key in self._retention_ms
 
     # Jobs
 
-    def find(self, place: Place) -> JobRecord | None:
-        value = self._txn.get(keys.place(JOB, *place)) if place[0] in self.queues else None
+    def find(self, position: MessagePosition) -> JobRecord | None:
+        value = self._txn.get(keys.position_key(JOB, *position)) if position[0] in self.queues else None
         return None if value is None else decode_job(value)
 
-    def put(self, place: Place, record: JobRecord) -> None:
-        self._txn.put(keys.place(JOB, *place), records.encode(record))
-        if place[0] not in self.queues:
-            self.queues.add(place[0])
-            self._state.moments.of.pop(place[0], None)
+    def put(self, position: MessagePosition, record: JobRecord) -> None:
+        self._txn.put(keys.position_key(JOB, *position), records.encode(record))
+        if position[0] not in self.queues:
+            self.queues.add(position[0])
+            self._state.hooks.by_queue.pop(position[0], None)
 
-    def _jobs(self, queue: int, piece: Piece | Range) -> list[tuple[int, JobRecord]]:
+    def _jobs(self, queue: int, message_range: MessageRange | LeasedRange) -> list[tuple[int, JobRecord]]:
         """Return (number, record) of the piece's messages that have one."""
         if queue not in self.queues:
             return []
-        low = keys.place(JOB, queue, piece.priority, piece.first)
-        high = keys.place(JOB, queue, piece.priority, piece.first + piece.count)
-        return [(keys.place_of(key)[1], decode_job(value)) for key, value in self._txn.scan(low, high)]
+        low = keys.position_key(JOB, queue, message_range.priority, message_range.first)
+        high = keys.position_key(JOB, queue, message_range.priority, message_range.first + message_range.count)
+        return [(keys.position_of(key)[1], decode_job(value)) for key, value in self._txn.scan(low, high)]
 
-    def delivered(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
+    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Add to the deliveries of a lease what earlier attempts have reported."""
         first_slot = 0
-        for taken in leased.ranges if leased.queue_number in self.queues else ():
-            for number, job in self._jobs(leased.queue_number, taken):
-                slot = first_slot + number - taken.first
-                if (one := deliveries[slot]) is not None:
-                    deliveries[slot] = replace(one, progress=job.progress)
-            first_slot += taken.count
+        for leased_range in leased.ranges if leased.queue_number in self.queues else ():
+            for number, job in self._jobs(leased.queue_number, leased_range):
+                slot = first_slot + number - leased_range.first
+                if (delivery := deliveries[slot]) is not None:
+                    deliveries[slot] = replace(delivery, progress=job.progress)
+            first_slot += leased_range.count
 
-    def freed(self, queue: QueueRecord, piece: Piece) -> None:
-        for number, _ in self._jobs(queue.number, piece):
-            self._txn.delete(keys.place(JOB, queue.number, piece.priority, number))
+    def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        for number, _ in self._jobs(queue.number, message_range):
+            self._txn.delete(keys.position_key(JOB, queue.number, message_range.priority, number))
 
-    def returned(self, meta: Meta, queue: QueueRecord, pieces: list[Piece], failure: str | None) -> list[Piece]:
+    def before_requeue(
+        self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
+    ) -> list[MessageRange]:
         """Remove the messages that were cancelled while they were leased."""
-        cut, left = self._state.batches.cut, list[Piece]()
-        for piece in pieces:
+        cut, remaining = self._state.blocks.subrange, list[MessageRange]()
+        for message_range in ranges:
             start = 0
-            for number in [number for number, job in self._jobs(queue.number, piece) if job.cancelled]:
-                at = number - piece.first
-                left += [cut(queue.number, piece, start, at - start)] if at > start else []
-                retries.remove_failed(self._state, meta, queue, cut(queue.number, piece, at, 1), "cancelled", failure)
-                start = at + 1
-            if start < piece.count:
-                left.append(cut(queue.number, piece, start, piece.count - start) if start else piece)
-        return left
+            for number in [number for number, job in self._jobs(queue.number, message_range) if job.cancelled]:
+                offset = number - message_range.first
+                remaining += [cut(queue.number, message_range, start, offset - start)] if offset > start else []
+                retries.remove_failed(
+                    self._state, meta, queue, cut(queue.number, message_range, offset, 1), "cancelled", failure
+                )
+                start = offset + 1
+            if start < message_range.count:
+                remaining.append(
+                    cut(queue.number, message_range, start, message_range.count - start) if start else message_range
+                )
+        return remaining
 
     # Ends
 
-    def _first(self, job: JobRecord | None) -> Place | None:
+    def _original_position(self, job: JobRecord | None) -> MessagePosition | None:
         """Return the first place of a message, if it had another one and its queue was not purged or deleted since."""
-        if job is None or job.first is None or self._state.queues.by_number(job.first[0]) is None:
+        if (
+            job is None
+            or job.original_position is None
+            or self._state.queues.by_number(job.original_position[0]) is None
+        ):
             return None
-        return job.first
+        return job.original_position
 
-    def given_to(self, lease_id: int, slots: int) -> Sequence[bytes]:
+    def results_of_slots(self, lease_id: int, slots: int) -> Sequence[bytes]:
         """Return the results that the ack has given to these slots, or nothing if there are none."""
-        texts = self.given.get(lease_id)
+        texts = self.pending_results.get(lease_id)
         if not texts:
             return ()
-        return [texts.get(slot, b"") for first, n in records.runs(slots) for slot in range(first, first + n)]
+        return [texts.get(slot, b"") for first, n in records.bit_runs(slots) for slot in range(first, first + n)]
 
-    def acked(self, meta: Meta, queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        results = self.given_to(lease_id, slots)
-        keep_ms = self._kept_ms.get(queue.key)
+    def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        results = self.results_of_slots(lease_id, slots)
+        keep_ms = self._retention_ms.get(queue.key)
         before = 0
-        for piece in pieces:
-            given = results[before : before + piece.count]
-            before += piece.count
+        for message_range in ranges:
+            range_results = results[before : before + message_range.count]
+            before += message_range.count
             if keep_ms is not None:
-                for start, end in shared(piece.count, given):
-                    place = queue.number, piece.priority, piece.first + start
-                    self._add(meta, place, keep_ms, _acked(end - start, given[start:end]))
-                    self._tell(meta, place, queue, piece, place[2], end - start, lease_id)
-            for number, job in self._jobs(queue.number, piece):
-                at = number - piece.first
-                if (first := self._end_first(meta, self._first(job), _acked(1, given[at : at + 1]))) is not None:
-                    self._tell(meta, first, queue, piece, number, 1, lease_id)
+                for start, end in split_into_records(message_range.count, range_results):
+                    position = queue.number, message_range.priority, message_range.first + start
+                    self._store_outcome(meta, position, keep_ms, _acked_outcome(end - start, range_results[start:end]))
+                    self._notify_listeners(meta, position, queue, message_range, position[2], end - start, lease_id)
+            for number, job in self._jobs(queue.number, message_range):
+                offset = number - message_range.first
+                if (
+                    first := self._store_at_original(
+                        meta, self._original_position(job), _acked_outcome(1, range_results[offset : offset + 1])
+                    )
+                ) is not None:
+                    self._notify_listeners(meta, first, queue, message_range, number, 1, lease_id)
 
-    def died(self, meta: Meta, queue: QueueRecord, piece: Piece, reason: str, is_letter: bool) -> None:
-        keep_ms = self._kept_ms.get(queue.key)
-        firsts = {number: self._first(job) for number, job in self._jobs(queue.number, piece)}
+    def on_drop(
+        self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
+    ) -> None:
+        keep_ms = self._retention_ms.get(queue.key)
+        firsts = {number: self._original_position(job) for number, job in self._jobs(queue.number, message_range)}
         if keep_ms is None and not any(firsts.values()):
             return
-        nack_reasons = self._nack_reasons(queue, piece)
+        nack_reasons = self._nack_reasons(queue, message_range)
         if keep_ms is not None:
-            numbers = range(piece.first, piece.first + piece.count)
-            for why, alike in groupby(numbers, nack_reasons.get):
-                first, *others = alike
-                count = 1 if is_letter else 1 + len(others)
-                for number in (first, *others) if is_letter else (first,):  # each letter will have a place of its own
-                    place = queue.number, piece.priority, number
-                    self._add(meta, place, keep_ms, _dead(count, reason, why))
-                    if not is_letter:
-                        self._tell(meta, place, queue, piece, number, count)
+            numbers = range(message_range.first, message_range.first + message_range.count)
+            for nack_reason, run in groupby(numbers, nack_reasons.get):
+                first, *others = run
+                count = 1 if is_dead_letter else 1 + len(others)
+                for number in (
+                    (first, *others) if is_dead_letter else (first,)
+                ):  # each letter will have a place of its own
+                    position = queue.number, message_range.priority, number
+                    self._store_outcome(meta, position, keep_ms, _dead_outcome(count, reason, nack_reason))
+                    if not is_dead_letter:
+                        self._notify_listeners(meta, position, queue, message_range, number, count)
         for number, known in firsts.items():
-            place_of_end = self._end_first(meta, known, _dead(1, reason, nack_reasons.get(number)))
-            if place_of_end is not None and not is_letter:
-                self._tell(meta, place_of_end, queue, piece, number, 1)
+            outcome_position = self._store_at_original(meta, known, _dead_outcome(1, reason, nack_reasons.get(number)))
+            if outcome_position is not None and not is_dead_letter:
+                self._notify_listeners(meta, outcome_position, queue, message_range, number, 1)
 
-    def _tell(
+    def _notify_listeners(
         self,
         meta: Meta,
-        place: Place,
+        position: MessagePosition,
         queue: QueueRecord,
-        piece: Piece,
+        message_range: MessageRange,
         first: int,
         count: int,
         lease_id: int | None = None,
     ) -> None:
-        for watcher in self.watchers:
-            watcher.ended(meta, place, queue, piece, first, count, lease_id)
+        for listener in self.listeners:
+            listener.on_outcome_stored(meta, position, queue, message_range, first, count, lease_id)
 
-    def _nack_reasons(self, queue: QueueRecord, piece: Piece) -> dict[int, str | None]:
+    def _nack_reasons(self, queue: QueueRecord, message_range: MessageRange) -> dict[int, str | None]:
         """Return why these messages failed last, in this queue or in the one that they came from, by number."""
-        noted = self._state.waiting.reasons.find_all(queue.number, piece) if piece.failures else {}
-        batch = self._state.batches.batch_of(queue.number, piece)
-        stored = batch.messages(piece.first - piece.batch, piece.count)
+        stored_reasons = (
+            self._state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
+        )
+        block = self._state.blocks.block_of(queue.number, message_range)
+        stored = block.messages(message_range.first - message_range.block, message_range.count)
         return {
-            number: packing.extension_of(data).last_reason(piece.failures, noted.get(number))
-            for number, data in enumerate(stored, piece.first)
-            if number in noted or data[0] >= packing.EXTENDED
+            number: message_format.extension_of(data).last_reason(message_range.failures, stored_reasons.get(number))
+            for number, data in enumerate(stored, message_range.first)
+            if number in stored_reasons or data[0] >= message_format.EXTENDED
         }
 
-    def _end_first(self, meta: Meta, first: Place | None, end: EndRecord) -> Place | None:
+    def _store_at_original(
+        self, meta: Meta, first: MessagePosition | None, outcome: OutcomeRecord
+    ) -> MessagePosition | None:
         """Store the end of a message under its first place too. Return that place if its end is kept."""
-        key = b"" if first is None else keys.place(ENDED, *first)
+        key = b"" if first is None else keys.position_key(OUTCOME, *first)
         value = self._txn.get(key) if key else None
         if first is not None and value is not None:
-            known = decode_end(value)
-            if (known.state, end.state) == ("dead", "acked") and self._state.cluster.version >= STAYS_DEAD_VERSION:
-                end = _dead(1, known.reason, known.nack_reason)
-            self._state.kept.remove(known.expires_ms, key)
-            self._add(meta, first, known.keep_ms, end)
+            known = decode_outcome(value)
+            if (known.state, outcome.state) == ("dead", "acked") and self._state.cluster.version >= STAYS_DEAD_VERSION:
+                outcome = _dead_outcome(1, known.reason, known.nack_reason)
+            self._state.cleanup_timers.remove(known.expires_ms, key)
+            self._store_outcome(meta, first, known.keep_ms, outcome)
             return first
         return None
 
-    def _add(self, meta: Meta, place: Place, keep_ms: int, end: EndRecord) -> None:
-        key = keys.place(ENDED, *place)
-        end.ended_ms, end.keep_ms, end.expires_ms = meta.wall_ms, keep_ms, keys.after(meta.wall_ms, keep_ms)
-        self._txn.put(key, records.encode(end))
-        self._state.kept.add(end.expires_ms, key)
-        self.ended.append((place, end.count))
+    def _store_outcome(self, meta: Meta, position: MessagePosition, keep_ms: int, outcome: OutcomeRecord) -> None:
+        key = keys.position_key(OUTCOME, *position)
+        outcome.ended_ms, outcome.keep_ms, outcome.expires_ms = meta.wall_ms, keep_ms, keys.after(meta.wall_ms, keep_ms)
+        self._txn.put(key, records.encode(outcome))
+        self._state.cleanup_timers.add(outcome.expires_ms, key)
+        self.completed.append((position, outcome.count))
 
-    def follows(self, meta: Meta, queue: QueueRecord, place: Place, left: DeadLetter) -> Follow | None:
+    def on_move(
+        self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
+    ) -> MoveCallback | None:
         """Keep the progress of the message, and the place under which clients find it."""
-        job = self.find(place)
-        first = self._first(job)
+        job = self.find(position)
+        first = self._original_position(job)
         progress = job.progress if job is not None and self._state.cluster.version >= _PROGRESS_VERSION else b""
-        if first is None and not progress and queue.key not in self._kept_ms:
+        if first is None and not progress and queue.key not in self._retention_ms:
             return None
-        return partial(self._moved, meta, first or place, progress)
+        return partial(self._on_moved, meta, first or position, progress)
 
-    def _moved(self, meta: Meta, first: Place, progress: bytes, place: Place, lives: bool) -> None:
-        has_first = self._keep_place(meta, first, place, lives)
+    def _on_moved(
+        self, meta: Meta, first: MessagePosition, progress: bytes, position: MessagePosition, is_redriven: bool
+    ) -> None:
+        has_first = self._record_new_position(meta, first, position, is_redriven)
         if has_first or progress:
-            self.put(place, JobRecord(progress, first=first if has_first else None))
+            self.put(position, JobRecord(progress, original_position=first if has_first else None))
 
-    def _keep_place(self, meta: Meta, first: Place, place: Place, lives: bool) -> bool:
+    def _record_new_position(
+        self, meta: Meta, first: MessagePosition, position: MessagePosition, is_redriven: bool
+    ) -> bool:
         """Keep that a message is at another place: as a dead letter, or if it `lives` again, after a redrive.
 
         Return False if its queue does not keep how messages end."""
-        key = keys.place(ENDED, *first)
+        key = keys.position_key(OUTCOME, *first)
         value = self._txn.get(key)
         if value is None:  # a redriven message that was not dead
             queue = self._state.queues.by_number(first[0])
-            keep_ms = None if queue is None else self._kept_ms.get(queue.key)
+            keep_ms = None if queue is None else self._retention_ms.get(queue.key)
             if keep_ms is None:
                 return False
-            end = EndRecord(1, "moved", meta.wall_ms, keep_ms, keys.after(meta.wall_ms, keep_ms))
-            self._state.kept.add(end.expires_ms, key)
+            outcome = OutcomeRecord(1, "moved", meta.wall_ms, keep_ms, keys.after(meta.wall_ms, keep_ms))
+            self._state.cleanup_timers.add(outcome.expires_ms, key)
         else:
-            end = decode_end(value)
-        end.place, end.state = place, "moved" if lives else end.state
-        self._txn.put(key, records.encode(end))
+            outcome = decode_outcome(value)
+        outcome.position, outcome.state = position, "moved" if is_redriven else outcome.state
+        self._txn.put(key, records.encode(outcome))
         return True
 
-    def forget(self, step: Step, key: bytes) -> None:
+    def on_outcome_due(self, step: ExpiryStep, key: bytes) -> None:
         """Remove a record whose time is over, unless its message still lives elsewhere.
 
         Look again when the record is twice as old, so that a million old dead letters cost little."""
         meta, value = step.meta, self._txn.get(key)
         assert value is not None, key
-        end = decode_end(value)
-        self._state.kept.remove(end.expires_ms, key)
-        if end.place is None or self.find(end.place) is None:
+        outcome = decode_outcome(value)
+        self._state.cleanup_timers.remove(outcome.expires_ms, key)
+        if outcome.position is None or self.find(outcome.position) is None:
             self._txn.delete(key)
-            place = keys.queue_of(key), *keys.place_of(key)
-            step.left -= sum([watcher.forgotten(place, end.count) for watcher in self.watchers])
+            position = keys.queue_of(key), *keys.position_of(key)
+            step.budget -= sum([listener.on_outcome_expired(position, outcome.count) for listener in self.listeners])
         else:
-            end.expires_ms = keys.after(meta.wall_ms, max(meta.wall_ms - end.ended_ms, _AGAIN_MS))
-            self._txn.put(key, records.encode(end))
-            self._state.kept.add(end.expires_ms, key)
-        step.left -= 1 + len(value) // READ_BYTES
-        step.done.forgotten += 1
+            outcome.expires_ms = keys.after(meta.wall_ms, max(meta.wall_ms - outcome.ended_ms, _RECHECK_MS))
+            self._txn.put(key, records.encode(outcome))
+            self._state.cleanup_timers.add(outcome.expires_ms, key)
+        step.budget -= 1 + len(value) // READ_BYTES_PER_UNIT
+        step.result.records_removed += 1
 
 
-def _acked(count: int, results: Sequence[bytes]) -> EndRecord:
-    return EndRecord(count, "acked", 0, 0, 0, list(results) if any(results) else [])
+def _acked_outcome(count: int, results: Sequence[bytes]) -> OutcomeRecord:
+    return OutcomeRecord(count, "acked", 0, 0, 0, list(results) if any(results) else [])
 
 
-def _dead(count: int, reason: str, nack_reason: str | None) -> EndRecord:
-    return EndRecord(count, "dead", 0, 0, 0, reason=reason, nack_reason=nack_reason)
+def _dead_outcome(count: int, reason: str, nack_reason: str | None) -> OutcomeRecord:
+    return OutcomeRecord(count, "dead", 0, 0, 0, reason=reason, nack_reason=nack_reason)
 
 
-def shared(count: int, results: Sequence[bytes]) -> Iterator[tuple[int, int]]:
+def split_into_records(count: int, results: Sequence[bytes]) -> Iterator[tuple[int, int]]:
     """Yield the bounds of the messages that share a record."""
     start = size = 0
-    for at, text in enumerate(results):
-        if size and size + len(text) > _SHARED_BYTES:
-            yield start, at
-            start, size = at, 0
+    for offset, text in enumerate(results):
+        if size and size + len(text) > _RECORD_BYTES_TARGET:
+            yield start, offset
+            start, size = offset, 0
         size += len(text)
     yield start, count
 
 
-ON_ALONE[ENDED] = lambda step, key: step.state.of(Results).forget(step, key)
-MOMENTS[ENDED] = lambda state, value: (decode_end(value).expires_ms, state.kept)
+GLOBAL_TIMER_HANDLERS[OUTCOME] = lambda step, key: step.state.component(Results).on_outcome_due(step, key)
+TIMER_LOOKUPS[OUTCOME] = lambda state, value: (decode_outcome(value).expires_ms, state.cleanup_timers)
 
 
-@applies(AckWithResults, weight=leases.weight_of_settling)
+@handles(AckWithResults, weight=leases.settle_weight)
 def ack(state: State, meta: Meta, command: AckWithResults) -> tuple[Settled | Refused, list[Effect]]:
-    results = state.of(Results)
-    for named, texts in zip(command.leases, command.results, strict=False):
-        results.given.setdefault(named.lease_id, {}).update(zip(named.slots, texts, strict=False))
-    answer = leases.ack(state, meta, command)
-    results.given.clear()
-    return answer
+    results = state.component(Results)
+    for receipts, texts in zip(command.leases, command.results, strict=False):
+        results.pending_results.setdefault(receipts.lease_id, {}).update(zip(receipts.slots, texts, strict=False))
+    result = leases.ack(state, meta, command)
+    results.pending_results.clear()
+    return result
 
 
 def _weight_of_report(state: State, command: ExtendAndReport) -> int:
-    return leases.weight_of_extending(state, command, 8 if command.progress else 50)
+    return leases.extend_weight(state, command, 8 if command.progress else 50)
 
 
-@applies(ExtendAndReport, weight=_weight_of_report)
+@handles(ExtendAndReport, weight=_weight_of_report)
 def extend(state: State, meta: Meta, command: ExtendAndReport) -> tuple[Settled | Refused, list[Effect]]:
     reply, effects = leases.extend(state, meta, command)
     if isinstance(reply, Refused):
         return reply, effects
-    queue, results = state.queues.get(command.queue), state.of(Results)
+    queue, results = state.queues.get(command.queue), state.component(Results)
     assert queue is not None, command
     cancelled: list[bytes] = []
     if command.progress or queue.number in results.queues:
         extended = zip(command.leases, reply.results, strict=True)
-        cancelled = [_report(state, queue, named, done, command.progress) for named, done in extended]
+        cancelled = [_store_progress(state, queue, receipts, done, command.progress) for receipts, done in extended]
     return Extended(reply.results, reply.deadline_ms, cancelled if any(map(any, cancelled)) else []), effects
 
 
-def _report(state: State, queue: QueueRecord, named: Slots, results: bytes, progress: bytes) -> bytes:
+def _store_progress(state: State, queue: QueueRecord, receipts: Slots, results: bytes, progress: bytes) -> bytes:
     """Keep the progress of the messages that were extended, and return 1 for each that was cancelled."""
-    lease, jobs = leases.find(state, queue, queue.number, named.lease_id), state.of(Results)
-    held = records.held(lease, leases.bits_of(named.slots, lease.count)) if lease else ()
-    places = {slot: (queue.number, piece.priority, number) for slot, piece, number in held}
+    lease, jobs = leases.find(state, queue, queue.number, receipts.lease_id), state.component(Results)
+    held = records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)) if lease else ()
+    positions = {slot: (queue.number, message_range.priority, number) for slot, message_range, number in held}
     cancelled = bytearray()
-    for slot, result in zip(named.slots, results, strict=True):
-        place = places.get(slot) if result == DONE else None
-        job = None if place is None else jobs.find(place)
+    for slot, result in zip(receipts.slots, results, strict=True):
+        position = positions.get(slot) if result == DONE else None
+        job = None if position is None else jobs.find(position)
         cancelled.append(job is not None and job.cancelled)
-        if place is not None and progress:
+        if position is not None and progress:
             job = job or JobRecord()
             job.progress = progress
-            jobs.put(place, job)
+            jobs.put(position, job)
     return bytes(cancelled)
 
 
-@applies(CancelMessage)
+@handles(CancelMessage)
 def cancel(state: State, meta: Meta, command: CancelMessage) -> tuple[Cancelled | Refused, list[Effect]]:
     reply, effects = purges.remove(state, meta, command, "cancelled")
     if reply is None:
-        jobs, place = state.of(Results), (command.queue_number, command.priority, command.number)
-        job = jobs.find(place) or JobRecord()
+        jobs, position = state.component(Results), (command.queue_number, command.priority, command.number)
+        job = jobs.find(position) or JobRecord()
         job.cancelled = True
-        jobs.put(place, job)
+        jobs.put(position, job)
         return Cancelled(leased=True), []
     return reply if isinstance(reply, Refused) else Cancelled(leased=False), effects
 
@@ -481,26 +516,30 @@ class ResultReads(Reads):
 
     __slots__ = ()
 
-    def job(self, place: Place) -> JobRecord | None:
+    def job(self, position: MessagePosition) -> JobRecord | None:
         """Return what is known of the work on a live message. None: nothing."""
-        return self._state.of(Results).find(place)
+        return self._state.component(Results).find(position)
 
-    def end(self, place: Place) -> End | None:
+    def outcome(self, position: MessagePosition) -> MessageOutcome | None:
         """Return how a message has ended, if its queue keeps that. `place` is that of its first id."""
-        number, priority, at = place
-        if not 0 <= priority <= keys.PRIORITY_MAX or not 0 < at < keys.NUMBER_MAX or self.key_of(number) is None:
-            return None
-        low, _ = keys.line(ENDED, number, priority)
-        found = next(iter(self._state.txn.scan(low, keys.place(ENDED, *place) + b"\0", reverse=True)), None)
-        first, end = (0, None) if found is None else (keys.place_of(found[0])[1], decode_end(found[1]))
-        if end is None or at >= first + end.count:
-            return None
-        lives = end.place is not None and self._state.of(Results).find(end.place) is not None
-        key = self.key_of(end.place[0]) if end.place is not None and lives else None
-        if key is None and (
-            end.state == "moved" or keys.after(end.ended_ms, end.keep_ms) <= self._state.cluster.wall_ms
+        number, priority, message_number = position
+        if (
+            not 0 <= priority <= keys.PRIORITY_MAX
+            or not 0 < message_number < keys.NUMBER_MAX
+            or self.key_of(number) is None
         ):
             return None
-        result = end.results[at - first] if end.results else b""
-        moved = None if key is None or end.place is None else (key, *end.place[1:])
-        return End(end.state, end.ended_ms, result, end.reason, end.nack_reason, moved)
+        low, _ = keys.priority_bounds(OUTCOME, number, priority)
+        found = next(iter(self._state.txn.scan(low, keys.position_key(OUTCOME, *position) + b"\0", reverse=True)), None)
+        first, outcome = (0, None) if found is None else (keys.position_of(found[0])[1], decode_outcome(found[1]))
+        if outcome is None or message_number >= first + outcome.count:
+            return None
+        is_live = outcome.position is not None and self._state.component(Results).find(outcome.position) is not None
+        key = self.key_of(outcome.position[0]) if outcome.position is not None and is_live else None
+        if key is None and (
+            outcome.state == "moved" or keys.after(outcome.ended_ms, outcome.keep_ms) <= self._state.cluster.wall_ms
+        ):
+            return None
+        result = outcome.results[message_number - first] if outcome.results else b""
+        moved = None if key is None or outcome.position is None else (key, *outcome.position[1:])
+        return MessageOutcome(outcome.state, outcome.ended_ms, result, outcome.reason, outcome.nack_reason, moved)

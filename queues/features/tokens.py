@@ -15,10 +15,10 @@ from typing import Literal
 import msgspec
 
 from raftq.queues import keys, records
-from raftq.queues.command import TOO_EARLY, Effect, QueueCommand, Refused, Reply, applies
-from raftq.queues.expiry import ON_ALONE, Step
+from raftq.queues.command_base import TOO_EARLY, Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep
+from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.moments import Feature
 from raftq.queues.reads import Reads
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
@@ -54,7 +54,7 @@ class CreateToken(QueueCommand, tag=27):
     """Create a token. Repeating it with equal fields succeeds."""
 
     since = 3
-    needed_for = "Tokens"
+    feature_name = "Tokens"
     #: 12 lowercase hex digits.
     id: str
     #: SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add no security.
@@ -90,7 +90,7 @@ class TokensRecord(msgspec.Struct, array_like=True, gc=False):
 
     count: int = 0
     #: Ids of all first tokens ever created.
-    firsts: list[str] = []
+    first_ids: list[str] = []
 
 
 class TokenRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
@@ -122,15 +122,15 @@ ID = re.compile(r"[0-9a-f]{12}")
 class Tokens(Feature):
     def __init__(self, state: State) -> None:
         self._txn = state.txn
-        self._wall = state.wall
+        self._wall = state.wall_timers
         #: Tokens read so far. Every API request looks one up.
-        self._found: dict[str, TokenRecord] = {}
+        self._cache: dict[str, TokenRecord] = {}
 
     def find(self, token_id: str) -> TokenRecord | None:
         """Return None if there is no such token, or the id is invalid."""
-        token = self._found.get(token_id)
+        token = self._cache.get(token_id)
         if token is None and ID.fullmatch(token_id) and (value := self._txn.get(_key(token_id))):
-            token = self._found[token_id] = decode_token(value)
+            token = self._cache[token_id] = decode_token(value)
         return token
 
     def list_after(self, token_id: str | None) -> Iterator[TokenRecord]:
@@ -150,54 +150,54 @@ class Tokens(Feature):
 
     def put(self, token: TokenRecord) -> None:
         key = _key(token.id)
-        self._found[token.id] = token
+        self._cache[token.id] = token
         self._txn.put(key, records.encode(token))
         if token.expires_ms is not None:
-            self._wall.add(removed_ms(token.expires_ms), key)
+            self._wall.add(removal_ms(token.expires_ms), key)
 
     def delete(self, token: TokenRecord) -> None:
         key = _key(token.id)
-        del self._found[token.id]
+        del self._cache[token.id]
         self._txn.delete(key)
         if token.expires_ms is not None:
-            self._wall.remove(removed_ms(token.expires_ms), key)
+            self._wall.remove(removal_ms(token.expires_ms), key)
         record = self.summary()
         record.count -= 1
         self.put_summary(record)
 
 
-def removed_ms(expires_ms: int) -> int:
+def removal_ms(expires_ms: int) -> int:
     """Return when to remove a token that expires at `expires_ms`."""
     return keys.after(expires_ms, EXPIRED_KEPT_MS)
 
 
-@applies(CreateToken)
+@handles(CreateToken)
 def create(state: State, meta: Meta, command: CreateToken) -> tuple[TokenCreated | Refused, list[Effect]]:
     """Create the token.
 
     Creating an equal token again succeeds, because a proposer may not know whether it was created.
     """
-    if state.cluster.version < version_of(command.grants):
+    if state.cluster.version < required_version(command.grants):
         return Refused("conflict", TOO_EARLY), []
-    tokens = state.of(Tokens)
-    every = tokens.summary()
-    if command.first and command.id in every.firsts:
+    tokens = state.component(Tokens)
+    summary = tokens.summary()
+    if command.first and command.id in summary.first_ids:
         return TokenCreated(command.id, created=False), []
-    before = tokens.find(command.id)
-    if before is not None and _is_of(before, command):
+    existing = tokens.find(command.id)
+    if existing is not None and _matches_command(existing, command):
         return TokenCreated(command.id, created=False), []
-    if before is not None:
+    if existing is not None:
         return Refused("conflict", f"there is another token {command.id}"), []
-    if (detail := wrong(command, meta.wall_ms)) is not None:
+    if (detail := validation_error(command, meta.wall_ms)) is not None:
         return Refused("invalid", detail), []
-    if every.count >= TOKENS_MAX or (command.first and len(every.firsts) >= FIRST_TOKENS_MAX):
+    if summary.count >= TOKENS_MAX or (command.first and len(summary.first_ids) >= FIRST_TOKENS_MAX):
         return Refused(
             "conflict",
             f"there are {TOKENS_MAX:,} tokens, or {FIRST_TOKENS_MAX} were first ones: revoke some",
         ), []
-    every.count += 1
-    every.firsts += [command.id] if command.first else []
-    tokens.put_summary(every)
+    summary.count += 1
+    summary.first_ids += [command.id] if command.first else []
+    tokens.put_summary(summary)
     tokens.put(
         TokenRecord(
             command.id,
@@ -213,55 +213,55 @@ def create(state: State, meta: Meta, command: CreateToken) -> tuple[TokenCreated
     return TokenCreated(command.id), []
 
 
-def _is_of(token: TokenRecord, command: CreateToken) -> bool:
-    kept = token.digest, token.name, token.namespace, token.grants, token.expires_ms
-    return kept == (command.digest, command.name, command.namespace, command.grants, command.expires_ms)
+def _matches_command(token: TokenRecord, command: CreateToken) -> bool:
+    stored = token.digest, token.name, token.namespace, token.grants, token.expires_ms
+    return stored == (command.digest, command.name, command.namespace, command.grants, command.expires_ms)
 
 
-def wrong(given: CreateToken | TokenRecord, now_ms: int) -> str | None:
+def validation_error(token: CreateToken | TokenRecord, now_ms: int) -> str | None:
     """Return what is wrong with which field, or None."""
-    if not ID.fullmatch(given.id):
+    if not ID.fullmatch(token.id):
         return "id: must be 12 lowercase hex digits"
-    if len(given.digest) != DIGEST_BYTES:
+    if len(token.digest) != DIGEST_BYTES:
         return f"digest: must be {DIGEST_BYTES} bytes"
-    if not _NAME.fullmatch(given.name):
+    if not _NAME.fullmatch(token.name):
         return "name: must be 1 to 128 letters, digits, . _ or -"
-    if given.namespace != "*" and not _NAME.fullmatch(given.namespace):
+    if token.namespace != "*" and not _NAME.fullmatch(token.namespace):
         return "namespace: must be a name, or * for all"
-    if not 1 <= len(given.grants) <= GRANTS_MAX:
+    if not 1 <= len(token.grants) <= GRANTS_MAX:
         return f"grants: must be 1 to {GRANTS_MAX}"
-    if not all(_NAMES.fullmatch(grant.names) for grant in given.grants):
+    if not all(_NAMES.fullmatch(grant.names) for grant in token.grants):
         return "grants: names must be one name, or a prefix that ends in *"
-    if given.expires_ms is not None and not now_ms < given.expires_ms <= keys.MS_MAX:
+    if token.expires_ms is not None and not now_ms < token.expires_ms <= keys.MS_MAX:
         return "expires_ms: must be in the future"
     return None
 
 
-@applies(RevokeToken)
+@handles(RevokeToken)
 def revoke(state: State, _meta: Meta, command: RevokeToken) -> tuple[TokenRevoked | Refused, list[Effect]]:
-    token = state.of(Tokens).find(command.id)
+    token = state.component(Tokens).find(command.id)
     if token is None:
         return Refused("unknown_token", f"there is no token {command.id}"), []
-    state.of(Tokens).delete(token)
+    state.component(Tokens).delete(token)
     return TokenRevoked(command.id), []
 
 
-def version_of(grants: list[Grant]) -> int:
+def required_version(grants: list[Grant]) -> int:
     """Return the lowest machine version that has tokens with these grants."""
     return READ_VERSION if any(grant.scope == "read" for grant in grants) else CreateToken.since
 
 
-def _remove(step: Step, key: bytes) -> None:
+def _remove(step: ExpiryStep, key: bytes) -> None:
     """Remove a token that expired long ago."""
-    tokens = step.state.of(Tokens)
+    tokens = step.state.component(Tokens)
     token = tokens.find(key[1:].decode())
     assert token is not None, key
     tokens.delete(token)
-    step.left -= 1
-    step.done.forgotten += 1
+    step.budget -= 1
+    step.result.records_removed += 1
 
 
-ON_ALONE[TOKENS] = _remove
+GLOBAL_TIMER_HANDLERS[TOKENS] = _remove
 
 
 class TokenReads(Reads):
@@ -271,15 +271,15 @@ class TokenReads(Reads):
 
     def token(self, token_id: str) -> TokenRecord | None:
         """Return the token, expired or not. It is the same object each time, until the token is revoked."""
-        return self._state.of(Tokens).find(token_id)
+        return self._state.component(Tokens).find(token_id)
 
     def had_tokens(self) -> bool:
         """Return whether a token was ever created, even if it is revoked."""
-        return self._state.of(Tokens).had_any()
+        return self._state.component(Tokens).had_any()
 
     def tokens(self, limit: int = 100, after: str | None = None) -> tuple[list[TokenRecord], str | None]:
         """Return a page of tokens sorted by id, also expired ones, and the id after which the next page begins."""
-        found = list(islice(self._state.of(Tokens).list_after(after), limit + 1))
+        found = list(islice(self._state.component(Tokens).list_after(after), limit + 1))
         if len(found) <= limit:
             return found, None
         return found[:limit], found[limit - 1].id

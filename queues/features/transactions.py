@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from raftq.queues import keys, leases, records, retries
-from raftq.queues.command import (
+from raftq.queues.command_base import (
     HANDLERS,
     TOO_EARLY,
     Effect,
@@ -23,17 +23,26 @@ from raftq.queues.command import (
     Refused,
     Reply,
     RequestKey,
-    applies,
-    became_ready,
-    children,
+    handles,
+    ready_effects,
+    tagged_subclasses,
     too_many_queues,
 )
-from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, Part, check_limits, count_each, malformed, store
+from raftq.queues.enqueue import (
+    DEFAULTS,
+    Enqueue,
+    Enqueued,
+    EnqueuePart,
+    check_limits,
+    count_per_part,
+    malformed,
+    store,
+)
 from raftq.queues.features import message_options
-from raftq.queues.features.limits.fair import NackBehind
-from raftq.queues.features.message_options import EnqueueWith
+from raftq.queues.features.groups.fair_queues import NackToTail
+from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.results import SMALL_BYTES_MAX, AckWithResults
-from raftq.queues.invariants import broken
+from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.leases import DONE, GONE, Ack, Extend, Nack, Reject, Release, Settle, Settled, Slots
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
@@ -43,7 +52,13 @@ if TYPE_CHECKING:
 else:
     #: The commands that a transaction may contain: `Enqueue`, and all that settle messages.
     Operation = reduce(
-        or_, [Enqueue, EnqueueWith, NackBehind, *(kind for kind in children(Settle) if not issubclass(kind, Extend))]
+        or_,
+        [
+            Enqueue,
+            EnqueueWithOptions,
+            NackToTail,
+            *(kind for kind in tagged_subclasses(Settle) if not issubclass(kind, Extend)),
+        ],
     )
 
 
@@ -60,16 +75,16 @@ class Transact(QueueCommand, tag=18):
     operations: list[Operation]
     request: RequestKey | None = None
 
-    def grows(self) -> bool:
+    def needs_disk_space(self) -> bool:
         growing = (Enqueue, AckWithResults) if len(records.encode(self)) > SMALL_BYTES_MAX else Enqueue
-        return any(isinstance(one, growing) for one in self.operations)
+        return any(isinstance(item, growing) for item in self.operations)
 
-    def request_at(self, state: State) -> tuple[int, str] | None:
+    def request_scope(self, state: State) -> tuple[int, str] | None:
         """No queue has the number 0."""
         return None if self.request is None else (0, f"{self.namespace}\0{self.request.id}")
 
 
-class Obstacle(msgspec.Struct, array_like=True, gc=False):
+class OperationFailure(msgspec.Struct, array_like=True, gc=False):
     """An operation that cannot be applied."""
 
     #: Position in the transaction.
@@ -86,36 +101,36 @@ class Transacted(Reply, tag=13):
 
     #: Replies to the enqueues among the operations, in order.
     enqueued: list[Enqueued]
-    obstacles: list[Obstacle] = []
+    failures: list[OperationFailure] = []
     repeated: bool = False
 
     def has_effect(self) -> bool:
-        return not self.obstacles
+        return not self.failures
 
 
 def _weight(state: State, command: Transact) -> int:
     return sum(
         [
-            message_options.weight(state, one) if isinstance(one, Enqueue) else leases.weight_of_settling(state, one)
-            for one in command.operations
+            message_options.weight(state, item) if isinstance(item, Enqueue) else leases.settle_weight(state, item)
+            for item in command.operations
         ]
     )
 
 
-@applies(Transact, weight=_weight)
+@handles(Transact, weight=_weight)
 def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | Refused, list[Effect]]:
     if any(operation.queue.partition("/")[0] != command.namespace for operation in command.operations):
         return Refused("invalid", "all queues of a transaction must be in its namespace"), []
-    check = _Check(state, meta)
-    obstacles = check.all(command.operations)
-    if obstacles:
+    validator = _Validator(state, meta)
+    failures = validator.validate(command.operations)
+    if failures:
         state.open_leases.clear()
-        return Transacted([], obstacles), []
+        return Transacted([], failures), []
     # Create queues first: otherwise the dead-letter queue of an operation could exceed the limit.
-    for key in check.created:
+    for key in validator.created:
         if state.queues.create(key, DEFAULTS, meta.index) is None:
-            broken(f"no place for queue {key} in a transaction that was checked")
-    ready = {operation.queue: check.ready.get(operation.queue, 0) for operation in command.operations}
+            raise_invariant_broken(f"no place for queue {key} in a transaction that was checked")
+    ready = {operation.queue: validator.ready.get(operation.queue, 0) for operation in command.operations}
     done = Transacted([], [])
     effects: dict[str, QueueReady] = {}
     for operation in command.operations:
@@ -124,39 +139,39 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
         else:
             reply, more = HANDLERS[type(operation)](state, meta, operation)
             if not isinstance(reply, Settled) or any(map(any, reply.results)):
-                broken(f"{operation} of a transaction that was checked: {reply}")
+                raise_invariant_broken(f"{operation} of a transaction that was checked: {reply}")
             # Effects of dead-letter queues. Those of the named queues are added at the end.
             effects.update({effect.queue: effect for effect in more if effect.queue not in ready})
     for lease_key, lease in state.open_leases.items():
         state.txn.put(lease_key, records.encode(lease))
     state.open_leases.clear()
-    return done, [*_became_ready(state, ready), *effects.values()]
+    return done, [*_ready_effects(state, ready), *effects.values()]
 
 
 def _enqueue(state: State, meta: Meta, operation: Enqueue) -> Enqueued:
     queue = state.queues.get(operation.queue)
     assert queue is not None, operation.queue
-    reply = store(state, meta, queue, operation.parts, count_each(operation.parts))
-    return message_options.stored(state, meta, operation, reply)
+    reply = store(state, meta, queue, operation.parts, count_per_part(operation.parts))
+    return message_options.apply_command_options(state, meta, operation, reply)
 
 
-def _became_ready(state: State, ready: dict[str, int]) -> list[Effect]:
+def _ready_effects(state: State, ready: dict[str, int]) -> list[Effect]:
     effects: list[Effect] = []
     for key, before in ready.items():
         queue = state.queues.get(key)
         assert queue is not None, key
-        effects += became_ready(state, queue, before)
+        effects += ready_effects(state, queue, before)
     return effects
 
 
-class _Check:
+class _Validator:
     """Finds the reasons why the transaction cannot be applied."""
 
     def __init__(self, state: State, meta: Meta) -> None:
         self._state = state
         self._meta = meta
         #: Slots named so far: (queue number, lease id) -> bitmap.
-        self._named: dict[tuple[int, int], int] = {}
+        self._seen_slots: dict[tuple[int, int], int] = {}
         #: Size of the messages that will be dead-lettered.
         self._dead_bytes = 0
         #: Queues to create, in the order of the operations.
@@ -164,39 +179,39 @@ class _Check:
         #: Messages that could be leased before, by queue.
         self.ready: dict[str, int] = {}
 
-    def all(self, operations: list[Operation]) -> list[Obstacle]:
+    def validate(self, operations: list[Operation]) -> list[OperationFailure]:
         """Return the obstacles, sorted by operation."""
-        found = [self._one(at, operation) for at, operation in enumerate(operations)]
-        found += self._full(operations) if not any(found) else []
-        return sorted((one for one in found if one is not None), key=lambda one: one.operation)
+        found = [self._validate_operation(index, operation) for index, operation in enumerate(operations)]
+        found += self._validate_limits(operations) if not any(found) else []
+        return sorted((item for item in found if item is not None), key=lambda item: item.operation)
 
-    def _one(self, at: int, operation: Operation) -> Obstacle | None:
+    def _validate_operation(self, index: int, operation: Operation) -> OperationFailure | None:
         queue = self._state.queues.get_flushed(operation.queue)
         if queue is not None:
             self.ready[queue.key] = queue.leasable
         if self._state.cluster.version < operation.since:
-            return Obstacle(at, "conflict", TOO_EARLY)
+            return OperationFailure(index, "conflict", TOO_EARLY)
         if isinstance(operation, Enqueue):
-            refused = self._enqueue(operation, known=queue is not None)
-            return None if refused is None else Obstacle(at, refused.reason, refused.detail)
+            refusal = self._validate_enqueue(operation, known=queue is not None)
+            return None if refusal is None else OperationFailure(index, refusal.reason, refusal.detail)
         if queue is None:
-            return Obstacle(at, "unknown_queue", f"there is no queue {operation.queue}")
-        results = [self._held(operation, named) for named in operation.leases]
+            return OperationFailure(index, "unknown_queue", f"there is no queue {operation.queue}")
+        results = [self._validate_receipts(operation, receipts) for receipts in operation.leases]
         if any(map(any, results)):
-            return Obstacle(at, "gone", "", results)
+            return OperationFailure(index, "gone", "", results)
         if isinstance(operation, Nack | Reject):
             self._dead_bytes += leases.dead_bytes(self._state, queue, operation)
             if self._dead_bytes > retries.MOVED_BYTES_MAX:
-                refused = retries.too_large(queue.settings)
-                return Obstacle(at, refused.reason, refused.detail)
+                refusal = retries.too_large(queue.settings)
+                return OperationFailure(index, refusal.reason, refusal.detail)
         return None
 
-    def _enqueue(self, operation: Enqueue, *, known: bool) -> Refused | None:
-        counts = count_each(operation.parts)
+    def _validate_enqueue(self, operation: Enqueue, *, known: bool) -> Refused | None:
+        counts = count_per_part(operation.parts)
         if 0 in counts:
             return malformed(counts)
-        if (refused := message_options.refusal(self._state, operation)) is not None:
-            return refused
+        if (refusal := message_options.validate_command(self._state, operation)) is not None:
+            return refusal
         if known or operation.queue in self.created:
             return None
         if not operation.auto_create:
@@ -206,41 +221,41 @@ class _Check:
         self.created.append(operation.queue)
         return None
 
-    def _held(self, operation: Ack | Nack | Release | Reject, named: Slots) -> bytes:
+    def _validate_receipts(self, operation: Ack | Nack | Release | Reject, receipts: Slots) -> bytes:
         """Return GONE for slots that hold no message or were named before."""
         queue = self._state.queues.get_flushed(operation.queue)
         assert queue is not None, operation.queue
-        lease = leases.find(self._state, queue, operation.queue_number, named.lease_id)
+        lease = leases.find(self._state, queue, operation.queue_number, receipts.lease_id)
         if lease is None:
-            return bytes((GONE,)) * len(named.slots)
-        self._state.open_leases[keys.lease(queue.number, named.lease_id)] = lease
-        key = (queue.number, named.lease_id)
-        taken = records.decode_bits(lease.settled) | self._named.get(key, 0)
+            return bytes((GONE,)) * len(receipts.slots)
+        self._state.open_leases[keys.lease(queue.number, receipts.lease_id)] = lease
+        key = (queue.number, receipts.lease_id)
+        taken = records.decode_bits(lease.settled) | self._seen_slots.get(key, 0)
         results = bytearray()
-        for slot in named.slots:
+        for slot in receipts.slots:
             held = 0 <= slot < lease.count and not taken >> slot & 1
             results.append(DONE if held else GONE)
             taken |= 1 << slot if held else 0
-        self._named[key] = taken
+        self._seen_slots[key] = taken
         return bytes(results)
 
-    def _full(self, operations: list[Operation]) -> list[Obstacle | None]:
+    def _validate_limits(self, operations: list[Operation]) -> list[OperationFailure | None]:
         """Check each queue's limits for all its enqueues together.
 
         Messages that the transaction removes make no room.
         """
-        parts: dict[str, tuple[list[Part], list[int]]] = {}
-        for at, operation in enumerate(operations):
+        parts: dict[str, tuple[list[EnqueuePart], list[int]]] = {}
+        for index, operation in enumerate(operations):
             if isinstance(operation, Enqueue):
-                of_queue, places = parts.setdefault(operation.queue, ([], []))
-                of_queue += operation.parts
-                places.append(at)
-        found: list[Obstacle | None] = []
-        for key, (of_queue, places) in parts.items():
+                queue_parts, indexes = parts.setdefault(operation.queue, ([], []))
+                queue_parts += operation.parts
+                indexes.append(index)
+        found: list[OperationFailure | None] = []
+        for key, (queue_parts, indexes) in parts.items():
             queue = self._state.queues.get(key)
-            refused = None
+            refusal = None
             if queue is not None:
-                refused = check_limits(self._state, self._meta, queue, of_queue, count_each(of_queue))
-            if refused is not None:
-                found += [Obstacle(at, refused.reason, refused.detail) for at in places]
+                refusal = check_limits(self._state, self._meta, queue, queue_parts, count_per_part(queue_parts))
+            if refusal is not None:
+                found += [OperationFailure(index, refusal.reason, refusal.detail) for index in indexes]
         return found

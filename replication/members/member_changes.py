@@ -27,7 +27,7 @@ class MemberChanges:
     def __init__(self, raft: Raft, members: Members, pause: float) -> None:
         """`pause`: the seconds between two looks at what follows by itself."""
         self._raft, self._members, self._pause = raft, members, pause
-        self._look_at = 0.0
+        self._next_step_at = 0.0
         #: Changes that are not in the log yet.
         self.requested: list[tuple[Change, asyncio.Future[int]]] = []
         #: (index of the entry, who waits for its commit)
@@ -38,47 +38,47 @@ class MemberChanges:
         why it was refused."""
         self.requested.append((change, future))
 
-    def look(self, now: float) -> None:
+    def advance(self, now: float) -> None:
         """Leader: make requested changes of the members, and now and then the next step that follows by itself."""
         raft = self._raft
-        has_changed = self._make_requested()
-        if now >= self._look_at:
-            self._look_at = now + self._pause
-            if self._step():
+        has_changed = self._append_requested()
+        if now >= self._next_step_at:
+            self._next_step_at = now + self._pause
+            if self._append_next_step():
                 has_changed = True
             elif self._is_replaced() and (target := raft.most_advanced()):
                 raft.transfer(target)
         if has_changed:
             raft.broadcast()
 
-    def _make_requested(self) -> bool:
+    def _append_requested(self) -> bool:
         """Put the requested changes into the log. Return whether there were any."""
         requested, self.requested = self.requested, []
-        made = False
+        appended = False
         for change, future in requested:
             if future.done():
                 continue
             try:
-                if self._raft.unheard:
+                if self._raft.awaits_first_responses:
                     raise ChangeUnderway("this node has just begun to lead: try again in a moment")
-                index = self._raft.change(change(self._raft.configuration, self._raft.answering()))
+                index = self._raft.change(change(self._raft.configuration, self._raft.active_nodes()))
             except ChangeRefused as error:
                 future.set_exception(error)
             else:
                 self._waiting.append((index, future))
-                made = True
-        return made
+                appended = True
+        return appended
 
-    def _step(self) -> bool:
+    def _append_next_step(self) -> bool:
         """Make the next step that follows by itself, unless a change is under way. Return whether it did."""
         raft = self._raft
         if not raft.own_term_committed or raft.memberships.index > raft.commit_index or raft.transferring:
             return False
-        now, members = raft.configuration, self._members
-        uuids = {node: uuid for node in now.members if (uuid := members.uuid_of(node)) is not None}
-        addresses = {node: address for node in now.members if (address := members.confirmed_address(node))}
-        after = membership.moved(now, uuids=uuids, addresses=addresses) or membership.next_step(
-            now, uuids=uuids, live=raft.answering(), caught_up=self._caught_up
+        current, members = raft.configuration, self._members
+        uuids = {node: uuid for node in current.members if (uuid := members.uuid_of(node)) is not None}
+        addresses = {node: address for node in current.members if (address := members.confirmed_address(node))}
+        after = membership.update_addresses(current, uuids=uuids, addresses=addresses) or membership.next_step(
+            current, uuids=uuids, live=raft.active_nodes(), caught_up=self._caught_up
         )
         if after is None or raft.id not in after.members:
             return False
@@ -96,21 +96,21 @@ class MemberChanges:
             member.replaces == self._raft.id and member.voter for member in self._raft.configuration.members.values()
         )
 
-    def applied(self, index: int) -> None:
+    def on_applied(self, index: int) -> None:
         """Answer the requests whose change is committed."""
         while self._waiting and self._waiting[0][0] <= index:
             changed, future = self._waiting.pop(0)
             if not future.done():
                 future.set_result(changed)
 
-    def give_up(self) -> None:
+    def fail_uncommitted(self) -> None:
         """This node stopped leading. Another leader may still commit the changes in the log."""
         waiting, self._waiting = self._waiting, []
         for _, future in waiting:
             if not future.done():
                 future.set_exception(OutcomeUnknown("leadership was lost before a majority confirmed"))
 
-    def turn_away(self, leader: str | None) -> None:
+    def refuse_pending(self, leader: str | None) -> None:
         """Refuse the requests that never reached the log."""
         requested, self.requested = self.requested, []
         for _, future in requested:

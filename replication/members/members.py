@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftq.replication.dependencies import Dependencies
-from raftq.replication.members import folders
-from raftq.replication.members.first_election import FirstElection
-from raftq.replication.members.folders import InForce
-from raftq.replication.members.own_folder import OwnFolder
-from raftq.replication.members.roster import Roster
-from raftq.replication.members.silence import Silence
+from raftq.replication.members import peer_admission
+from raftq.replication.members.bootstrap_guard import BootstrapGuard
+from raftq.replication.members.failure_detector import FailureDetector
+from raftq.replication.members.peer_admission import ActiveConfiguration
+from raftq.replication.members.peer_roster import Roster
+from raftq.replication.members.self_fencing import SelfFencing
 from raftq.replication.network.wire import PROTOCOL, Hello, Refusal
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
@@ -25,7 +25,7 @@ from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import FIRST_VERSION
 
 #: Messages that count towards a majority.
-_COUNTED = ("append_answer", "echo", "prevote_answer", "vote_answer")
+_QUORUM_MESSAGES = ("append_answer", "echo", "prevote_answer", "vote_answer")
 
 
 class Members:
@@ -37,39 +37,41 @@ class Members:
         dependencies: Dependencies,
         *,
         on_message: Callable[[str, PeerMessage], None],
-        on_excluded: Callable[[str], None],
+        on_fenced: Callable[[str], None],
     ) -> None:
         """`on_excluded` is called with the reason when this folder must never take part again."""
         self._config, self._raft, self._on_message = config, raft, on_message
         self.roster = Roster(stored_roster)
-        self.own_folder = OwnFolder(config, raft, on_excluded)
-        self._first_election = FirstElection(config, raft, self._connected_hello)
-        raft.may_bootstrap = self._first_election.is_allowed
+        self.self_fencing = SelfFencing(config, raft, on_fenced)
+        self._bootstrap_guard = BootstrapGuard(config, raft, self._connected_hello)
+        raft.may_bootstrap = self._bootstrap_guard.is_allowed
         #: A peer has reached this node at the address that this node announces.
         self._is_own_address_confirmed = False
         #: Node -> number of the start that it said to end.
         self._stopping: dict[str, int] = {}
-        self.silence = Silence(raft, connected=lambda node: self.peers.reachable(node))
+        self.failure_detector = FailureDetector(raft, connected=lambda node: self.peers.reachable(node))
         self.peers = dependencies.peers(
             self._hello,
             config.peer_listen,
             on_message=self._receive,
-            on_connected=self._connected,
+            on_connected=self._on_connected,
             on_disconnected=lambda node: on_message(node, {"type": "disconnected"}),
-            on_bytes=self.silence.heard,
-            on_refused=self._refused,
+            on_bytes=self.failure_detector.on_bytes,
+            on_refused=self._on_refused,
             on_work_lost=lambda node: on_message(node, {"type": "work_lost"}),
-            admit=self._greeted,
+            admit=self._on_hello,
             fallback_addresses=config.members,
             security=config.peer_security,
         )
         #: The configuration that `follow_configuration` last acted on.
-        self._followed = self._in_force()
+        self._last_configuration = self._active_configuration()
         self.peers.set_members(self._addresses())
 
-    def _in_force(self) -> InForce:
+    def _active_configuration(self) -> ActiveConfiguration:
         memberships, commit_index = self._raft.memberships, self._raft.commit_index
-        return InForce(memberships.index, memberships.current, memberships.index <= commit_index, commit_index)
+        return ActiveConfiguration(
+            memberships.index, memberships.current, memberships.index <= commit_index, commit_index
+        )
 
     def _connected_hello(self, node: str) -> Hello | None:
         return self.peers.hello_of(node) if self.peers.reachable(node) else None
@@ -104,7 +106,7 @@ class Members:
         hello = self._connected_hello(node)
         return hello.peer_address if hello and hello.peer_address == self.peers.dialed_address(node) else None
 
-    def takes_commands(self, node: str) -> bool:
+    def supports_forwarding(self, node: str) -> bool:
         """Whether this node can send commands of its clients to `node`."""
         hello = self.peers.hello_of(node) if self.peers.reachable(node) else None
         return hello is not None and hello.machine_version >= FIRST_VERSION
@@ -114,7 +116,7 @@ class Members:
         leader = self._raft.leader
         if leader is None or leader == self._config.node_id or not self.peers.reachable(leader):
             return False
-        return self._config.machine_version >= FIRST_VERSION and not self.takes_commands(leader)
+        return self._config.machine_version >= FIRST_VERSION and not self.supports_forwarding(leader)
 
     def machine_version(self) -> int | None:
         """Return the newest machine version that every member runs, or None while one was never met."""
@@ -125,19 +127,19 @@ class Members:
             versions.append(hello.machine_version)
         return min(versions)
 
-    def follow_configuration(self) -> None:
+    def sync_configuration(self) -> None:
         """Act on a configuration that is new in the log, was truncated, or is committed now.
 
         Guests, and nodes that come with another folder than the configuration names, must be admitted again."""
-        before, memberships = self._followed, self._raft.memberships
+        before, memberships = self._last_configuration, self._raft.memberships
         is_committed = memberships.index <= self._raft.commit_index
         if before.configuration is memberships.current and before.committed == is_committed:
             return
-        self._followed = now = self._in_force()
-        self.own_folder.follow(now.configuration)
-        members, after, addresses = before.configuration.members, now.configuration.members, self._addresses()
+        self._last_configuration = active = self._active_configuration()
+        self.self_fencing.on_configuration(active.configuration)
+        members, after, addresses = before.configuration.members, active.configuration.members, self._addresses()
         gone = [n for n, member in members.items() if n not in after or member.voter > after[n].voter]
-        gone += [n for n in addresses if n not in gone and self._is_stranger(n)]
+        gone += [n for n in addresses if n not in gone and self._is_inadmissible(n)]
         self.roster.forget(gone)
         # First without the nodes that are gone: if one comes back with a new folder, its old connection must be cut.
         self.peers.set_members({node: address for node, address in addresses.items() if node not in gone})
@@ -145,7 +147,7 @@ class Members:
 
     def _hello(self) -> Hello:
         config = self._config
-        index, configuration, *_ = self._in_force()
+        index, configuration, *_ = self._active_configuration()
         return Hello(
             protocol=PROTOCOL,
             cluster_id=config.cluster_id,
@@ -161,43 +163,43 @@ class Members:
             term=self._raft.term,
             config_index=index,
             member=config.node_id in configuration.members,
-            named=self.own_folder.is_named(configuration),
+            named=self.self_fencing.is_named(configuration),
         )
 
     def _addresses(self) -> dict[str, str]:
         """Return the addresses of the other members. A folder that waits to be added has those of its settings."""
-        found = self._raft.configuration.addresses() or self._config.members
-        return {node: address for node, address in found.items() if node != self._config.node_id}
+        addresses = self._raft.configuration.addresses() or self._config.members
+        return {node: address for node, address in addresses.items() if node != self._config.node_id}
 
     def _receive(self, node: str, message: PeerMessage) -> None:
         if message["type"] == "stopping":
             if (hello := self.peers.hello_of(node)) is not None:
                 self._stopping[node] = hello.boot
-        elif message["type"] not in _COUNTED or self._is_member(node):
+        elif message["type"] not in _QUORUM_MESSAGES or self._is_member(node):
             self._on_message(node, message)
 
-    def _connected(self, node: str, hello: Hello) -> None:
-        self.own_folder.admitted(node)
-        self._first_election.on_admitted(node)
-        self.roster.met(hello)
+    def _on_connected(self, node: str, hello: Hello) -> None:
+        self.self_fencing.on_admitted(node)
+        self._bootstrap_guard.on_admitted(node)
+        self.roster.on_hello(hello)
         self._on_message(node, {"type": "connected"})
 
-    def _refused(self, node: str, refusal: Refusal) -> None:
-        self._first_election.on_refused(node, refusal)
-        self.own_folder.refused(node, refusal)
+    def _on_refused(self, node: str, refusal: Refusal) -> None:
+        self._bootstrap_guard.on_refused(node, refusal)
+        self.self_fencing.on_refused(node, refusal)
 
-    def _greeted(self, hello: Hello) -> Refusal | None:
+    def _on_hello(self, hello: Hello) -> Refusal | None:
         """A node of this cluster says `hello`. Return why it may not connect, or None."""
-        self._first_election.on_hello(hello)
+        self._bootstrap_guard.on_hello(hello)
         if hello.to_address and hello.to_address == self._config.peer_address:
             self._is_own_address_confirmed = True
         return self._admit(hello)
 
     def _is_member(self, node: str) -> bool:
         hello = self.peers.hello_of(node)
-        return hello is not None and folders.is_member(hello, self._raft.configuration)
+        return hello is not None and peer_admission.is_member(hello, self._raft.configuration)
 
-    def _is_stranger(self, node: str) -> bool:
+    def _is_inadmissible(self, node: str) -> bool:
         """Whether the folder that is connected under this name would not be admitted any more."""
         hello = self._connected_hello(node)
         return hello is not None and not self._is_member(node) and self._admit(hello) is not None
@@ -207,8 +209,8 @@ class Members:
 
         A follower does not refuse a node because of an uncommitted change: a leader that the change leaves out may
         still undo it."""
-        now = self._in_force()
-        refusal = folders.why_refused(hello, self._config.cluster_id, now, self.roster.of(hello.node_id))
-        if refusal is None or refusal.final or self._raft.is_leader or now.committed or not hello.member:
+        active = self._active_configuration()
+        refusal = peer_admission.check_hello(hello, self._config.cluster_id, active, self.roster.get(hello.node_id))
+        if refusal is None or refusal.final or self._raft.is_leader or active.committed or not hello.member:
             return refusal
         return None if hello.cluster_id == self._config.cluster_id else refusal

@@ -37,11 +37,11 @@ async def connect(protocol: asyncio.Protocol, address: str) -> None:
     later with an error that no caller sees."""
     loop = asyncio.get_running_loop()
     host, port = parse(address)
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    for place, (*_, sockaddr) in enumerate(found, 1):
+    candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    for attempt, (*_, sockaddr) in enumerate(candidates, 1):
         try:
             await loop.create_connection(lambda: protocol, *sockaddr[:2])
             return
         except OSError:
-            if place == len(found):
+            if attempt == len(candidates):
                 raise

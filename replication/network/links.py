@@ -21,9 +21,9 @@ import msgspec
 import structlog
 
 from raftq.replication.network import addresses, wire
-from raftq.replication.network.channel import Channel, Transport
 from raftq.replication.network.reachability import Reachability
-from raftq.replication.network.security import PeerSecurity, Unproved, is_proof
+from raftq.replication.network.secure_channel import Channel, Transport
+from raftq.replication.network.security import AuthenticationFailed, PeerSecurity, is_proof
 from raftq.replication.network.wire import Buffer, Hello, Lane, Malformed, Refusal
 
 #: A peer that leaves more bytes unread is disconnected.
@@ -35,18 +35,18 @@ SMALL_BYTES: Final = 64 << 10
 #: A bulk connection is closed when nothing has moved for this long, or at most twice as long.
 BULK_IDLE_SECONDS: Final = 5.0
 #: Maximum time to connect, and again to complete the opening.
-OPENING_SECONDS: Final = 3.0
+HANDSHAKE_SECONDS: Final = 3.0
 #: When a peer says hello, a dial that began or is due within this time is left alone.
 SOON_SECONDS: Final = 0.05
 #: A connection ends if the peer's kernel acknowledges nothing for this long (power cut, cable pulled).
 UNACKNOWLEDGED_SECONDS: Final = 10
 #: Maximum number of accepted connections that have not said hello.
-STRANGERS_MAX: Final = 256
+UNIDENTIFIED_MAX: Final = 256
 #: An origin with at most this many strangers is not treated as a flood: several nodes may share an address.
-STRANGERS_OF_NODES: Final = 8
-_COMPARE: Final = "compare the settings peer_secret_file and peer_tls_* of both nodes"
+UNIDENTIFIED_PER_ORIGIN: Final = 8
+_COMPARE_ADVICE: Final = "compare the settings peer_secret_file and peer_tls_* of both nodes"
 #: Maximum number of addresses whose last failed proof is remembered.
-_UNPROVED_MAX: Final = 100
+_AUTH_FAILURES_MAX: Final = 100
 #: Number of different refusals that are logged, each once, within `_LOGGED_SECONDS`: strangers must not fill the log.
 _LOGGED_MAX: Final = 1000
 _LOGGED_SECONDS: Final = 600.0
@@ -82,9 +82,9 @@ class Links(ABC):
         #: Every open connection, the oldest first.
         self.links: dict[Link, None] = {}
         #: Accepted connections that have not said hello, the oldest first.
-        self.strangers: dict[AcceptedLink, None] = {}
+        self.unidentified: dict[AcceptedLink, None] = {}
         #: Host -> why the last connection from there did not prove to belong to the cluster.
-        self.unproved: dict[str, str] = {}
+        self.auth_failures: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
         self._logged_since = 0.0
 
@@ -104,27 +104,28 @@ class Links(ABC):
     def drop(self, peer: Peer) -> None:
         """Disconnect from a node that is no peer any more."""
 
-    def meet(self, stranger: AcceptedLink) -> None:
+    def add_unidentified(self, accepted_link: AcceptedLink) -> None:
         """Add an accepted connection. If there are too many, abort the oldest one of the origin that has the most.
 
         Connections that proved nothing go first. So a flood from one place only removes its own connections."""
-        self.strangers[stranger] = None
-        if len(self.strangers) > STRANGERS_MAX:
-            counts = Counter(link.origin for link in self.strangers)
+        self.unidentified[accepted_link] = None
+        if len(self.unidentified) > UNIDENTIFIED_MAX:
+            counts = Counter(link.origin for link in self.unidentified)
             oldest = max(
-                self.strangers, key=lambda link: (max(counts[link.origin], STRANGERS_OF_NODES), not link.proved())
+                self.unidentified,
+                key=lambda link: (max(counts[link.origin], UNIDENTIFIED_PER_ORIGIN), not link.is_authenticated()),
             )
-            del self.strangers[oldest]
+            del self.unidentified[oldest]
             oldest.abort()
 
-    def cut(self, peer: Peer) -> None:
+    def disconnect(self, peer: Peer) -> None:
         """End every open connection with `peer`, and report the loss if it was connected."""
         for link in (peer.dialed, peer.accepted, *peer.sides_accepted.values()):
             if link is not None:
                 link.abort()
         peer.dialed = peer.accepted = None
         peer.sides_accepted.clear()
-        peer.cut_sides()
+        peer.close_side_lanes()
         self.report_loss(peer)
 
     def report_loss(self, peer: Peer) -> None:
@@ -155,8 +156,19 @@ class Peer:
     """One other node and the connections with it."""
 
     __slots__ = (
-        "accepted", "address", "connected", "dialed", "dialing", "dials_at", "hello", "learnt", "node", "opening",
-        "reachability", "sides", "sides_accepted",
+        "accepted",
+        "address",
+        "announced_address",
+        "connected",
+        "dialed",
+        "dialing",
+        "dials_at",
+        "hello",
+        "node",
+        "opening",
+        "reachability",
+        "sides",
+        "sides_accepted",
     )  # fmt: skip
 
     def __init__(self, node: str, address: str | None) -> None:
@@ -164,7 +176,7 @@ class Peer:
         #: Address in the configuration. None: the node is a guest.
         self.address = address
         #: Address in its newest admitted hello, for a node that moved.
-        self.learnt: str | None = None
+        self.announced_address: str | None = None
         self.dialing: asyncio.Task[None] | None = None
         #: When the current dial began, or when the next one begins.
         self.dials_at = 0.0
@@ -181,16 +193,20 @@ class Peer:
 
     def addresses(self, fallback: str | None) -> list[str]:
         """Return the addresses to dial in turn."""
-        return [address for address in dict.fromkeys((self.learnt, self.address, fallback)) if address is not None]
+        return [
+            address
+            for address in dict.fromkeys((self.announced_address, self.address, fallback))
+            if address is not None
+        ]
 
-    def greeted(self, hello: Hello) -> None:
+    def on_hello(self, hello: Hello) -> None:
         """The node said `hello` on a main connection and was admitted."""
         self.hello = hello
         self.connected = True
         if addresses.is_dialable(hello.peer_address):
-            self.learnt = hello.peer_address
+            self.announced_address = hello.peer_address
 
-    def is_process(self, hello: Hello) -> bool:
+    def is_same_process(self, hello: Hello) -> bool:
         """Whether `hello` comes from the process that said the last one."""
         known = self.hello
         return known is not None and (known.node_uuid, known.boot) == (hello.node_uuid, hello.boot)
@@ -209,7 +225,7 @@ class Peer:
         if self.dialing is not None:
             self.dialing.cancel()
 
-    def cut_sides(self) -> None:
+    def close_side_lanes(self) -> None:
         sides, self.sides = self.sides, {}
         for side in sides.values():
             side.task.cancel()
@@ -223,58 +239,58 @@ class Link(asyncio.Protocol):
         self.admitted = False
         self.refused = False
         #: This node ended the connection.
-        self.ended = False
+        self.closed_locally = False
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._links = links
         self._transport: Transport
         self._channel: Channel
-        self._opening_timer: asyncio.TimerHandle
+        self._handshake_timer: asyncio.TimerHandle
 
     def connection_made(self, transport: Any) -> None:
         self._transport, self.closing = transport, transport.is_closing
-        self._opening_timer = asyncio.get_running_loop().call_later(OPENING_SECONDS, self.abort)
+        self._handshake_timer = asyncio.get_running_loop().call_later(HANDSHAKE_SECONDS, self.abort)
         self._links.links[self] = None
-        _tune(transport.get_extra_info("socket"))
+        _set_socket_options(transport.get_extra_info("socket"))
         if self._links.closing:
             self.abort()
             return
         accepted = isinstance(self, AcceptedLink)
-        self._channel = Channel(transport, self._links.security, accepted=accepted, on_ready=self.greet)
-        self.begin()
+        self._channel = Channel(transport, self._links.security, accepted=accepted, on_ready=self.on_authenticated)
+        self.on_tcp_connected()
         try:
             self._channel.begin()
-        except (Unproved, Malformed) as error:
+        except (AuthenticationFailed, Malformed) as error:
             self._reject(error)
 
     def connection_lost(self, _error: Exception | None) -> None:
         if self.lost.done():
             return
-        self._opening_timer.cancel()
+        self._handshake_timer.cancel()
         del self._links.links[self]
         self.lost.set_result(None)
         if not self._links.closing:
-            self.leave()
+            self.on_closed()
 
     def data_received(self, data: bytes) -> None:
         try:
             data = self._channel.decrypt(data)
             if data:
-                self.heard()
+                self.on_data()
                 for payload in self._channel.frames(data):
                     if self.closing():
                         return
-                    self.take(payload)
-        except (Unproved, Malformed) as error:
+                    self.on_frame(payload)
+        except (AuthenticationFailed, Malformed) as error:
             self._reject(error)
 
-    def _reject(self, error: Unproved | Malformed) -> None:
+    def _reject(self, error: AuthenticationFailed | Malformed) -> None:
         """End the connection because of what the peer sent."""
-        if isinstance(error, Unproved):
-            self.failed(f"{error}: {_COMPARE}")
+        if isinstance(error, AuthenticationFailed):
+            self.on_handshake_failed(f"{error}: {_COMPARE_ADVICE}")
             self._links.log("unproved peer", self.peer_name(), str(error))
             self._hang_up()
         else:
-            self.failed(f"{error}: give the address of its peer_listen, not that of its API")
+            self.on_handshake_failed(f"{error}: give the address of its peer_listen, not that of its API")
             self._links.log("peer malformed", self.peer_name(), str(error))
             self.abort()
 
@@ -283,28 +299,28 @@ class Link(asyncio.Protocol):
         if self.admitted:
             self.abort()
         else:
-            self.ended = True
+            self.closed_locally = True
             self._transport.close()
 
     # Overridden by each kind of connection
 
-    def begin(self) -> None:
+    def on_tcp_connected(self) -> None:
         """TCP is connected."""
 
-    def greet(self) -> None:
+    def on_authenticated(self) -> None:
         """The proofs are done: hellos can be sent."""
 
-    def heard(self) -> None:
+    def on_data(self) -> None:
         """Bytes have arrived."""
 
-    def failed(self, reason: str) -> None:
+    def on_handshake_failed(self, reason: str) -> None:
         """The other end did not prove to belong to the cluster, or does not speak this protocol."""
 
-    def take(self, payload: memoryview) -> None:
+    def on_frame(self, payload: memoryview) -> None:
         """A frame has arrived."""
         raise NotImplementedError
 
-    def leave(self) -> None:
+    def on_closed(self) -> None:
         """The connection is lost."""
         raise NotImplementedError
 
@@ -319,12 +335,12 @@ class Link(asyncio.Protocol):
         address = self._transport.get_extra_info("peername")
         return str(address[0]) if address else "unknown"
 
-    def opened(self) -> None:
+    def mark_admitted(self) -> None:
         self.admitted = True
-        self._opening_timer.cancel()
-        self._channel.opened()
+        self._handshake_timer.cancel()
+        self._channel.allow_large_frames()
 
-    def write(self, data: bytes | bytearray, sealed: Buffer | None = None) -> bool:
+    def write(self, data: bytes | bytearray, mac_data: Buffer | None = None) -> bool:
         """Send one frame. End the connection if the peer does not read what was sent before."""
         queued = self._transport.get_write_buffer_size()
         if queued and queued + len(data) > QUEUED_BYTES_MAX:
@@ -332,8 +348,8 @@ class Link(asyncio.Protocol):
             self.abort()
             return False
         try:
-            self._channel.write(data, sealed)
-        except (Unproved, Malformed) as error:
+            self._channel.write(data, mac_data)
+        except (AuthenticationFailed, Malformed) as error:
             self._reject(error)
             return False
         return True
@@ -342,8 +358,8 @@ class Link(asyncio.Protocol):
         return self._transport.get_write_buffer_size()
 
     def abort(self) -> None:
-        self.ended = True
-        self._opening_timer.cancel()
+        self.closed_locally = True
+        self._handshake_timer.cancel()
         self._transport.abort()
 
 
@@ -356,52 +372,52 @@ class DialedLink(Link):
         super().__init__(links)
         self.address = address
         #: Why it was not admitted.
-        self.reason = f"it accepts the connection, and does not answer within {OPENING_SECONDS:g} s"
+        self.reason = f"it accepts the connection, and does not answer within {HANDSHAKE_SECONDS:g} s"
         self._peer = peer
 
-    def begin(self) -> None:
+    def on_tcp_connected(self) -> None:
         self._peer.opening = self
 
-    def failed(self, reason: str) -> None:
+    def on_handshake_failed(self, reason: str) -> None:
         self.reason = reason
 
-    def greet(self) -> None:
+    def on_authenticated(self) -> None:
         hello = msgspec.structs.replace(
             self._links.hello(), lane=self.lane, to=self._peer.node, to_address=self.address
         )
         self._channel.write(wire.frame(hello))
 
-    def take(self, payload: memoryview) -> None:
+    def on_frame(self, payload: memoryview) -> None:
         if self.admitted:
             raise Malformed("a message on a connection on which only this node sends")
-        answer = wire.opening(payload)
-        if isinstance(answer, Refusal):
-            self._refuse("refused by peer", answer)
-            self._links.on_refused(self._peer.node, answer)
-        elif (refusal := self._refusal(answer)) is not None:
+        response = wire.opening(payload)
+        if isinstance(response, Refusal):
+            self._refuse("refused by peer", response)
+            self._links.on_refused(self._peer.node, response)
+        elif (refusal := self._refusal(response)) is not None:
             self._refuse("refused peer", refusal)
         else:
-            self.opened()
-            self.join(answer)
+            self.mark_admitted()
+            self.on_admitted(response)
 
-    def join(self, hello: Hello) -> None:
+    def on_admitted(self, hello: Hello) -> None:
         self._peer.opening = None
         self._peer.dialed = self
         self._peer.reachability.succeeded(self.address)
-        self._peer.greeted(hello)
+        self._peer.on_hello(hello)
         self._links.on_connected(self._peer.node, hello)
 
-    def leave(self) -> None:
-        if not self.admitted and not self.ended:
+    def on_closed(self) -> None:
+        if not self.admitted and not self.closed_locally:
             self.reason = self._why_closed()
         if self._peer.opening is self:
             self._peer.opening = None
         if self._peer.dialed is self:
             self._peer.dialed = None
-            self._peer.cut_sides()
+            self._peer.close_side_lanes()
             self._links.report_loss(self._peer)
 
-    def give_up(self) -> None:
+    def on_dial_aborted(self) -> None:
         """The task that made this connection ended early. uvloop then closes it without telling its protocol."""
         if self in self._links.links:
             self.connection_lost(None)
@@ -416,11 +432,11 @@ class DialedLink(Link):
 
         It does not tell that to a node without a valid proof. But when it dialed this node, its own proof failed for
         the same reason."""
-        if (unproved := self._links.unproved.get(self.host())) is not None:
-            return unproved
+        if (auth_failure := self._links.auth_failures.get(self.host())) is not None:
+            return auth_failure
         return (
-            f"it closes connections before it answers. This node opens with {self._links.security.shown()}: "
-            f"{_COMPARE}, and read the log of that one"
+            f"it closes connections before it answers. This node opens with {self._links.security.describe()}: "
+            f"{_COMPARE_ADVICE}, and read the log of that one"
         )
 
     def _refusal(self, hello: Hello) -> Refusal | None:
@@ -450,27 +466,27 @@ class SideLink(DialedLink):
         self._progress = (0, 0)
         self._idle_timer: asyncio.TimerHandle | None = None
 
-    def begin(self) -> None:
+    def on_tcp_connected(self) -> None:
         """The peer's `opening` is for main connections only."""
 
     def _refusal(self, hello: Hello) -> Refusal | None:
         """The main connection has admitted the process already."""
-        if self._peer.is_process(hello):
+        if self._peer.is_same_process(hello):
             return self._channel.refusal(hello.node_id)
         return Refusal(f"its {self.lane} connection leads to another process than the main one")
 
-    def join(self, _hello: Hello) -> None:
+    def on_admitted(self, _hello: Hello) -> None:
         for data in self._waiting:
             super().write(data)
         self._waiting, self._waiting_bytes = [], 0
         if self.lane == "bulk":
             self._close_if_idle()
 
-    def leave(self) -> None:
+    def on_closed(self) -> None:
         if self._idle_timer is not None:
             self._idle_timer.cancel()
 
-    def write(self, data: bytes | bytearray, sealed: Buffer | None = None) -> bool:
+    def write(self, data: bytes | bytearray, mac_data: Buffer | None = None) -> bool:
         if self.refused or self.lost.done() or (self.admitted and self.closing()):
             return False
         queued = self.queued_bytes()
@@ -478,7 +494,7 @@ class SideLink(DialedLink):
             return False
         self._written += 1
         if self.admitted:
-            return super().write(data, sealed)
+            return super().write(data, mac_data)
         self._waiting.append(data)
         self._waiting_bytes += len(data)
         return True
@@ -503,43 +519,43 @@ class AcceptedLink(Link):
         self._peer: Peer | None = None
         self._is_main = True
 
-    def begin(self) -> None:
+    def on_tcp_connected(self) -> None:
         self.origin = addresses.origin(self.host())
-        self._links.meet(self)
+        self._links.add_unidentified(self)
 
-    def failed(self, reason: str) -> None:
-        if len(self._links.unproved) < _UNPROVED_MAX:
-            self._links.unproved[self.host()] = reason
+    def on_handshake_failed(self, reason: str) -> None:
+        if len(self._links.auth_failures) < _AUTH_FAILURES_MAX:
+            self._links.auth_failures[self.host()] = reason
 
-    def proved(self) -> bool:
-        return self._channel.proved
+    def is_authenticated(self) -> bool:
+        return self._channel.authenticated
 
-    def heard(self) -> None:
+    def on_data(self) -> None:
         if self._peer is not None and self._is_main:
             self._links.on_bytes(self._peer.node)
 
-    def take(self, payload: memoryview) -> None:
+    def on_frame(self, payload: memoryview) -> None:
         if self._peer is not None:
             message = wire.message(payload)
             if message is not None:
                 self._links.on_message(self._peer.node, message)
             return
         if is_proof(payload):
-            raise Unproved("it opens with a cluster secret, and this node has none")
+            raise AuthenticationFailed("it opens with a cluster secret, and this node has none")
         hello = wire.opening(payload)
         if isinstance(hello, Refusal):
             raise Malformed("a refusal where a hello was due")
         refusal = self._channel.refusal(hello.node_id) or self._links.refusal(hello)
         if refusal is None:
-            self._join(hello)
+            self._admit(hello)
         else:
             self._refuse(hello, refusal)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._links.strangers.pop(self, None)
+        self._links.unidentified.pop(self, None)
         super().connection_lost(error)
 
-    def leave(self) -> None:
+    def on_closed(self) -> None:
         peer = self._peer
         if peer is None:
             return
@@ -554,7 +570,7 @@ class AcceptedLink(Link):
         if peer.address is None:
             self._links.drop(peer)
         else:
-            self._links.cut(peer)
+            self._links.disconnect(peer)
 
     def peer_name(self) -> str:
         return self.host() if self._peer is None else self._peer.node
@@ -565,11 +581,11 @@ class AcceptedLink(Link):
         self._channel.write(wire.frame(refusal))
         self._transport.close()
 
-    def _join(self, hello: Hello) -> None:
+    def _admit(self, hello: Hello) -> None:
         """Become the only connection of its lane from this peer."""
-        self.opened()
-        self._links.unproved.pop(self.host(), None)
-        del self._links.strangers[self]
+        self.mark_admitted()
+        self._links.auth_failures.pop(self.host(), None)
+        del self._links.unidentified[self]
         self._peer = peer = self._links.admitted(hello)
         self._is_main = hello.lane == "main"
         if self._is_main:
@@ -584,25 +600,25 @@ class AcceptedLink(Link):
                 link.abort()
         self._channel.write(wire.frame(self._links.hello()))
         if self._is_main:
-            self._greet(peer, hello)
+            self._on_main_hello(peer, hello)
         if older[0] is not None:  # what was on its way there is lost, and `leave` does not know that link any more
             self._links.report_side_loss(peer, "work" if self._is_main else hello.lane)
 
-    def _greet(self, peer: Peer, hello: Hello) -> None:
-        if peer.dialed is not None and not peer.is_process(hello):
+    def _on_main_hello(self, peer: Peer, hello: Hello) -> None:
+        if peer.dialed is not None and not peer.is_same_process(hello):
             # The dialed connection leads to a process that is gone; its machine had no time to say so.
             dialed, peer.dialed = peer.dialed, None
             dialed.abort()
-            peer.cut_sides()
+            peer.close_side_lanes()
             self._links.report_loss(peer)
         if peer.accepted is not self:
             return  # the callback for that loss has cut this connection
-        peer.greeted(hello)
+        peer.on_hello(hello)
         if peer.dialed is None and peer.opening is None and not peer.dials_soon():
             self._links.dial(peer)  # it is up: do not wait for the end of the pause between dials
 
 
-def _tune(connection: socket.socket) -> None:
+def _set_socket_options(connection: socket.socket) -> None:
     """Send small messages at once, and notice a peer whose machine has vanished."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux

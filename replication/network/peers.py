@@ -15,7 +15,7 @@ import structlog
 
 from raftq.replication.network import addresses, links, reachability, wire
 from raftq.replication.network.links import AcceptedLink, DialedLink, Links, Peer, SideLink
-from raftq.replication.network.security import sealed_of
+from raftq.replication.network.security import mac_input
 from raftq.replication.network.wire import Hello, Lane, Refusal
 
 REDIAL_SECONDS_MIN: Final = 0.05
@@ -24,7 +24,7 @@ REDIAL_SECONDS_MAX: Final = 0.5
 REFUSED_SECONDS: Final = 2.0
 GUESTS_MAX: Final = 16
 #: Connections that wait to be accepted: not more than strangers, so each is heard before there are too many.
-BACKLOG: Final = links.STRANGERS_MAX
+BACKLOG: Final = links.UNIDENTIFIED_MAX
 
 _log = structlog.get_logger(__name__)
 
@@ -110,7 +110,7 @@ class Peers(Links):
 
         On a side lane, a node for which too much waits already misses a large message, and stays connected."""
         reached: list[str] = []
-        data = sealed = None
+        data = mac_data = None
         for node in nodes:
             link = self._link(node, lane)
             if link is None:
@@ -122,8 +122,8 @@ class Peers(Links):
                     _log.error("message not sent: please report it", type=message["type"], reason=str(error))
                     break
                 if self.security.secret is not None:
-                    sealed = sealed_of(memoryview(data)[wire.PREFIX_BYTES :])
-            if link.write(data, sealed):
+                    mac_data = mac_input(memoryview(data)[wire.PREFIX_BYTES :])
+            if link.write(data, mac_data):
                 reached.append(node)
         return reached
 
@@ -156,11 +156,11 @@ class Peers(Links):
             if self._server is not None:
                 self.dial(peer)
             return
-        has_moved = peer.address not in (None, address) and peer.learnt != address
+        has_moved = peer.address not in (None, address) and peer.announced_address != address
         peer.address = address
         if has_moved:  # most likely it is another node with this name
-            peer.learnt = None
-            self.cut(peer)
+            peer.announced_address = None
+            self.disconnect(peer)
             if self._server is not None:
                 self.dial(peer)
 
@@ -181,7 +181,7 @@ class Peers(Links):
             return Refusal(f"it is not a member here, and its peer address {hello.peer_address!r} is invalid")
         if peer is None and sum(peer.address is None for peer in self._peers.values()) >= GUESTS_MAX:
             return Refusal(f"it is not a member here, and {GUESTS_MAX} other such nodes are connected")
-        if hello.lane != "main" and (peer is None or peer.accepted is None or not peer.is_process(hello)):
+        if hello.lane != "main" and (peer is None or peer.accepted is None or not peer.is_same_process(hello)):
             return Refusal(f"its {hello.lane} connection has no main connection beside it")
         return self._admit(hello)
 
@@ -198,7 +198,7 @@ class Peers(Links):
     def drop(self, peer: Peer) -> None:
         del self._peers[peer.node]
         peer.stop_dialing()
-        self.cut(peer)
+        self.disconnect(peer)
 
     # Dialing
 
@@ -233,9 +233,9 @@ class Peers(Links):
                 pause, attempt = REDIAL_SECONDS_MIN, 0
             else:
                 peer.reachability.failed(link.address, link.reason)
-            rest = REFUSED_SECONDS if link.refused else pause
-            peer.dials_at = asyncio.get_running_loop().time() + rest
-            await asyncio.sleep(rest)
+            delay = REFUSED_SECONDS if link.refused else pause
+            peer.dials_at = asyncio.get_running_loop().time() + delay
+            await asyncio.sleep(delay)
             pause = min(pause * 2, REDIAL_SECONDS_MAX)
 
     async def _dial_side(self, peer: Peer, link: SideLink) -> None:
@@ -252,14 +252,14 @@ class Peers(Links):
     async def _connect(link: DialedLink) -> None:
         """Make one connection, and return when it is lost or could not be made."""
         try:
-            async with asyncio.timeout(links.OPENING_SECONDS):
+            async with asyncio.timeout(links.HANDSHAKE_SECONDS):
                 await addresses.connect(link, link.address)
         except (OSError, ValueError) as error:
             link.reason = reachability.reason(error)
-            link.give_up()
+            link.on_dial_aborted()
             return
         except BaseException:
-            link.give_up()
+            link.on_dial_aborted()
             raise
         try:
             await asyncio.shield(link.lost)

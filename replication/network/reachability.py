@@ -1,6 +1,6 @@
 """Logs that this node cannot reach a peer, with address and reason, and when it is reached again.
 
-Nodes that start together wait for each other for a moment, so the first line comes after `FIRST_SECONDS`. Then a line
+Nodes that start together wait for each other for a moment, so the first line comes after `FIRST_WARNING_SECONDS`. Then a line
 follows every `AGAIN_SECONDS`, and at once for a new reason.
 """
 
@@ -11,8 +11,8 @@ import socket
 
 import structlog
 
-FIRST_SECONDS = 3.0
-AGAIN_SECONDS = 60.0
+FIRST_WARNING_SECONDS = 3.0
+REPEAT_WARNING_SECONDS = 60.0
 _REASONS_MAX = 10
 
 _log = structlog.get_logger(__name__)
@@ -34,10 +34,10 @@ class Reachability:
         """Note that a connection to the peer could not be made."""
         now = asyncio.get_running_loop().time()
         if self._due is None:
-            self._due = now + FIRST_SECONDS
+            self._due = now + FIRST_WARNING_SECONDS
         is_new = 0 < len(self._reasons) < _REASONS_MAX and reason not in self._reasons
         if now >= self._due or is_new:
-            self._due = now + AGAIN_SECONDS
+            self._due = now + REPEAT_WARNING_SECONDS
             self._reasons.add(reason)
             _log.warning("cannot reach peer", peer=self._peer, address=address, reason=reason)
 

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from xxhash import xxh3_64_intdigest
 
-from raftq.replication.disks import least_free
+from raftq.replication.disk_space import min_free_bytes
 from raftq.replication.network.wire import Lane
 from raftq.storage.environment import Environment
 
@@ -42,7 +42,7 @@ class Interrupted(Exception):
     """The result of this thread is no longer wanted."""
 
 
-class Threads:
+class ThreadTasks:
     """Coroutines that wait for threads, and a way to end them all."""
 
     def __init__(self, on_failure: Callable[[BaseException], None]) -> None:
@@ -52,12 +52,12 @@ class Threads:
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._interrupted = False
 
-    def begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self.join(work)
-        task.add_done_callback(self._judge)
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self.track(work)
+        task.add_done_callback(self._report_failure)
         return task
 
-    def join(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+    def track(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
         """Start work whose errors the caller handles."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
@@ -69,25 +69,25 @@ class Threads:
         if self._interrupted:
             raise Interrupted
 
-    def give_up(self) -> None:
+    def request_stop(self) -> None:
         """Let the threads end soon, without waiting for them."""
         self._interrupted = True
 
     async def interrupt(self) -> None:
         """Return when no thread is running any more."""
-        self.give_up()
+        self.request_stop()
         while self._tasks:
             await asyncio.gather(*self._tasks, return_exceptions=True)
         self._interrupted = False
 
-    def _judge(self, task: asyncio.Task[None]) -> None:
+    def _report_failure(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (failure := task.exception()) is not None:
             self._on_failure(failure)
 
 
 def has_room(environment: Environment, reserve_bytes: int) -> bool:
     """Return whether a snapshot may take more of the disk."""
-    return environment.free_bytes() >= least_free(reserve_bytes) // 2
+    return environment.free_bytes() >= min_free_bytes(reserve_bytes) // 2
 
 
 def check_room(environment: Environment, reserve_bytes: int) -> None:

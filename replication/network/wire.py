@@ -92,8 +92,8 @@ class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     acknowledged: Number = 0
 
 
-_VOTE_ASKED: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}
-_VOTE_ANSWERED: Final = {"term": Number, "asked": Number, "granted": bool}
+_VOTE_REQUEST: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}
+_VOTE_RESPONSE: Final = {"term": Number, "asked": Number, "granted": bool}
 #: A type byte and the payload.
 _Command = Annotated[bytes, Meta(min_length=1)]
 #: A command of the state machine: an array that begins with its tag.
@@ -133,10 +133,10 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         # Free bytes of a disk that is near its reserve.
         "near": NotRequired[Number],
     },
-    "prevote": _VOTE_ASKED,
-    "prevote_answer": _VOTE_ANSWERED,
-    "vote": _VOTE_ASKED,
-    "vote_answer": _VOTE_ANSWERED,
+    "prevote": _VOTE_REQUEST,
+    "prevote_answer": _VOTE_RESPONSE,
+    "vote": _VOTE_REQUEST,
+    "vote_answer": _VOTE_RESPONSE,
     "timeout_now": {"term": Number},
     "echo": {"term": Number, "round": Number},
     "ping": {},
@@ -190,13 +190,13 @@ class Splitter:
     def feed(self, data: bytes) -> list[memoryview]:
         """Return the payloads that `data` completes. Raises Malformed for a frame that is too large, or for too many
         frames of a peer that is not admitted."""
-        whole: bytes | bytearray = data
+        buffer: bytes | bytearray = data
         if self._partial:
             self._partial += data
             if len(self._partial) < self._needed:
                 return []
-            whole, self._partial = self._partial, bytearray()
-        view, size, start = memoryview(whole), len(whole), 0
+            buffer, self._partial = self._partial, bytearray()
+        view, size, start = memoryview(buffer), len(buffer), 0
         frames: list[memoryview] = []
         while start < size:
             end = payload = start + PREFIX_BYTES

@@ -12,17 +12,17 @@ from raftq.replication.raft.state import PeerMessage, State
 class Elections(State):
     # Pre-vote
 
-    def _canvass(self) -> None:
+    def _start_prevote(self) -> None:
         """The election timeout has passed: ask whether this node could win, before a higher term disturbs a leader."""
         self.election_at = self.clock() + self._election_timeout()
-        if not self.may_lead or not self.memberships.votes(self.id, self.commit_index):
+        if not self.may_lead or not self.memberships.may_vote(self.id, self.commit_index):
             return
         if not self._is_eligible(self.journal.last_index):
             return
         self.leader = None
         self._become("follower")
         self._prevotes = set()
-        self._post(self._other_voters(), self._ask("prevote", self.term + 1, False), is_promise=False)
+        self._send(self._other_voters(), self._vote_request("prevote", self.term + 1, False), after_sync=False)
         self._count_prevote(self.id)
 
     def _on_prevote(self, node: str, message: PeerMessage) -> None:
@@ -31,12 +31,12 @@ class Elections(State):
             message["term"] > self.term
             and self._up_to_date(message)
             and self._is_eligible(message["last_index"])
-            and not self._hears_leader()
+            and not self._has_live_leader()
             and bool(self.configuration.members)
         )
-        self._answer_vote(node, "prevote_answer", message, granted)
+        self._send_vote_response(node, "prevote_answer", message, granted)
 
-    def _on_prevote_answer(self, node: str, message: PeerMessage) -> None:
+    def _on_prevote_response(self, node: str, message: PeerMessage) -> None:
         if self._prevotes is None or message["asked"] != self.term + 1 or not message["granted"]:
             return
         self._count_prevote(node)
@@ -55,10 +55,10 @@ class Elections(State):
         self.election_at = self.clock() + self._election_timeout()
         self.leader = None
         self._become("candidate")
-        self._set_ballot(self.term + 1, self.id)
-        self._told = self._verified = 0
-        self._votes, self._refusals = set(), set()
-        self._post(self._other_voters(), self._ask("vote", self.term, transfer), is_promise=True)
+        self._set_term_and_vote(self.term + 1, self.id)
+        self._leader_commit = self._verified_index = 0
+        self._votes, self._rejections = set(), set()
+        self._send(self._other_voters(), self._vote_request("vote", self.term, transfer), after_sync=True)
 
     def _on_vote(self, node: str, message: PeerMessage) -> None:
         """Answer every request. A refusal carries the term of this node, so the candidate can catch up with it.
@@ -66,10 +66,10 @@ class Elections(State):
         A candidate that the leader itself chose (`transfer`) may win although the leader is alive."""
         term = message["term"]
         if term > self.term:
-            if self._hears_leader() and not message["transfer"]:
-                self._answer_vote(node, "vote_answer", message, False)
+            if self._has_live_leader() and not message["transfer"]:
+                self._send_vote_response(node, "vote_answer", message, False)
                 return
-            self._follow(term, None)
+            self._become_follower(term, None)
         granted = (
             term == self.term
             and self.vote in (None, node)
@@ -80,24 +80,24 @@ class Elections(State):
         )
         if granted:
             if self.vote is None:
-                self._set_ballot(term, node)
+                self._set_term_and_vote(term, node)
             self.election_at = self.clock() + self._election_timeout()
-        self._answer_vote(node, "vote_answer", message, granted)
+        self._send_vote_response(node, "vote_answer", message, granted)
 
-    def _on_vote_answer(self, node: str, message: PeerMessage) -> None:
+    def _on_vote_response(self, node: str, message: PeerMessage) -> None:
         if self.role != "candidate" or message["asked"] != self.term:
             return
         if message["granted"]:
             self._count_vote(node)
             return
-        self._refusals.add(node)
+        self._rejections.add(node)
         if not self._can_win():  # the vote was split: try again soon, after a random time
-            self.election_at = self.clock() + self.timing.lost_leader_jitter * (0.5 + 2 * self.dice())
+            self.election_at = self.clock() + self.timing.lost_leader_jitter * (0.5 + 2 * self.rand())
 
     def _can_win(self) -> bool:
         """Whether the connected voters that have not refused are enough for a majority."""
-        left = [node for node in self._other_voters() if node in self._connected]
-        return len(self._votes.union(left, (self.id,)) - self._refusals) >= self.majority()
+        connected = [node for node in self._other_voters() if node in self._connected]
+        return len(self._votes.union(connected, (self.id,)) - self._rejections) >= self.majority()
 
     def _count_vote(self, node: str) -> None:
         """Count each voter once, however often its answer arrives."""
@@ -105,11 +105,11 @@ class Elections(State):
             return
         self._votes.add(node)
         if len(self._votes) >= self.majority():
-            self._lead()
+            self._become_leader()
 
     # Both
 
-    def _ask(self, kind: str, term: int, transfer: bool) -> PeerMessage:
+    def _vote_request(self, kind: str, term: int, transfer: bool) -> PeerMessage:
         return {
             "type": kind,
             "term": term,
@@ -118,9 +118,9 @@ class Elections(State):
             "transfer": transfer,
         }
 
-    def _answer_vote(self, node: str, kind: str, message: PeerMessage, granted: bool) -> None:
-        answer = {"type": kind, "term": self.term, "asked": message["term"], "granted": granted}
-        self._post([node], answer, is_promise=True)
+    def _send_vote_response(self, node: str, kind: str, message: PeerMessage, granted: bool) -> None:
+        response = {"type": kind, "term": self.term, "asked": message["term"], "granted": granted}
+        self._send([node], response, after_sync=True)
 
     def _up_to_date(self, message: PeerMessage) -> bool:
         """Whether the candidate's log has everything that may be committed (Raft paper, 5.4.1)."""
@@ -131,11 +131,11 @@ class Elections(State):
         """Whether a candidate whose log ends at `last_index` may be elected. An empty log starts a new cluster."""
         return last_index > FIRST_INDEX or self.may_bootstrap()
 
-    def _hears_leader(self) -> bool:
+    def _has_live_leader(self) -> bool:
         """Whether this node hears a leader, or is it. Then it supports no other candidate."""
         if self.is_leader:
             return True
-        return self.leader is not None and self.clock() - self._contact < self.timing.election_min
+        return self.leader is not None and self.clock() - self._leader_contact_at < self.timing.election_min
 
     # Elections without waiting for the timeout
 

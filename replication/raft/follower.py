@@ -20,7 +20,7 @@ class Follower(State):
         """Truncate only on a conflict, and commit only what this leader's append verified."""
         if message["term"] < self.term:
             # `node` may lead again in the term of this answer, which must not confirm a round of that.
-            self._answer_append(node, {**message, "round": 0}, ok=False, match=0, hint=self.journal.last_index)
+            self._send_append_response(node, {**message, "round": 0}, ok=False, match=0, hint=self.journal.last_index)
             return
         # If this cluster of one node had ever got a second member, this node would have committed that entry.
         if not self.others and self.id in self.voters and self.memberships.index <= self.commit_index:
@@ -32,31 +32,31 @@ class Follower(State):
         if self.is_leader:
             raise InvariantBroken(f"{node} claims to lead term {message['term']}, which this node leads")
         if self.leader != node or self.term != message["term"]:
-            self._follow(message["term"], node)
-        self._heard()
-        self._appended, self.round = self._contact, message["round"]
+            self._become_follower(message["term"], node)
+        self._reset_election_timer()
+        self._last_append_at, self.round = self._leader_contact_at, message["round"]
         self.compactable = max(self.compactable, message["compact"])
         self.on_append(node, message)
         prev_index, entries = message["prev_index"], message["entries"]
         if not self._matches(node, prev_index, message["prev_term"]):
-            self._answer_append(node, message, ok=False, match=0, hint=self._hint(prev_index))
+            self._send_append_response(node, message, ok=False, match=0, hint=self._hint(prev_index))
             return
-        self._take_entries(node, prev_index + 1, entries)
+        self._append_entries(node, prev_index + 1, entries)
         verified = prev_index + len(entries)
-        self._verified = max(self._verified, verified)
-        self._told = max(self._told, message["commit"])
-        self._commit_told()
-        self._answer_append(node, message, ok=True, match=verified, hint=0)
+        self._verified_index = max(self._verified_index, verified)
+        self._leader_commit = max(self._leader_commit, message["commit"])
+        self._advance_commit()
+        self._send_append_response(node, message, ok=True, match=verified, hint=0)
 
     def _on_committed(self, node: str, message: PeerMessage) -> None:
         """The leader tells its commit index without an append."""
         if message["term"] == self.term and self.leader == node:
-            self._told = max(self._told, message["commit"])
-            self._commit_told()
+            self._leader_commit = max(self._leader_commit, message["commit"])
+            self._advance_commit()
 
-    def _commit_told(self) -> None:
+    def _advance_commit(self) -> None:
         """Commit only what appends of this term's leader have verified: the rest of the log may be another's."""
-        self.commit_index = max(self.commit_index, min(self._told, self._verified))
+        self.commit_index = max(self.commit_index, min(self._leader_commit, self._verified_index))
 
     def _matches(self, node: str, index: int, term: int) -> bool:
         if index <= self.commit_index:
@@ -83,7 +83,7 @@ class Follower(State):
             index -= 1
         return max(index - 1, self.commit_index)
 
-    def _take_entries(self, node: str, index: int, entries: Sequence[Sequence[Any]]) -> None:
+    def _append_entries(self, node: str, index: int, entries: Sequence[Sequence[Any]]) -> None:
         journal = self.journal
         before = self.configuration
         for term, command in entries:
@@ -99,13 +99,13 @@ class Follower(State):
                 self.memberships.truncate(index)
             journal.add(command, index, term)
             if command[:1] == CONFIGURATION:
-                self.memberships.note(index, membership.decode(memoryview(command)[1:]))
+                self.memberships.push(index, membership.decode(memoryview(command)[1:]))
             index += 1
         if self.configuration is not before:  # compare the objects: a new one may have the same index
             self._reconfigure()
 
-    def _answer_append(self, node: str, message: PeerMessage, *, ok: bool, match: int, hint: int) -> None:
-        answer = {
+    def _send_append_response(self, node: str, message: PeerMessage, *, ok: bool, match: int, hint: int) -> None:
+        response = {
             "type": "append_answer",
             "term": self.term,
             "round": message["round"],
@@ -114,21 +114,21 @@ class Follower(State):
             "prev_index": message["prev_index"],
             "hint": hint,
             "applied": self.applied_index,
-            **self.answer_extra(),
+            **self.response_extra(),
         }
-        if ok and self.promises and self._supersedes(self.promises[-1], node, answer):
-            self.promises[-1] = ([node], answer)
+        if ok and self.after_sync and self._supersedes(self.after_sync[-1], node, response):
+            self.after_sync[-1] = ([node], response)
         else:
-            self._post([node], answer, is_promise=True)
+            self._send([node], response, after_sync=True)
 
     @staticmethod
-    def _supersedes(last: tuple[list[str], PeerMessage], node: str, answer: PeerMessage) -> bool:
+    def _supersedes(last: tuple[list[str], PeerMessage], node: str, response: PeerMessage) -> bool:
         """Whether `answer` makes the last promise superfluous."""
-        nodes, promise = last
+        nodes, queued = last
         return (
             nodes == [node]
-            and promise["type"] == "append_answer"
-            and promise["ok"]
-            and promise["term"] == answer["term"]
-            and promise["match"] <= answer["match"]
+            and queued["type"] == "append_answer"
+            and queued["ok"]
+            and queued["term"] == response["term"]
+            and queued["match"] <= response["match"]
         )

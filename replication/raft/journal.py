@@ -28,7 +28,7 @@ FIRST_ENTRY: Entry = (NO_OP, FIRST_INDEX, 0)
 
 TAIL_BYTES = 16 * 1024 * 1024
 
-_UNSETTLED = "the log changes while it is being committed"
+_WRITE_IN_PROGRESS = "the log changes while it is being committed"
 
 #: Memory of an entry besides its command.
 _ENTRY_BYTES = 120
@@ -41,9 +41,9 @@ class Journal:
         self.term = from_u64(log.named.get("term") or u64(0))
         #: The node for which this one voted in `term`.
         self.vote = log.named.get("vote", b"").decode() or None
-        self._ballot_pending = self._truncated = False
+        self._vote_dirty = self._truncated = False
         #: Last index in the record that is being written. None: none is.
-        self._collected: int | None = None
+        self._writing_index: int | None = None
         #: The commit index as it was last written. It is at most the last index.
         self.committed = log.committed
         self.first_index, self.durable_index = log.first, log.last
@@ -57,7 +57,7 @@ class Journal:
             self._append(FIRST_ENTRY)
 
     def add(self, command: bytes, index: int, term: int) -> None:
-        assert self._collected is None, _UNSETTLED
+        assert self._writing_index is None, _WRITE_IN_PROGRESS
         assert index == self.last_index + 1, f"entry {index} after {self.last_index}"
         assert term >= self.last_term, f"entry {index} of term {term} after one of {self.last_term}"
         self._append((command, index, term))
@@ -67,16 +67,16 @@ class Journal:
         _, self.last_index, self.last_term = entry
         self.bytes_in_memory += len(entry[0]) + _ENTRY_BYTES
 
-    def set_ballot(self, term: int, vote: str | None) -> None:
-        assert self._collected is None, _UNSETTLED
+    def set_term_and_vote(self, term: int, vote: str | None) -> None:
+        assert self._writing_index is None, _WRITE_IN_PROGRESS
         assert term >= self.term, f"term {term} after {self.term}"
         if (term, vote) != (self.term, self.vote):
             self.term, self.vote = term, vote
-            self._ballot_pending = True
+            self._vote_dirty = True
 
     def truncate(self, index: int) -> None:
         """Remove the entries from `index` on, after a conflict with the leader's log."""
-        assert self._collected is None, _UNSETTLED
+        assert self._writing_index is None, _WRITE_IN_PROGRESS
         assert self.first_index < index <= self.last_index, f"truncation from {index} in a log to {self.last_index}"
         if index <= self.durable_index:
             assert index > self.committed, f"truncation from {index} would undo what is committed"
@@ -91,8 +91,8 @@ class Journal:
         """Return the term of an entry, or None if the log does not hold it."""
         if self._tail_first <= index <= self.last_index:
             return self._tail[index - self._tail_first][2]
-        found = self.entries(index, 0, 1)
-        return found[0][2] if found else None
+        entries = self.entries(index, 0, 1)
+        return entries[0][2] if entries else None
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[Entry]:
         """Return entries from index `first` on, up to both limits, but at least one if the log has it.
@@ -103,12 +103,12 @@ class Journal:
         if first < self._tail_first:
             return self._log.entries(first, bytes_max, min(count_max, self._tail_first - first))
         start = first - self._tail_first
-        found = self._tail[start : start + count_max]
-        for at, entry in enumerate(found):
+        entries = self._tail[start : start + count_max]
+        for at, entry in enumerate(entries):
             bytes_max -= len(entry[0])
             if bytes_max < 0:
-                return found[: max(at, 1)]
-        return found
+                return entries[: max(at, 1)]
+        return entries
 
     @property
     def log_bytes(self) -> int:
@@ -124,36 +124,36 @@ class Journal:
         """Index of an entry with about half of the log's bytes after it."""
         return self._log.middle
 
-    def cut(self, below: int) -> list[Path]:
+    def compact(self, below: int) -> list[Path]:
         """Forget the segments with nothing from entry `below - 1` on. That one stays, for the term before `below`.
 
         Return their files, which are no longer read."""
-        files = self._log.cut(below - 1)
+        files = self._log.compact(below - 1)
         self.first_index = self._log.first
         return files
 
     @property
     def dirty(self) -> bool:
         """Whether there is something to write."""
-        return self.last_index > self.durable_index or self._ballot_pending or self._truncated
+        return self.last_index > self.durable_index or self._vote_dirty or self._truncated
 
-    def collect(self, committed: int) -> Record:
+    def take_unstable(self, committed: int) -> Record:
         """Return the changes, with the commit index. Until `landed` is called the log may be read, but not changed."""
-        assert self._collected is None, _UNSETTLED
-        self._collected = self.last_index
+        assert self._writing_index is None, _WRITE_IN_PROGRESS
+        self._writing_index = self.last_index
         self.committed = max(self.committed, committed)
         start = self.durable_index + 1 - self._tail_first
         entries = [(term, command) for command, _, term in self._tail[start:]]
         record = Record(self.durable_index + 1, entries, {}, self.committed)
-        if self._ballot_pending:
+        if self._vote_dirty:
             record.named = {"term": u64(self.term), "vote": (self.vote or "").encode()}
-        self._ballot_pending = self._truncated = False
+        self._vote_dirty = self._truncated = False
         return record
 
-    def landed(self) -> None:
+    def mark_stable(self) -> None:
         """The record of `collect` is on disk."""
-        assert self._collected is not None
-        self.durable_index, self._collected = self._collected, None
+        assert self._writing_index is not None
+        self.durable_index, self._writing_index = self._writing_index, None
         self._trim()
 
     def _reload_tail(self) -> None:
@@ -174,13 +174,13 @@ class Journal:
         rare."""
         drop = max(self.first_index - self._tail_first, 0)
         if self.bytes_in_memory > self._tail_bytes:
-            drop = max(drop, self._over_bound())
+            drop = max(drop, self._excess_entries())
         if drop:
             self.bytes_in_memory -= _size(self._tail[:drop])
             del self._tail[:drop]
             self._tail_first += drop
 
-    def _over_bound(self) -> int:
+    def _excess_entries(self) -> int:
         """Return how many entries to remove to come down to three quarters of the limit. Entries that are not on disk
         stay, and so does the last one."""
         excess = self.bytes_in_memory - self._tail_bytes * 3 // 4

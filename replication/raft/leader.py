@@ -22,16 +22,16 @@ _DECLINED_SECONDS = 30.0
 
 
 class Leader(State):
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         """This node has won the election."""
-        self._led_from = now = self.clock()
+        self._elected_at = now = self.clock()
         self._progress = {node: Progress(now, self.journal.last_index + 1) for node in self.others}
         self._rounds.clear()
         # Numbers go on from one term to the next: late answers of older followers may name a round of an earlier term.
-        self.round = self._begun
+        self.round = self._last_own_round
         self._transfer = None
         self._declined.clear()
-        super()._lead()
+        super()._become_leader()
 
     # AppendEntries
 
@@ -42,7 +42,7 @@ class Leader(State):
         share one message, which is encoded once."""
         now = self.clock()
         self._heartbeat_due = now + self.timing.heartbeat
-        self.round = self._begun = self.round + 1
+        self.round = self._last_own_round = self.round + 1
         self._rounds.append(now)
         while len(self._rounds) > 8192:
             self._rounds.popleft()
@@ -64,7 +64,7 @@ class Leader(State):
             message = self._append_message(next_index, self.flow.append_bytes)
             if shared is not None:
                 shared[next_index] = message
-        self._post([node], message, is_promise=False)
+        self._send([node], message, after_sync=False)
         entries = message["entries"]
         if entries or not progress.in_flight:
             progress.probe_prev = next_index - 1
@@ -85,7 +85,7 @@ class Leader(State):
 
     def _may_send_entries(self, progress: Progress) -> bool:
         full = progress.in_flight_bytes >= self.flow.bytes or len(progress.in_flight) >= self.flow.entries
-        return not (full or progress.lacks or (progress.probing and progress.in_flight))
+        return not (full or progress.needs_snapshot or (progress.probing and progress.in_flight))
 
     def _append_message(self, next_index: int, bytes_max: int) -> PeerMessage:
         journal = self.journal
@@ -110,36 +110,36 @@ class Leader(State):
             **self.append_extra(),
         }
 
-    def _on_append_answer(self, node: str, message: PeerMessage) -> None:
+    def _on_append_response(self, node: str, message: PeerMessage) -> None:
         """Only answers of this term count."""
         if not self.is_leader or message["term"] != self.term or node not in self._progress:
             return
         progress = self._progress[node]
         progress.applied = message["applied"]
-        sent = self._answered(progress, message["round"])
-        self.on_answer(node, message, sent, progress.contact)
+        sent_at = self._record_response(progress, message["round"])
+        self.on_append_response(node, message, sent_at, progress.contact_at)
         if message["ok"]:
-            self._matched(node, progress, message["match"])
+            self._on_append_accepted(node, progress, message["match"])
         else:
-            self._refused(node, progress, message)
+            self._on_append_rejected(node, progress, message)
 
-    def can_wait(self, node: str, answer: PeerMessage) -> bool:
+    def can_wait(self, node: str, response: PeerMessage) -> bool:
         """Leader: return whether nothing follows from this answer to an append: no commit, no further entries for the
         node, and no transfer. A read may still wait for it."""
         progress = self._progress.get(node)
         return (
             progress is not None
-            and answer["ok"]
-            and answer["term"] == self.term
-            and answer["match"] <= self.commit_index
+            and response["ok"]
+            and response["term"] == self.term
+            and response["match"] <= self.commit_index
             and progress.next > self.journal.last_index
             and self._transfer is None
             and self.is_leader
         )
 
-    def _matched(self, node: str, progress: Progress, match: int) -> None:
-        progress.landed(match)
-        progress.lacks = False
+    def _on_append_accepted(self, node: str, progress: Progress, match: int) -> None:
+        progress.free_in_flight(match)
+        progress.needs_snapshot = False
         progress.match = max(progress.match, match)
         # Answers to earlier appends must not move the next index back, or entries on their way are sent again.
         progress.next = max(progress.next, match + 1)
@@ -150,22 +150,22 @@ class Leader(State):
         if self._transfer is not None:
             self._try_transfer()
 
-    def _refused(self, node: str, progress: Progress, message: PeerMessage) -> None:
+    def _on_append_rejected(self, node: str, progress: Progress, message: PeerMessage) -> None:
         """The follower lacks the entry before the append: go back to where the logs may agree."""
-        refused = message["prev_index"]
-        if progress.probing and refused not in (progress.probe_prev, progress.next - 1):
+        rejected = message["prev_index"]
+        if progress.probing and rejected not in (progress.probe_prev, progress.next - 1):
             return  # it answers an append from before this probe
         progress.reset()
-        wanted = min(refused, message["hint"] + 1)
+        wanted = min(rejected, message["hint"] + 1)
         progress.next = max(wanted, progress.match + 1, self.journal.first_index + 1)
-        if progress.next <= refused:
+        if progress.next <= rejected:
             self._send_append(node)
         else:  # the log holds nothing older. Heartbeats continue to probe.
-            progress.lacks = True
+            progress.needs_snapshot = True
 
     # Commit
 
-    def advance(self) -> None:
+    def maybe_commit(self) -> None:
         """Leader: commit entries of this term that a majority has on disk (thesis, 3.6.2)."""
         if not self.is_leader:
             return
@@ -175,7 +175,7 @@ class Leader(State):
         if index > self.commit_index and journal.term_at(index) == self.term:
             self.commit_index = index
             if self.id not in self.voters and self.memberships.index <= index:
-                self._follow(self.term, None)  # its own removal is committed (thesis, 4.2.2)
+                self._become_follower(self.term, None)  # its own removal is committed (thesis, 4.2.2)
                 return
         if self._transfer is not None:
             self._try_transfer()
@@ -198,7 +198,7 @@ class Leader(State):
         if not self.own_term_committed or self.memberships.index > self.commit_index or self.transferring:
             raise ChangeUnderway("another change of the members is on its way: try again in a moment")
         index = self.propose(CONFIGURATION + configuration.encode())
-        self.memberships.note(index, configuration)
+        self.memberships.push(index, configuration)
         self._reconfigure()
         return index
 
@@ -218,7 +218,7 @@ class Leader(State):
             return
         target = self._transfer[0]
         if self.match_index(target) == self.journal.last_index == self.commit_index:
-            self._post([target], {"type": "timeout_now", "term": self.term}, is_promise=False)
+            self._send([target], {"type": "timeout_now", "term": self.term}, after_sync=False)
 
     def most_advanced(self) -> str | None:
         """Leader: return the connected follower with the longest log that can lead, or None.
@@ -226,37 +226,37 @@ class Leader(State):
         One that answers comes before one that hangs."""
         if not self.is_leader:
             return None
-        answering, now = self.answering(), self.clock()
-        found = [
-            (node in answering, self._progress[node].match, node)
+        active, now = self.active_nodes(), self.clock()
+        candidates = [
+            (node in active, self._progress[node].match, node)
             for node in self._other_voters()
-            if node in self._connected and self.is_fit(node) and self._declined.get(node, now) <= now
+            if node in self._connected and self.has_valid_clock(node) and self._declined.get(node, now) <= now
         ]
-        return max(found)[2] if found else None
+        return max(candidates)[2] if candidates else None
 
     # Reads and check-quorum
 
     def _on_echo(self, node: str, message: PeerMessage) -> None:
         """A follower in a long commit confirms that it still follows in this term. It promises nothing else."""
         if self.is_leader and message["term"] == self.term and node in self._progress:
-            self._answered(self._progress[node], message["round"])
+            self._record_response(self._progress[node], message["round"])
 
-    def _answered(self, progress: Progress, number: int) -> float | None:
+    def _record_response(self, progress: Progress, number: int) -> float | None:
         """The follower has echoed round `number`. Return when that was sent, or None if it was too long ago.
 
         The answer may have waited for a commit of this node, so the time counts at which its bytes came."""
-        progress.answered = max(progress.answered, progress.contact)
+        progress.responded_at = max(progress.responded_at, progress.contact_at)
         progress.round = max(progress.round, number)
-        return self._round_sent(number)
+        return self._round_sent_at(number)
 
-    def _round_sent(self, number: int) -> float | None:
-        place = number - 1 - (self.round - len(self._rounds))
-        return self._rounds[place] if 0 <= place < len(self._rounds) else None
+    def _round_sent_at(self, number: int) -> float | None:
+        position = number - 1 - (self.round - len(self._rounds))
+        return self._rounds[position] if 0 <= position < len(self._rounds) else None
 
-    def _quorum_answered(self, now: float) -> float:
+    def _quorum_active_at(self, now: float) -> float:
         """Return since when a majority has answered, this node included."""
         progress = self._progress
-        times = [now if voter == self.id else progress[voter].answered for voter in self.voters]
+        times = [now if voter == self.id else progress[voter].responded_at for voter in self.voters]
         return sorted(times, reverse=True)[self.majority() - 1]
 
     def confirmed_round(self) -> int:
@@ -265,22 +265,22 @@ class Leader(State):
         rounds = [self.round if voter == self.id else progress[voter].round for voter in self.voters]
         return sorted(rounds, reverse=True)[self.majority() - 1]
 
-    def resumed(self, took: float) -> None:
+    def discount_write_time(self, elapsed: float) -> None:
         """A commit of this node took `took` seconds, in which it could not take in answers.
 
         For check-quorum, which judges the others, that time does not count. Reads get no confirmation from it."""
         now = self.clock()
         for progress in self._progress.values():
-            progress.answered = min(progress.answered + took, now)
+            progress.responded_at = min(progress.responded_at + elapsed, now)
 
     def resign(self) -> None:
         if self.is_leader:
-            self._follow(self.term, None)
+            self._become_follower(self.term, None)
 
     def _tick_leader(self, now: float) -> None:
         self._quorum_due = now + self.timing.heartbeat
-        if now - self._quorum_answered(now) > self.timing.check_quorum:
-            self._follow(self.term, None)
+        if now - self._quorum_active_at(now) > self.timing.check_quorum:
+            self._become_follower(self.term, None)
             return
         if self._transfer is not None and now > self._transfer[1]:
             self._declined[self._transfer[0]] = now + _DECLINED_SECONDS
@@ -293,9 +293,9 @@ class Leader(State):
     def update_compactable(self) -> None:
         """Leader: note up to where the log may be cut. Call it now and then."""
         if self.is_leader:
-            self.compactable = max(self.compactable, self._had_by_members())
+            self.compactable = max(self.compactable, self._replicated_index())
 
-    def _had_by_members(self) -> int:
+    def _replicated_index(self) -> int:
         """Return the index up to which all members have the log.
 
         If the log is too large, members that lack more than half of its bytes do not count: they get a snapshot."""
@@ -312,7 +312,7 @@ class Leader(State):
         return self.is_leader and self.commit_index >= self.no_op_index
 
     @property
-    def takes_commands(self) -> bool:
+    def accepts_proposals(self) -> bool:
         """Leader: whether commands may enter the log: the commit index is current, and no other node is to lead."""
         return self.is_leader and self.commit_index >= self.no_op_index and self._transfer is None
 
@@ -331,23 +331,25 @@ class Leader(State):
         progress = self._progress.get(node) if self.is_leader and node in self._connected else None
         return progress is not None and progress.next > index
 
-    def lacking(self) -> list[str]:
+    def snapshot_candidates(self) -> list[str]:
         """Leader: return the nodes that need a snapshot, because the log no longer holds what they lack."""
-        return [node for node, progress in self._progress.items() if progress.lacks] if self.is_leader else []
+        return [node for node, progress in self._progress.items() if progress.needs_snapshot] if self.is_leader else []
 
     @property
-    def unheard(self) -> bool:
+    def awaits_first_responses(self) -> bool:
         """Whether this node began to lead so recently that a member which has not answered may be well."""
         since = self.clock() - self.timing.check_quorum
-        return self._led_from > since and any(progress.round == 0 for progress in self._progress.values())
+        return self._elected_at > since and any(progress.round == 0 for progress in self._progress.values())
 
-    def answering(self) -> list[str]:
+    def active_nodes(self) -> list[str]:
         """Leader: return itself and the connected nodes that answered within the time of check-quorum."""
         if not self.is_leader:
             return []
         since = self.clock() - self.timing.check_quorum
-        heard = (node for node, progress in self._progress.items() if progress.round and progress.answered > since)
-        return [self.id, *(node for node in heard if node in self._connected)]
+        responsive = (
+            node for node, progress in self._progress.items() if progress.round and progress.responded_at > since
+        )
+        return [self.id, *(node for node in responsive if node in self._connected)]
 
     def applied_index_of(self, node: str) -> int | None:
         progress = self._progress.get(node)

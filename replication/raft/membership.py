@@ -76,7 +76,7 @@ class Memberships:
     def base(self) -> Configuration:
         return self._stack[0][1]
 
-    def note(self, index: int, configuration: Configuration) -> None:
+    def push(self, index: int, configuration: Configuration) -> None:
         self._stack.append((index, configuration))
         self.index, self.current = index, configuration
 
@@ -86,7 +86,7 @@ class Memberships:
             self._stack.pop()
         self.index, self.current = self._stack[-1]
 
-    def settle(self, applied: int) -> Configuration | None:
+    def advance_base(self, applied: int) -> Configuration | None:
         """Move the base to the applied index. Return the configuration that was the base, or None if it still is."""
         before = None
         while len(self._stack) > 1 and self._stack[1][0] <= applied:
@@ -95,7 +95,7 @@ class Memberships:
             self.dirty = True
         return before
 
-    def votes(self, node: str, commit_index: int) -> bool:
+    def may_vote(self, node: str, commit_index: int) -> bool:
         """Whether `node` is a voter, or was one until an uncommitted change: its vote may be needed to commit that."""
         for index, configuration in reversed(self._stack):
             if node in configuration.voters:
@@ -109,7 +109,7 @@ class Memberships:
         return msgspec.msgpack.encode(self._stack[0])
 
 
-def base_of(stored: bytes) -> tuple[int, Configuration]:
+def decode_base(stored: bytes) -> tuple[int, Configuration]:
     """Decode the result of `Memberships.encode`. Raises msgspec.DecodeError."""
     return msgspec.msgpack.decode(stored, type=tuple[int, Configuration])
 
@@ -124,59 +124,59 @@ def decode(data: bytes | memoryview) -> Configuration:
     return msgspec.msgpack.decode(data, type=Configuration)
 
 
-def added(
-    now: Configuration, node: str, peer_address: str, replaces: str | None, live: Collection[str]
+def add_member(
+    current: Configuration, node: str, peer_address: str, replaces: str | None, live: Collection[str]
 ) -> Configuration:
     """Add `node` as a learner. If `replaces` is its own name, it returns with a new folder, and the old one is void.
 
     `live` are the nodes that answer the leader, and the leader itself."""
-    if replaces is not None and replaces not in now.members:
+    if replaces is not None and replaces not in current.members:
         raise ChangeRefused(
-            f"{replaces} is not a member and cannot be replaced: the members are {', '.join(now.members)}"
+            f"{replaces} is not a member and cannot be replaced: the members are {', '.join(current.members)}"
         )
-    learner = next((other for other, member in now.members.items() if not member.voter and other != replaces), None)
+    learner = next((other for other, member in current.members.items() if not member.voter and other != replaces), None)
     if learner is not None and learner != node:
         raise ChangeRefused(f"{learner} is still catching up: wait until it is a voter, or remove it")
-    if node in now.members and replaces != node:
+    if node in current.members and replaces != node:
         raise ChangeRefused(f"{node} is a member already: choose another name, or replace it by its own name")
-    for other, member in now.members.items():
+    for other, member in current.members.items():
         if member.peer_address == peer_address and other not in (node, replaces):
             raise ChangeRefused(f"{peer_address} is the peer address of {other}: give {node} its own")
     if replaces == node:
-        before = now.members[node]
+        before = current.members[node]
         newcomer = Member(peer_address, voter=False, void=before.uuid, replaces=before.replaces)
     else:
         newcomer = Member(peer_address, voter=False, replaces=replaces)
-    after = now.with_member(node, newcomer)
-    _check_quorum(now, after, set(live) - {node})
+    after = current.with_member(node, newcomer)
+    _check_quorum(current, after, set(live) - {node})
     return after
 
 
-def removed(now: Configuration, node: str, live: Collection[str]) -> Configuration:
-    if node not in now.members:
-        raise ChangeRefused(f"{node} is not a member: the members are {', '.join(now.members)}")
-    after = now.without(node)
+def remove_member(current: Configuration, node: str, live: Collection[str]) -> Configuration:
+    if node not in current.members:
+        raise ChangeRefused(f"{node} is not a member: the members are {', '.join(current.members)}")
+    after = current.without(node)
     if not after.voters:
         raise ChangeRefused(f"{node} is the only voter: add another node first")
-    _check_quorum(now, after, live)
+    _check_quorum(current, after, live)
     return after
 
 
-def _check_quorum(now: Configuration, after: Configuration, live: Collection[str]) -> None:
+def _check_quorum(current: Configuration, after: Configuration, live: Collection[str]) -> None:
     """Refuse a change after which the voters that answer would be no majority."""
-    if now.voters == after.voters:
+    if current.voters == after.voters:
         return
-    answering = [voter for voter in after.voters if voter in live]
-    if len(answering) < after.majority():
+    live_voters = [voter for voter in after.voters if voter in live]
+    if len(live_voters) < after.majority():
         missing = ", ".join(sorted(set(after.voters) - set(live)))
         raise ChangeRefused(
-            f"of the voters that would remain ({', '.join(after.voters)}) only {len(answering)} answer, and writes "
+            f"of the voters that would remain ({', '.join(after.voters)}) only {len(live_voters)} answer, and writes "
             f"need {after.majority()}: bring back {missing} first"
         )
 
 
 def next_step(
-    now: Configuration,
+    current: Configuration,
     *,
     uuids: dict[str, str],
     live: Collection[str],
@@ -186,39 +186,41 @@ def next_step(
 
     The leader notes the uuids of members that it has met, makes a learner that has caught up a voter, and removes a
     member that was replaced. `uuids` are those of connected nodes."""
-    met = {
+    identified = {
         node: msgspec.structs.replace(member, uuid=uuids[node], void=None)
-        for node, member in now.members.items()
+        for node, member in current.members.items()
         if member.uuid is None and uuids.get(node, member.void) != member.void
     }
-    if met:
-        return Configuration(now.members | met)
-    for node, member in now.members.items():
+    if identified:
+        return Configuration(current.members | identified)
+    for node, member in current.members.items():
         if not member.voter:
-            promoted = now.with_member(node, msgspec.structs.replace(member, voter=True))
-            if member.uuid is not None and node in live and caught_up(node) and _can_go_on(promoted, live):
+            promoted = current.with_member(node, msgspec.structs.replace(member, voter=True))
+            if member.uuid is not None and node in live and caught_up(node) and _has_live_quorum(promoted, live):
                 return promoted
         elif member.replaces is not None:
-            done = now.with_member(node, msgspec.structs.replace(member, replaces=None))
+            done = current.with_member(node, msgspec.structs.replace(member, replaces=None))
             after = done.without(member.replaces)
-            if member.replaces not in now.members or _can_go_on(after, live):
+            if member.replaces not in current.members or _has_live_quorum(after, live):
                 return after
     return None
 
 
-def moved(now: Configuration, *, uuids: dict[str, str], addresses: dict[str, str]) -> Configuration | None:
+def update_addresses(
+    current: Configuration, *, uuids: dict[str, str], addresses: dict[str, str]
+) -> Configuration | None:
     """Return the configuration with the new addresses of members that have moved, or None if none has.
 
     `uuids` and `addresses` are those of connected nodes. Only the member's own folder can move it."""
     changed = {
         node: msgspec.structs.replace(member, peer_address=addresses[node])
-        for node, member in now.members.items()
+        for node, member in current.members.items()
         if member.uuid is not None
         and uuids.get(node) == member.uuid
         and addresses.get(node, member.peer_address) != member.peer_address
     }
-    return Configuration(now.members | changed) if changed else None
+    return Configuration(current.members | changed) if changed else None
 
 
-def _can_go_on(configuration: Configuration, live: Collection[str]) -> bool:
+def _has_live_quorum(configuration: Configuration, live: Collection[str]) -> bool:
     return sum(voter in live for voter in configuration.voters) >= configuration.majority()

@@ -36,8 +36,17 @@ class Progress:
     """The leader's knowledge of one follower."""
 
     __slots__ = (
-        "answered", "applied", "contact", "in_flight", "in_flight_bytes", "lacks", "match", "next", "probe_prev",
-        "probing", "round",
+        "applied",
+        "contact_at",
+        "in_flight",
+        "in_flight_bytes",
+        "match",
+        "needs_snapshot",
+        "next",
+        "probe_prev",
+        "probing",
+        "responded_at",
+        "round",
     )  # fmt: skip
 
     def __init__(self, now: float, next_index: int) -> None:
@@ -53,16 +62,16 @@ class Progress:
         #: Highest round that it echoed.
         self.round = 0
         #: When its last bytes came, and when the last answer did.
-        self.contact = self.answered = now
+        self.contact_at = self.responded_at = now
         self.applied = 0
         #: It needs entries that the log no longer holds.
-        self.lacks = False
+        self.needs_snapshot = False
 
     def reset(self) -> None:
         self.probing = True
         self.in_flight.clear()
         self.in_flight_bytes = 0
 
-    def landed(self, match: int) -> None:
+    def free_in_flight(self, match: int) -> None:
         while self.in_flight and self.in_flight[0][0] <= match:
             self.in_flight_bytes -= self.in_flight.popleft()[1]

@@ -40,7 +40,7 @@ class InvariantBroken(Exception):
     """Raft's safety is broken on this node. It stops, because it cannot trust its log any more."""
 
 
-class _Outlet(Transport):  # type: ignore[misc]
+class _UnusedTransport(Transport):  # type: ignore[misc]
     """The transport given to pysyncobj. It never sends: `Raft` queues its own messages."""
 
     def __init__(self) -> None:
@@ -54,7 +54,7 @@ def _alias(name: str) -> property:
     return property(attrgetter(name), lambda self, value: setattr(self, name, value))
 
 
-def _never(what: str) -> Callable[..., NoReturn]:
+def _blocked(what: str) -> Callable[..., NoReturn]:
     def fail(*_arguments: object) -> NoReturn:
         raise InvariantBroken(f"pysyncobj's {what} was called")
 
@@ -77,7 +77,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
 
     def __init__(self, node_id: str) -> None:
         conf = pysyncobj.SyncObjConf(autoTick=False, dynamicMembershipChange=False)
-        super().__init__(Node(node_id), [], conf, transport=_Outlet())
+        super().__init__(Node(node_id), [], conf, transport=_UnusedTransport())
         # pysyncobj has now set each plain attribute through its own name.
         missing = [name for name in PysyncobjBase.__annotations__ if name not in self.__dict__]
         missing += [name for name in _RELIED_ON if not hasattr(pysyncobj.SyncObj, f"_SyncObj__{name}")]
@@ -87,7 +87,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
     def _become(self, role: Role) -> None:
         self.role, self.is_leader = role, role == "leader"
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         """Become the leader of this term, add a no-op entry, and call `broadcast`."""
         self._SyncObj__onBecomeLeader()
 
@@ -120,9 +120,9 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
 
     # Ways into code that must not run
 
-    _onTick = _never("tick")
-    _checkCommandsToApply = _never("proposal queue")
-    _SyncObj__onMessageReceived = _never("message handler")
-    _SyncObj__applyLogEntries = _never("apply loop")
-    _SyncObj__doApplyCommand = _never("apply, which unpickles,")
-    _SyncObj__tryLogCompaction = _never("compaction")
+    _onTick = _blocked("tick")
+    _checkCommandsToApply = _blocked("proposal queue")
+    _SyncObj__onMessageReceived = _blocked("message handler")
+    _SyncObj__applyLogEntries = _blocked("apply loop")
+    _SyncObj__doApplyCommand = _blocked("apply, which unpickles,")
+    _SyncObj__tryLogCompaction = _blocked("compaction")

@@ -17,7 +17,7 @@ from raftq.replication.raft.journal import Journal
 from raftq.replication.raft.leader import Leader
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.pysyncobj_base import InvariantBroken
-from raftq.replication.raft.state import Addressed, PeerMessage
+from raftq.replication.raft.state import Outbox, PeerMessage
 from raftq.storage.log_format import Record
 
 
@@ -25,11 +25,11 @@ class Ready(NamedTuple):
     """The next steps of the caller, like the `Ready` of etcd's raft."""
 
     #: Send at once: they promise nothing that is not on disk.
-    messages: Addressed
+    messages: Outbox
     #: Write this, and then call `written`. None: there is nothing to write.
     record: Record | None
     #: Send when the record is on disk: votes, and confirmations of entries.
-    promises: Addressed
+    after_sync: Outbox
     #: Apply the log up to this index.
     committed: int
 
@@ -43,11 +43,11 @@ class Raft(Elections, Leader, Follower):
         if handler is None:
             return
         term = message["term"]
-        asks_for_votes = message["type"] in ("prevote", "vote")
-        if asks_for_votes and self.leader == node:
+        is_vote_request = message["type"] in ("prevote", "vote")
+        if is_vote_request and self.leader == node:
             self.leader = None  # a leader does not ask for votes: it has stepped down
-        if term > self.term and not asks_for_votes:
-            self._follow(term, None)
+        if term > self.term and not is_vote_request:
+            self._become_follower(term, None)
         handler(self, node, message)
 
     def tick(self) -> None:
@@ -56,44 +56,44 @@ class Raft(Elections, Leader, Follower):
         if self.is_leader:
             self._tick_leader(now)
         elif now >= self.election_at:
-            self._canvass()
+            self._start_prevote()
 
     def ready(self, *, write: bool = False) -> Ready:
         """Return what is to be done. If there is a record, Raft may not be stepped until `written` is called.
 
         `write`: the caller has something to add to the record, even if Raft has not."""
         messages, self.outbox = self.outbox, []
-        promises, self.promises = self.promises, []
+        after_sync, self.after_sync = self.after_sync, []
         if write or self.journal.dirty:
-            return Ready(messages, self.journal.collect(self.commit_index), promises, self.commit_index)
-        messages += promises
+            return Ready(messages, self.journal.take_unstable(self.commit_index), after_sync, self.commit_index)
+        messages += after_sync
         return Ready(messages, None, [], self.commit_index)
 
     def has_ready(self) -> bool:
         """Whether `ready` would return something to do."""
         return bool(self.outbox) or self.journal.dirty or self.commit_index > self.applied_index
 
-    def written(self) -> None:
+    def on_synced(self) -> None:
         """The record is on disk. Only now count this node's own vote and match index."""
-        self.journal.landed()
+        self.journal.mark_stable()
         if self.role == "candidate":
             self._count_vote(self.id)
-        self.advance()
+        self.maybe_commit()
 
-    def applied(self, index: int) -> Configuration | None:
+    def applied_to(self, index: int) -> Configuration | None:
         """The caller has applied the entry at `index`. Return the configuration that it replaced, if any."""
         if not self.applied_index < index <= self.commit_index:
             raise InvariantBroken(f"applied {index} after {self.applied_index}, commit {self.commit_index}")
         self.applied_index = index
-        return self.memberships.settle(index)
+        return self.memberships.advance_base(index)
 
-    def installed(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
+    def on_snapshot_installed(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
         """A snapshot replaced tables and log. It must be newer than what is committed here. Term and vote stay."""
         if applied <= self.commit_index or self.is_leader:
             raise InvariantBroken(f"a snapshot at {applied} was installed over commit index {self.commit_index}")
         term, vote = self.term, self.vote
-        self._follow(term, self.leader)  # votes by the old configuration no longer count
-        self._adopt(journal, applied, base)
+        self._become_follower(term, self.leader)  # votes by the old configuration no longer count
+        self._load_journal(journal, applied, base)
         if (term, vote) != (self.term, self.vote):
             raise InvariantBroken(f"a snapshot at {applied} changed term or vote")
 
@@ -103,15 +103,18 @@ class Raft(Elections, Leader, Follower):
         """Bytes of `node` arrived. If it is the leader, it is alive, even if no whole message was read yet."""
         if self.is_leader:
             if (progress := self._progress.get(node)) is not None:
-                progress.contact = self.clock()
+                progress.contact_at = self.clock()
         elif self.leader == node:
-            self._heard()
+            self._reset_election_timer()
 
     @property
     def is_receiving(self) -> bool:
         """Whether this follower has received parts of one append for longer than a heartbeat."""
         heartbeat = self.timing.heartbeat
-        is_new = self._contact - self._appended > heartbeat and self.clock() - self._contact < heartbeat
+        is_new = (
+            self._leader_contact_at - self._last_append_at > heartbeat
+            and self.clock() - self._leader_contact_at < heartbeat
+        )
         return is_new and self.leader is not None and not self.is_leader
 
     def connected(self, node: str) -> None:
@@ -129,8 +132,8 @@ class Raft(Elections, Leader, Follower):
                     progress.match = 0  # a learner may return with another folder
         elif self.leader == node:
             self.leader = None
-            self._contact = float("-inf")
-            self.election_at = self.clock() + self.timing.lost_leader_jitter * self.dice()
+            self._leader_contact_at = float("-inf")
+            self.election_at = self.clock() + self.timing.lost_leader_jitter * self.rand()
 
     # Time
 
@@ -146,26 +149,26 @@ class Raft(Elections, Leader, Follower):
         """Seconds until this follower campaigns if it hears nothing."""
         return float("inf") if self.is_leader else self.election_at - self.clock()
 
-    def heard_leader(self) -> bool:
+    def has_active_leader(self) -> bool:
         """Whether this node leads with a majority, or has heard its leader within the election timeout."""
         now = self.clock()
         if self.is_leader:
-            return now - self._quorum_answered(now) <= self.timing.check_quorum
-        return self.leader is not None and now - self._contact <= self.timing.election_max
+            return now - self._quorum_active_at(now) <= self.timing.check_quorum
+        return self.leader is not None and now - self._leader_contact_at <= self.timing.election_max
 
     @property
     def caught_up(self) -> bool:
         """Follower: this node has every entry that the leader sent, and all that are committed."""
-        return self.heard_leader() and self._told <= self._verified == self.journal.last_index
+        return self.has_active_leader() and self._leader_commit <= self._verified_index == self.journal.last_index
 
 
 _HANDLERS: dict[str, Callable[[Raft, str, PeerMessage], None]] = {
     "append": Raft._on_append,
-    "append_answer": Raft._on_append_answer,
+    "append_answer": Raft._on_append_response,
     "prevote": Raft._on_prevote,
-    "prevote_answer": Raft._on_prevote_answer,
+    "prevote_answer": Raft._on_prevote_response,
     "vote": Raft._on_vote,
-    "vote_answer": Raft._on_vote_answer,
+    "vote_answer": Raft._on_vote_response,
     "timeout_now": Raft._on_timeout_now,
     "echo": Raft._on_echo,
     "committed": Raft._on_committed,

@@ -21,7 +21,7 @@ from raftq.replication.raft.pysyncobj_base import InvariantBroken, PysyncobjBase
 
 PeerMessage = dict[str, Any]
 #: Messages, each with the nodes to which it goes.
-Addressed = list[tuple[list[str], PeerMessage]]
+Outbox = list[tuple[list[str], PeerMessage]]
 
 
 class State(PysyncobjBase):
@@ -33,17 +33,17 @@ class State(PysyncobjBase):
         *,
         applied: int,
         clock: Callable[[], float],
-        dice: Callable[[], float] = random.random,
+        rand: Callable[[], float] = random.random,
         timing: Timing | None = None,
         flow: Flow | None = None,
     ) -> None:
         """`base` is (index, configuration) of the configuration at the applied index. Later ones are read from the log.
         `clock` returns monotonic seconds, `dice` random numbers in [0, 1)."""
         self.id = node_id
-        self.clock, self.dice = clock, dice
+        self.clock, self.rand = clock, rand
         self.timing, self.flow = timing or Timing(), flow or Flow()
-        self.outbox: Addressed = []
-        self.promises: Addressed = []
+        self.outbox: Outbox = []
+        self.after_sync: Outbox = []
 
         # Every server
         #: Indexes of the last committed and of the last applied entry.
@@ -60,17 +60,17 @@ class State(PysyncobjBase):
 
         # Followers
         #: When this node heard its leader last.
-        self._contact = float("-inf")
+        self._leader_contact_at = float("-inf")
         #: When the last whole append came.
-        self._appended = float("-inf")
+        self._last_append_at = float("-inf")
         #: The commit index that the leader told outside an append, and the end of what its appends verified.
-        self._told = self._verified = 0
+        self._leader_commit = self._verified_index = 0
 
         # Candidates
         #: None: no pre-vote is under way.
         self._prevotes: set[str] | None = None
         self._votes: set[str] = set()
-        self._refusals: set[str] = set()
+        self._rejections: set[str] = set()
 
         # Leaders, from the election on
         #: Next and match index of each follower.
@@ -78,10 +78,10 @@ class State(PysyncobjBase):
         #: Number of the latest round of appends, also of the leader that this node follows.
         self.round = 0
         #: Number of the last round that this node began, in any term.
-        self._begun = 0
+        self._last_own_round = 0
         #: When each of the last rounds was sent.
         self._rounds: deque[float] = deque()
-        self._led_from = 0.0
+        self._elected_at = 0.0
         self._heartbeat_due = self._quorum_due = 0.0
         #: The node that is to lead, and until when this one waits for that.
         self._transfer: tuple[str, float] | None = None
@@ -94,19 +94,19 @@ class State(PysyncobjBase):
 
         # Given by the caller
         #: Return whether the clock of a node is right enough to lead, as far as this leader knows.
-        self.is_fit: Callable[[str], bool] = lambda _node: True
+        self.has_valid_clock: Callable[[str], bool] = lambda _node: True
         #: Return whether a candidate with an empty log may be elected, which starts a new cluster.
         self.may_bootstrap: Callable[[], bool] = lambda: True
         #: Return fields that go with appends and with their answers (clock, free disk).
         self.append_extra: Callable[[], PeerMessage] = dict
-        self.answer_extra: Callable[[], PeerMessage] = dict
+        self.response_extra: Callable[[], PeerMessage] = dict
         self.on_append: Callable[[str, PeerMessage], None] = lambda _node, _message: None
         #: Called with an answer, when its append was sent if that is known, and when the answer came.
-        self.on_answer: Callable[[str, PeerMessage, float | None, float], None] = lambda *_: None
+        self.on_append_response: Callable[[str, PeerMessage, float | None, float], None] = lambda *_: None
         super().__init__(node_id)
-        self._adopt(journal, applied, base)
+        self._load_journal(journal, applied, base)
 
-    def _adopt(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
+    def _load_journal(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
         """Use `journal`: at the start, or instead of the one before a snapshot.
 
         The entries after the applied index are applied again, as far as they are known to be committed."""
@@ -116,25 +116,25 @@ class State(PysyncobjBase):
         if applied > journal.last_index:
             raise InvariantBroken(f"applied index {applied} is behind the end of the log {journal.last_index}")
         self.applied_index, self.commit_index = applied, max(applied, journal.committed)
-        self._told = self._verified = 0
+        self._leader_commit = self._verified_index = 0
         self.election_at = self.clock() + self._election_timeout()
         self.memberships = Memberships(base)
-        self._note_configurations(applied + 1)
+        self._load_configurations(applied + 1)
         self._reconfigure()
         if self.voters == (self.id,):  # no other node can lead or take votes
             self.election_at = self.clock()
 
     # Terms and roles
 
-    def _set_ballot(self, term: int, vote: str | None) -> None:
+    def _set_term_and_vote(self, term: int, vote: str | None) -> None:
         self.term, self.vote = term, vote
-        self.journal.set_ballot(term, vote)
+        self.journal.set_term_and_vote(term, vote)
 
-    def _follow(self, term: int, leader: str | None) -> None:
+    def _become_follower(self, term: int, leader: str | None) -> None:
         """Become a follower in `term`. The next commit writes that, before any answer leaves."""
         if term > self.term:
-            self._set_ballot(term, None)
-            self._told = self._verified = 0
+            self._set_term_and_vote(term, None)
+            self._leader_commit = self._verified_index = 0
         if self.role != "follower":
             self.election_at = self.clock() + self._election_timeout()
         self._become("follower")
@@ -142,13 +142,13 @@ class State(PysyncobjBase):
         self._transfer = None
         self.leader = leader
 
-    def _heard(self) -> None:
+    def _reset_election_timer(self) -> None:
         """The leader is alive."""
-        self._contact = self.clock()
-        self.election_at = self._contact + self._election_timeout()
+        self._leader_contact_at = self.clock()
+        self.election_at = self._leader_contact_at + self._election_timeout()
 
     def _election_timeout(self) -> float:
-        return self.timing.election_min + (self.timing.election_max - self.timing.election_min) * self.dice()
+        return self.timing.election_min + (self.timing.election_max - self.timing.election_min) * self.rand()
 
     # Members
 
@@ -163,35 +163,35 @@ class State(PysyncobjBase):
     def _other_voters(self) -> list[str]:
         return [node for node in self.voters if node != self.id]
 
-    def _note_configurations(self, first: int) -> None:
+    def _load_configurations(self, first: int) -> None:
         """Collect the configurations in the log from index `first` on."""
         while first <= self.journal.last_index:
-            found = self.journal.entries(first, 1 << 20, 1 << 10)
-            for command, index, _ in found:
+            entries = self.journal.entries(first, 1 << 20, 1 << 10)
+            for command, index, _ in entries:
                 if command[:1] == CONFIGURATION:
-                    self.memberships.note(index, membership.decode(memoryview(command)[1:]))
-            first += len(found)
+                    self.memberships.push(index, membership.decode(memoryview(command)[1:]))
+            first += len(entries)
 
     def _reconfigure(self) -> None:
         """Act on the configuration in force. A member with a new folder starts as one that has no entries."""
-        now = self.configuration
-        self.voters = now.voters
-        self.others = [node for node in now.members if node != self.id]
+        current = self.configuration
+        self.voters = current.voters
+        self.others = [node for node in current.members if node != self.id]
         for node in {**self._progress, **dict.fromkeys(self.others)}:
-            if node not in now.members:
+            if node not in current.members:
                 del self._progress[node]
-            elif self.is_leader and (node not in self._progress or self._is_new(node)):
+            elif self.is_leader and (node not in self._progress or self._has_new_folder(node)):
                 self._progress[node] = Progress(self.clock(), self.journal.last_index + 1)
 
-    def _is_new(self, node: str) -> bool:
+    def _has_new_folder(self, node: str) -> bool:
         """Whether a voter has become a learner. Then its folder is a new one, and the old one no longer counts."""
         before = self.memberships.before.members.get(node)
         return before is not None and before.voter and node not in self.voters
 
     # Messages
 
-    def _post(self, nodes: list[str], message: PeerMessage, *, is_promise: bool) -> None:
-        queue = self.promises if is_promise else self.outbox
+    def _send(self, nodes: list[str], message: PeerMessage, *, after_sync: bool) -> None:
+        queue = self.after_sync if after_sync else self.outbox
         if queue and queue[-1][1] is message:
             queue[-1][0].extend(nodes)
         elif nodes:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import structlog
 
-from raftq.replication.disks import least_free
+from raftq.replication.disk_space import min_free_bytes
 from raftq.replication.network.snapshot_transfer import (
     CHUNK_BYTES,
     PAUSE_SECONDS,
@@ -23,18 +23,18 @@ from raftq.replication.network.snapshot_transfer import (
     Interrupted,
     PeerMessage,
     Send,
-    Threads,
+    ThreadTasks,
     check_room,
     checksum,
 )
-from raftq.storage import holes, snapshot
+from raftq.storage import hole_punching, snapshot
 from raftq.storage.environment import Environment, discard
-from raftq.storage.failures import StorageError
+from raftq.storage.errors import StorageError
 from raftq.storage.snapshot import PART, SnapshotDamaged, SnapshotError, SnapshotHead
 
 #: A chunk that does not arrive is asked for again after this time: the longer chunks take, the later.
-PATIENCE_SECONDS_MIN: Final = 0.2
-PATIENCE_SECONDS_MAX: Final = 1.0
+RETRY_SECONDS_MIN: Final = 0.2
+RETRY_SECONDS_MAX: Final = 1.0
 #: A pull that receives nothing for this time is given up.
 GIVE_UP_SECONDS: Final = 60.0
 #: Pause after a snapshot that could not be written or loaded. The next one is transferred from its beginning.
@@ -47,7 +47,7 @@ _ID = re.compile(r"[0-9a-f]{32}")
 _log = structlog.get_logger(__name__)
 
 
-class _Pull:
+class _Download:
     """One snapshot on its way here."""
 
     def __init__(self, node: str, message: PeerMessage, now: float, chunk_bytes: int) -> None:
@@ -56,15 +56,15 @@ class _Pull:
         self.term: int = message["term"]
         self.id: str = message["id"]
         #: (index, term) of the snapshot.
-        self.place: tuple[int, int] = (message["index"], message["snapshot_term"])
+        self.log_position: tuple[int, int] = (message["index"], message["snapshot_term"])
         self.bytes: int = message["bytes"]
         #: Bytes in the file. None: it was not looked at yet.
-        self.have: int | None = None
+        self.written_bytes: int | None = None
         #: Offset -> when the chunk was first asked for; and chunks that arrived and are not in the file yet.
-        self.asked: dict[int, float] = {}
+        self.requested_at: dict[int, float] = {}
         self.arrived: dict[int, bytes] = {}
         self.last_arrival = self.last_request = now
-        self.patience = PATIENCE_SECONDS_MIN
+        self.retry_seconds = RETRY_SECONDS_MIN
         #: Set when a chunk arrived, or when the pull was dropped.
         self.changed = asyncio.Event()
         self.dropped = False
@@ -75,26 +75,26 @@ class _Pull:
 
     def window(self) -> list[int]:
         """Return the offsets of the chunks that may be on their way now."""
-        have = self.bytes if self.have is None else self.have
+        have = self.bytes if self.written_bytes is None else self.written_bytes
         return list(range(have, min(self.bytes, have + WINDOW * self._chunk_bytes), self._chunk_bytes))
 
-    def take(self) -> bytes:
+    def pop_contiguous(self) -> bytes:
         """Remove and return the arrived chunks that continue the file."""
         parts = []
-        at = self.have or 0
+        at = self.written_bytes or 0
         while (part := self.arrived.pop(at, None)) is not None:
             parts.append(part)
             at += len(part)
         return b"".join(parts)
 
-    def written(self, count: int) -> None:
-        self.have = (self.have or 0) + count
+    def advance(self, count: int) -> None:
+        self.written_bytes = (self.written_bytes or 0) + count
         window = self.window()
-        self.asked = {offset: self.asked[offset] for offset in window if offset in self.asked}
+        self.requested_at = {offset: self.requested_at[offset] for offset in window if offset in self.requested_at}
         self.arrived = {offset: self.arrived[offset] for offset in window if offset in self.arrived}
 
 
-class Receiver:
+class SnapshotReceiver:
     """Give it the `snapshot_offer` of this term's leader and each `snapshot_chunk`, and call `tick` in each cycle.
 
     It owns `incoming.*.part` and `environment.incoming` in the data folder, and deletes nothing else."""
@@ -106,7 +106,7 @@ class Receiver:
         send: Send,
         *,
         term: Callable[[], int],
-        is_needless: Callable[[int, int], bool],
+        is_obsolete: Callable[[int, int], bool],
         on_ready: Callable[[], None],
         on_failure: Callable[[BaseException], None],
         reserve_bytes: int = 0,
@@ -115,117 +115,120 @@ class Receiver:
         """`is_needless(index, term)` returns whether this node has everything in such a snapshot. `on_ready` is called
         when one is loaded; then `ready` returns it until `done` is called."""
         self._environment, self._cluster_id = environment, cluster_id
-        self._send, self._term, self._is_needless, self._on_ready = send, term, is_needless, on_ready
+        self._send, self._term, self._is_obsolete, self._on_ready = send, term, is_obsolete, on_ready
         self._reserve_bytes, self._chunk_bytes = reserve_bytes, chunk_bytes
-        self._threads = Threads(on_failure)
-        self.give_up = self._threads.give_up
+        self._threads = ThreadTasks(on_failure)
+        self.request_stop = self._threads.request_stop
         #: The last job that uses the disk. Jobs run one after the other.
         self._last: asyncio.Task[None] | None = None
         self._now = float("-inf")
-        self._pull: _Pull | None = None
+        self._download: _Download | None = None
         self._ready: SnapshotHead | None = None
-        self._begin_from = float("-inf")
+        self._paused_until = float("-inf")
         #: Since when the files of earlier pulls are unused. None: there are none.
         self._unused_since: float | None = float("inf")
 
     def on_offer(self, node: str, message: PeerMessage) -> bool:
         """Return False if this node already has everything in the snapshot."""
-        place = (message["index"], message["snapshot_term"])
-        if self._is_needless(*place):
+        log_position = (message["index"], message["snapshot_term"])
+        if self._is_obsolete(*log_position):
             return False
-        pull = self._pull
-        if pull is not None and pull.id == message["id"]:
-            pull.node, pull.term = node, max(pull.term, message["term"])
-        elif self._ready is None and (pull is None or self._is_newer(message, pull)):
+        download = self._download
+        if download is not None and download.id == message["id"]:
+            download.node, download.term = node, max(download.term, message["term"])
+        elif self._ready is None and (download is None or self._is_newer(message, download)):
             self._begin(node, message)
         return True
 
     def on_chunk(self, _node: str, message: PeerMessage) -> None:
-        pull, offset, data = self._pull, message["offset"], message["data"]
-        if pull is None or message["id"] != pull.id or offset not in pull.asked:
+        download, offset, data = self._download, message["offset"], message["data"]
+        if download is None or message["id"] != download.id or offset not in download.requested_at:
             return
         if not data or message["checksum"] != checksum(offset, data):
             return
-        pull.patience = _patience(2 * (self._now - pull.asked[offset]))
-        pull.last_arrival = self._now
-        pull.arrived[offset] = data
-        pull.changed.set()
+        download.retry_seconds = _clamp_retry_seconds(2 * (self._now - download.requested_at[offset]))
+        download.last_arrival = self._now
+        download.arrived[offset] = data
+        download.changed.set()
 
     def tick(self, now: float) -> None:
         self._now = now
-        pull = self._pull
-        if pull is None:
+        download = self._download
+        if download is None:
             self._delete_unused(now)
-        elif self._is_needless(*pull.place):
+        elif self._is_obsolete(*download.log_position):
             self.done()
-        elif self._ready is None and now - pull.last_arrival > GIVE_UP_SECONDS and pull.window():
-            self._drop(pull)
-        elif now - max(pull.last_arrival, pull.last_request) >= pull.patience:
-            pull.patience = _patience(2 * pull.patience)
-            self._ask(pull, again=True)
+        elif self._ready is None and now - download.last_arrival > GIVE_UP_SECONDS and download.window():
+            self._drop(download)
+        elif now - max(download.last_arrival, download.last_request) >= download.retry_seconds:
+            download.retry_seconds = _clamp_retry_seconds(2 * download.retry_seconds)
+            self._request_chunks(download, again=True)
 
     def disconnected(self, node: str) -> None:
         """Chunks on their way are lost: the next tick asks for them again."""
-        if self._pull is not None and self._pull.node == node:
-            self._pull.last_arrival = self._pull.last_request = self._now - self._pull.patience
+        if self._download is not None and self._download.node == node:
+            self._download.last_arrival = self._download.last_request = self._now - self._download.retry_seconds
 
     def ready(self) -> tuple[SnapshotHead, Path] | None:
         """Return the snapshot to be installed now and its folder, unless it has become needless."""
-        if self._ready is not None and self._is_needless(self._ready.index, self._ready.term):
+        if self._ready is not None and self._is_obsolete(self._ready.index, self._ready.term):
             self.done()
         return None if self._ready is None else (self._ready, self._environment.incoming)
 
     def done(self) -> None:
         """The snapshot is installed or not wanted any more: delete its files."""
         self._ready = None
-        if self._pull is not None:
-            self._drop(self._pull)
-        self._then(self._clean)
+        if self._download is not None:
+            self._drop(self._download)
+        self._run_in_order(self._clean)
 
     def progress(self) -> tuple[int, int] | None:
         """Return (bytes received, all bytes), or None."""
-        return None if self._pull is None else (self._pull.have or 0, self._pull.bytes)
+        return None if self._download is None else (self._download.written_bytes or 0, self._download.bytes)
 
     async def interrupt(self) -> None:
         """Stop and wait until no thread writes. Received chunks stay, for the next offer or the next start."""
-        if self._pull is not None:
-            self._drop(self._pull)
+        if self._download is not None:
+            self._drop(self._download)
         await self._threads.interrupt()
 
     @staticmethod
-    def _is_newer(message: PeerMessage, pull: _Pull) -> bool:
+    def _is_newer(message: PeerMessage, download: _Download) -> bool:
         """Whether to pull the offered snapshot instead. Not if `pull` has arrived completely."""
-        return bool(pull.window()) and (message["term"], message["index"]) > (pull.term, pull.place[0])
+        return bool(download.window()) and (message["term"], message["index"]) > (
+            download.term,
+            download.log_position[0],
+        )
 
     def _begin(self, node: str, message: PeerMessage) -> None:
-        if self._now < self._begin_from or not _ID.fullmatch(message["id"]):
+        if self._now < self._paused_until or not _ID.fullmatch(message["id"]):
             return
         if not self._has_room(message["bytes"]):
             self._pause("snapshot refused", f"the disk of {self._environment.folder} is too full")
             return
-        if self._pull is not None:
-            self._drop(self._pull)
-        self._pull = _Pull(node, message, self._now, self._chunk_bytes)
-        self._then(partial(self._fetch, self._pull))
+        if self._download is not None:
+            self._drop(self._download)
+        self._download = _Download(node, message, self._now, self._chunk_bytes)
+        self._run_in_order(partial(self._fetch, self._download))
 
     def _has_room(self, size: int) -> bool:
         """A node needs room for the file and for the tables that it makes of that. Where files have holes, the tables
         take the place of the file."""
         environment = self._environment
-        room = environment.free_bytes() + self._parts_bytes() - least_free(self._reserve_bytes)
-        return room >= 2 * size or (room >= size and holes.can_punch(environment.folder))
+        room = environment.free_bytes() + self._parts_bytes() - min_free_bytes(self._reserve_bytes)
+        return room >= 2 * size or (room >= size and hole_punching.can_punch(environment.folder))
 
     def _parts_bytes(self) -> int:
         """Return the size of the files of earlier pulls. `_prepare` continues or deletes them."""
-        found = 0
+        total = 0
         for part in self._parts():
             with suppress(FileNotFoundError):  # a thread has deleted it meanwhile
-                found += part.stat().st_size
-        return found
+                total += part.stat().st_size
+        return total
 
-    def _drop(self, pull: _Pull) -> None:
-        pull.drop()
-        self._pull = None
+    def _drop(self, download: _Download) -> None:
+        download.drop()
+        self._download = None
         self._unused_since = self._now
 
     def _delete_unused(self, now: float) -> None:
@@ -233,10 +236,10 @@ class Receiver:
             self._unused_since = min(self._unused_since, now)
             if now - self._unused_since > PART_SECONDS:
                 self._unused_since = None
-                self._then(self._clean)
+                self._run_in_order(self._clean)
 
-    def _then(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        self._last = self._threads.begin(self._after(self._last, work))
+    def _run_in_order(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._last = self._threads.start(self._after(self._last, work))
 
     @staticmethod
     async def _after(last: asyncio.Task[None] | None, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -244,24 +247,24 @@ class Receiver:
             await asyncio.wait([last])
         await work()
 
-    async def _fetch(self, pull: _Pull) -> None:
+    async def _fetch(self, download: _Download) -> None:
         """Pull all chunks, starting from what the file already has, and load the snapshot."""
         run = asyncio.get_running_loop().run_in_executor
-        part = self._part(pull)
+        part = self._part(download)
         try:
-            pull.have = await run(None, self._prepare, pull)
-            pull.last_arrival = self._now
-            while pull.have < pull.bytes and not pull.dropped:
-                self._ask(pull)
-                await pull.changed.wait()
-                pull.changed.clear()
-                if data := pull.take():
+            download.written_bytes = await run(None, self._prepare, download)
+            download.last_arrival = self._now
+            while download.written_bytes < download.bytes and not download.dropped:
+                self._request_chunks(download)
+                await download.changed.wait()
+                download.changed.clear()
+                if data := download.pop_contiguous():
                     await run(None, self._append, part, data)
-                    pull.written(len(data))
-            if pull.dropped:
+                    download.advance(len(data))
+            if download.dropped:
                 return
-            self._ask(pull)
-            head = await run(None, self._load, pull)
+            self._request_chunks(download)
+            head = await run(None, self._load, download)
         except Interrupted:
             return
         except SnapshotError as exc:  # start again from nothing
@@ -272,43 +275,43 @@ class Receiver:
             with suppress(OSError):
                 await self._clean()
         else:
-            if not pull.dropped:
+            if not download.dropped:
                 self._ready = head
                 self._on_ready()
             return
-        if self._pull is pull:
-            self._drop(pull)
+        if self._download is download:
+            self._drop(download)
 
-    def _ask(self, pull: _Pull, *, again: bool = False) -> None:
+    def _request_chunks(self, download: _Download, *, again: bool = False) -> None:
         """Ask for the chunks in the window that were not asked for, or with `again`, for all that did not arrive.
 
         If all chunks are here, tell the leader that: it then keeps the log until the snapshot is loaded."""
-        message = {"type": "snapshot_ask", "term": self._term(), "id": pull.id}
-        missing = [offset for offset in pull.window() if offset not in pull.arrived]
+        message = {"type": "snapshot_ask", "term": self._term(), "id": download.id}
+        missing = [offset for offset in download.window() if offset not in download.arrived]
         for offset in missing:
-            if again or offset not in pull.asked:
-                pull.asked.setdefault(offset, self._now)
-                self._send([pull.node], message | {"offset": offset})
-        if pull.have == pull.bytes:
-            self._send([pull.node], message | {"offset": pull.bytes})
-        pull.last_request = self._now
+            if again or offset not in download.requested_at:
+                download.requested_at.setdefault(offset, self._now)
+                self._send([download.node], message | {"offset": offset})
+        if download.written_bytes == download.bytes:
+            self._send([download.node], message | {"offset": download.bytes})
+        download.last_request = self._now
 
     def _pause(self, event: str, reason: str, seconds: float = PAUSE_SECONDS) -> None:
-        self._begin_from = self._now + seconds
+        self._paused_until = self._now + seconds
         _log.warning(event, reason=reason)
 
     def _parts(self) -> Iterator[Path]:
         return self._environment.folder.glob(f"incoming.*{PART}")
 
-    def _part(self, pull: _Pull) -> Path:
-        return self._environment.folder / f"incoming.{pull.id}{PART}"
+    def _part(self, download: _Download) -> Path:
+        return self._environment.folder / f"incoming.{download.id}{PART}"
 
     # The rest runs in threads.
 
-    def _prepare(self, pull: _Pull) -> int:
+    def _prepare(self, download: _Download) -> int:
         """Delete the files of other snapshots. Return how many bytes of this one an earlier pull has left."""
-        part = self._part(pull)
-        self._delete_parts(but=part)
+        part = self._part(download)
+        self._delete_parts(keep=part)
         discard(self._environment.incoming)
         return part.stat().st_size if part.exists() else 0
 
@@ -317,22 +320,26 @@ class Receiver:
         with part.open("ab") as file:
             file.write(data)
 
-    def _load(self, pull: _Pull) -> SnapshotHead:
-        def between() -> None:
+    def _load(self, download: _Download) -> SnapshotHead:
+        def on_chunk() -> None:
             self._threads.check()
-            if pull.dropped:
+            if download.dropped:
                 raise Interrupted
             check_room(self._environment, self._reserve_bytes)
 
-        incoming, part = self._environment.incoming, self._part(pull)
-        spend = self._environment.free_bytes() < pull.bytes + self._reserve_bytes
+        incoming, part = self._environment.incoming, self._part(download)
+        consume = self._environment.free_bytes() < download.bytes + self._reserve_bytes
         try:
-            head = snapshot.load(part, incoming, between=between, spend=spend)
+            head = snapshot.load(part, incoming, on_chunk=on_chunk, consume=consume)
         finally:
-            if spend:
+            if consume:
                 part.unlink()
         check_room(self._environment, self._reserve_bytes)
-        if (head.id, head.cluster_id, (head.index, head.term)) != (pull.id, self._cluster_id, pull.place):
+        if (head.id, head.cluster_id, (head.index, head.term)) != (
+            download.id,
+            self._cluster_id,
+            download.log_position,
+        ):
             discard(incoming)
             raise SnapshotDamaged(f"{part} is not the snapshot that was offered")
         return head
@@ -344,11 +351,11 @@ class Receiver:
 
         await asyncio.get_running_loop().run_in_executor(None, clean)
 
-    def _delete_parts(self, but: Path | None = None) -> None:
+    def _delete_parts(self, keep: Path | None = None) -> None:
         for part in self._parts():
-            if part != but:
+            if part != keep:
                 part.unlink(missing_ok=True)
 
 
-def _patience(seconds: float) -> float:
-    return min(max(seconds, PATIENCE_SECONDS_MIN), PATIENCE_SECONDS_MAX)
+def _clamp_retry_seconds(seconds: float) -> float:
+    return min(max(seconds, RETRY_SECONDS_MIN), RETRY_SECONDS_MAX)

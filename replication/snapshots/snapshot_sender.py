@@ -20,7 +20,7 @@ from raftq.replication.network.snapshot_transfer import (
     Interrupted,
     PeerMessage,
     Send,
-    Threads,
+    ThreadTasks,
     check_room,
     checksum,
     has_room,
@@ -33,9 +33,9 @@ from raftq.storage.snapshot import PART, SnapshotError, SnapshotHead
 #: A follower that does not ask for chunks gets the offer again after this time.
 OFFER_SECONDS: Final = 0.5
 #: A snapshot that no follower asks for is deleted after this time, and the log after it is no longer kept.
-KEPT_SECONDS: Final = 30.0
+RETENTION_SECONDS: Final = 30.0
 #: The same while the disk is almost full.
-KEPT_SECONDS_MIN: Final = 5.0
+RETENTION_SECONDS_MIN: Final = 5.0
 #: A follower may take this long to load what it got last.
 LOAD_SECONDS: Final = 600.0
 
@@ -52,7 +52,7 @@ class _Snapshot(NamedTuple):
     bytes: int
 
 
-class Sender:
+class SnapshotSender:
     """Call `tick` in each cycle, and `on_ask` for each `snapshot_ask`. Before the environment is closed or replaced,
     await `interrupt`."""
 
@@ -76,22 +76,22 @@ class Sender:
         self._file = environment.folder / "snapshots" / "outgoing.snapshot"
         for leftover in (self._file, self._file.with_name(self._file.name + PART)):
             leftover.unlink(missing_ok=True)
-        self._threads = Threads(on_failure)
-        self.give_up = self._threads.give_up
+        self._threads = ThreadTasks(on_failure)
+        self.request_stop = self._threads.request_stop
         self._now = float("-inf")
         self._snapshot: _Snapshot | None = None
         #: The log must be kept from this index on, for the snapshot that exists or is being made.
         self.pinned_index: int | None = None
         #: A snapshot is being made, or the file of the last one is being deleted.
         self._busy = False
-        self._make_from = float("-inf")
+        self._paused_until = float("-inf")
         #: When the snapshot was made or last asked for, and whether a follower ever asked.
-        self._used = 0.0
-        self._wanted = False
+        self._used_at = 0.0
+        self._was_requested = False
         #: Node -> when it last asked or was sent an offer.
-        self._contacted: dict[str, float] = {}
+        self._contacted_at: dict[str, float] = {}
         #: Node -> when it last asked.
-        self._asked: dict[str, float] = {}
+        self._requested_at: dict[str, float] = {}
         #: (node, offset) of chunks that are being read.
         self._reading: set[tuple[str, int]] = set()
         #: Bytes sent of all snapshots, repeated chunks included.
@@ -103,9 +103,9 @@ class Sender:
 
     def serves(self, node: str) -> bool:
         """Whether a snapshot is being made, or `node` has asked for a part lately."""
-        return self._busy or self._now - self._asked.get(node, float("-inf")) < LOAD_SECONDS
+        return self._busy or self._now - self._requested_at.get(node, float("-inf")) < LOAD_SECONDS
 
-    def tick(self, now: float, lacking: Collection[str], log_first: int) -> None:
+    def tick(self, now: float, followers: Collection[str], log_first: int) -> None:
         """`lacking` are the connected followers that need a snapshot; `log_first` is the first index of the log.
 
         A snapshot below `log_first` is useless, because the log does not continue it. That happens when this node was a
@@ -114,43 +114,43 @@ class Sender:
         if self._busy:
             return
         if self._snapshot is None:
-            if lacking and now >= self._make_from:
-                self._begin_making()
+            if followers and now >= self._paused_until:
+                self._start_creating()
         elif self._snapshot.head.index < log_first:
-            self._forget()
+            self._discard()
         elif not has_room(self._environment, self._reserve_bytes):  # the log after the snapshot grows
             self._pause("the disk is almost full")
-            self._forget()
-        elif now - self._used > self._kept_seconds():
-            if not self._wanted:
-                self._make_from = now + PAUSE_SECONDS
-            self._forget()
+            self._discard()
+        elif now - self._used_at > self._retention_seconds():
+            if not self._was_requested:
+                self._paused_until = now + PAUSE_SECONDS
+            self._discard()
         else:
-            silent = [node for node in lacking if now - self._contacted.get(node, float("-inf")) >= OFFER_SECONDS]
+            silent = [node for node in followers if now - self._contacted_at.get(node, float("-inf")) >= OFFER_SECONDS]
             self._offer(self._snapshot, silent)
 
-    def on_ask(self, node: str, message: PeerMessage) -> None:
+    def on_request(self, node: str, message: PeerMessage) -> None:
         current, offset = self._snapshot, message["offset"]
         if current is None or message["id"] != current.id:
             return
-        self._used = self._contacted[node] = self._asked[node] = self._now
-        self._wanted = True
-        place = (node, offset)
-        if not 0 <= offset < current.bytes or place in self._reading:
+        self._used_at = self._contacted_at[node] = self._requested_at[node] = self._now
+        self._was_requested = True
+        chunk = (node, offset)
+        if not 0 <= offset < current.bytes or chunk in self._reading:
             return
         if self._queued_bytes(node) <= WINDOW * self._chunk_bytes:
-            self._reading.add(place)
-            self._threads.begin(self._answer(current, *place))
+            self._reading.add(chunk)
+            self._threads.start(self._send_chunk(current, *chunk))
 
     def disconnected(self, node: str) -> None:
-        self._contacted.pop(node, None)
+        self._contacted_at.pop(node, None)
 
     async def backup(self, path: Path) -> SnapshotHead:
         """Write a snapshot to `path`. Raises OSError, StorageError, or SnapshotError when this node replaces its data
         or stops meanwhile."""
         try:
             # If the caller is cancelled, the thread still runs, and `interrupt` must wait for it.
-            return await asyncio.shield(self._threads.join(asyncio.to_thread(self._write, path)))
+            return await asyncio.shield(self._threads.track(asyncio.to_thread(self._write, path)))
         except Interrupted:
             raise SnapshotError(f"{path} was not written: the node stops, or installs a snapshot") from None
 
@@ -158,10 +158,10 @@ class Sender:
         """Stop and wait for all threads that read the environment."""
         await self._threads.interrupt()
         if self._snapshot is not None:
-            self._forget()
+            self._discard()
             await self._threads.interrupt()
 
-    def _begin_making(self) -> None:
+    def _start_creating(self) -> None:
         environment = self._environment
         if not has_room(environment, self._reserve_bytes):
             self._pause(f"the disk of {environment.folder} is too full")
@@ -169,9 +169,9 @@ class Sender:
         self._busy = True
         self.pinned_index = environment.applied()
         fits = environment.free_bytes() >= environment.tables_bytes() + self._reserve_bytes
-        self._threads.begin(self._make(self._in_file if fits else self._live))
+        self._threads.start(self._create(self._create_file if fits else self._create_live))
 
-    async def _make(self, make: Callable[[], _Snapshot]) -> None:
+    async def _create(self, make: Callable[[], _Snapshot]) -> None:
         try:
             self._snapshot = await asyncio.get_running_loop().run_in_executor(None, make)
         except OSError as exc:
@@ -180,40 +180,40 @@ class Sender:
             pass
         finally:
             self._busy = False
-            self._used, self._wanted = self._now, False
+            self._used_at, self._was_requested = self._now, False
             self.pinned_index = None if self._snapshot is None else self._snapshot.head.index
 
-    def _in_file(self) -> _Snapshot:
+    def _create_file(self) -> _Snapshot:
         self._file.parent.mkdir(mode=0o700, exist_ok=True)
         head = self._write(self._file)
         return _Snapshot(self._read, self._file.unlink, head, head.id, self._file.stat().st_size)
 
-    def _live(self) -> _Snapshot:
-        made = LiveSnapshot(self._environment, self._cluster_id, between=self._threads.check)
-        return _Snapshot(made.read, made.close, made.head, made.head.id, made.bytes)
+    def _create_live(self) -> _Snapshot:
+        live = LiveSnapshot(self._environment, self._cluster_id, on_chunk=self._threads.check)
+        return _Snapshot(live.read, live.close, live.head, live.head.id, live.bytes)
 
     def _write(self, path: Path) -> SnapshotHead:
-        def between() -> None:
+        def on_chunk() -> None:
             self._threads.check()
             check_room(self._environment, self._reserve_bytes)
 
-        return snapshot.write(self._environment, path, self._cluster_id, between=between)
+        return snapshot.write(self._environment, path, self._cluster_id, on_chunk=on_chunk)
 
     def _read(self, offset: int, count: int) -> bytes:
         with self._file.open("rb") as file:
             file.seek(offset)
             return file.read(count)
 
-    def _kept_seconds(self) -> float:
-        return KEPT_SECONDS if self._environment.free_bytes() >= 4 * self._reserve_bytes else KEPT_SECONDS_MIN
+    def _retention_seconds(self) -> float:
+        return RETENTION_SECONDS if self._environment.free_bytes() >= 4 * self._reserve_bytes else RETENTION_SECONDS_MIN
 
     def _offer(self, current: _Snapshot, nodes: list[str]) -> None:
         if nodes:
-            self._contacted |= dict.fromkeys(nodes, self._now)
+            self._contacted_at |= dict.fromkeys(nodes, self._now)
             message = {"type": "snapshot_offer", "term": self._term(), "id": current.id, "bytes": current.bytes}
             self._send(nodes, message | {"index": current.head.index, "snapshot_term": current.head.term})
 
-    async def _answer(self, current: _Snapshot, node: str, offset: int) -> None:
+    async def _send_chunk(self, current: _Snapshot, node: str, offset: int) -> None:
         try:
             data = await asyncio.get_running_loop().run_in_executor(None, current.read, offset, self._chunk_bytes)
         except OSError as exc:
@@ -227,16 +227,16 @@ class Sender:
                 self.sent_bytes += len(data)
 
     def _pause(self, reason: str) -> None:
-        self._make_from = self._now + PAUSE_SECONDS
+        self._paused_until = self._now + PAUSE_SECONDS
         _log.warning("no snapshot made", reason=reason)
 
-    def _forget(self) -> None:
+    def _discard(self) -> None:
         assert self._snapshot is not None
         close = self._snapshot.close
         self._snapshot = self.pinned_index = None
-        self._contacted.clear()
+        self._contacted_at.clear()
         self._busy = True
-        self._threads.begin(self._delete(close))
+        self._threads.start(self._delete(close))
 
     async def _delete(self, close: Callable[[], None]) -> None:
         try:

@@ -10,8 +10,8 @@ from raftq.replication.network.peers import Peers
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.snapshots.snapshot_receiver import Receiver
-from raftq.replication.snapshots.snapshot_sender import Sender
+from raftq.replication.snapshots.snapshot_receiver import SnapshotReceiver
+from raftq.replication.snapshots.snapshot_sender import SnapshotSender
 from raftq.storage.environment import Environment
 from raftq.storage.snapshot import SnapshotHead
 
@@ -30,7 +30,7 @@ class Snapshots:
     ) -> None:
         """`on_ready` is called when a snapshot can be installed, `on_failure` with an error that must end the node."""
         self._environment, self._raft, self._reachable = environment, raft, reachable
-        self._sender = Sender(
+        self._sender = SnapshotSender(
             environment,
             config.cluster_id,
             peers.send,
@@ -40,12 +40,12 @@ class Snapshots:
             reserve_bytes=config.disk_reserve_bytes,
             chunk_bytes=config.chunk_bytes,
         )
-        self._receiver = Receiver(
+        self._receiver = SnapshotReceiver(
             environment,
             config.cluster_id,
             peers.send,
             term=lambda: raft.term,
-            is_needless=self._is_needless,
+            is_obsolete=self._is_obsolete,
             on_ready=on_ready,
             on_failure=on_failure,
             reserve_bytes=config.disk_reserve_bytes,
@@ -63,17 +63,17 @@ class Snapshots:
     @property
     def active(self) -> bool:
         """A node needs a snapshot, or one is sent or received."""
-        return self._sender.active or self._receiver.progress() is not None or bool(self._raft.lacking())
+        return self._sender.active or self._receiver.progress() is not None or bool(self._raft.snapshot_candidates())
 
     def is_loaded_by(self, node: str) -> bool:
         """Leader: whether `node` waits for a snapshot, gets it, or may still be loading it."""
-        return node in self._raft.lacking() and self._sender.serves(node)
+        return node in self._raft.snapshot_candidates() and self._sender.serves(node)
 
-    def take(self, node: str, message: PeerMessage) -> None:
+    def on_message(self, node: str, message: PeerMessage) -> None:
         """Take in a message about snapshots."""
         kind = message["type"]
         if kind == "snapshot_ask":
-            self._sender.on_ask(node, message)
+            self._sender.on_request(node, message)
         elif kind == "snapshot_chunk":
             self._receiver.on_chunk(node, message)
         elif node == self._raft.leader and message["term"] == self._raft.term:
@@ -86,15 +86,15 @@ class Snapshots:
     def tick(self, now: float) -> None:
         """Leader: make and offer a snapshot to followers that need it, and keep the log after it. Follower: pull."""
         raft = self._raft
-        lacking = [node for node in raft.lacking() if self._reachable(node)]
-        self._sender.tick(now, lacking, raft.journal.first_index)
+        followers = [node for node in raft.snapshot_candidates() if self._reachable(node)]
+        self._sender.tick(now, followers, raft.journal.first_index)
         raft.pinned = [] if self._sender.pinned_index is None else [self._sender.pinned_index]
         self._receiver.tick(now)
 
-    def give_up(self) -> None:
+    def request_stop(self) -> None:
         """Let all threads end soon: the process ends only after them."""
-        self._sender.give_up()
-        self._receiver.give_up()
+        self._sender.request_stop()
+        self._receiver.request_stop()
 
     async def stop_sending(self) -> None:
         """Wait until no thread reads the environment."""
@@ -106,11 +106,13 @@ class Snapshots:
 
     async def install(self, head: SnapshotHead, folder: Path) -> None:
         """Replace tables and log, which must be closed. Identity, term and vote of this node stay."""
-        place = (head.index, head.term)
-        await asyncio.get_running_loop().run_in_executor(None, self._environment.install, folder, head.values(), place)
+        boundary = (head.index, head.term)
+        await asyncio.get_running_loop().run_in_executor(
+            None, self._environment.install, folder, head.values(), boundary
+        )
         self._receiver.done()
         self.installed += 1
 
-    def _is_needless(self, index: int, term: int) -> bool:
+    def _is_obsolete(self, index: int, term: int) -> bool:
         """Whether this node already has everything in a snapshot at (index, term)."""
         return index <= self._raft.commit_index or self._raft.journal.term_at(index) == term

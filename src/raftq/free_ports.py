@@ -21,28 +21,28 @@ _reserved: deque[ExitStack] = deque(maxlen=60)
 
 
 def free_port() -> int:
-    return free_first(1, 0)
+    return free_port_range(1, 0)
 
 
-def free_first(size: int, peer_ports: int) -> int:
+def free_port_range(size: int, peer_offset: int) -> int:
     """Return the first of `size` free API ports in a row. The ports that are `peer_ports` higher are free, too. Raises
     OSError if there are none."""
-    why = None
+    last_error = None
     for _ in range(_TRIES):
         first = _random.choice(_RANGE)
         with ExitStack() as reserved:
             try:
-                for port in {port + up for port in range(first, first + size) for up in (0, peer_ports)}:
+                for port in {port + offset for port in range(first, first + size) for offset in (0, peer_offset)}:
                     with socket.socket(type=socket.SOCK_DGRAM) as reservation, socket.socket() as probe:
                         reservation.bind((_HOST, port))
                         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                         probe.bind((_HOST, port))
                         reserved.callback(os.close, reservation.detach())
             except OSError as error:
-                why = error
+                last_error = error
                 continue
             if len(_reserved) == _reserved.maxlen:
                 _reserved[0].close()
             _reserved.append(reserved.pop_all())
             return first
-    raise OSError(f"found no {size} free ports in a row on {_HOST} in {_TRIES:,} attempts") from why
+    raise OSError(f"found no {size} free ports in a row on {_HOST} in {_TRIES:,} attempts") from last_error

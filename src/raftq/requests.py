@@ -57,7 +57,7 @@ Receipts = Annotated[
 ]
 
 
-class BackoffGiven(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
+class BackoffFields(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
     """The delay after a nack that gives none: `initial_seconds` after the first failure, then `factor` times as long
     after each further failure, up to `max_seconds`."""
 
@@ -82,7 +82,9 @@ class MessageFields(msgspec.Struct, kw_only=True):
     expires_seconds: ExpirySeconds | None = None
 
 
-class ScheduleOf(msgspec.Struct, Generic[M], frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
+class GenericSchedule(
+    msgspec.Struct, Generic[M], frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True
+):
     """A schedule whose message has the type M."""
 
     message: M
@@ -104,7 +106,7 @@ class ScheduleOf(msgspec.Struct, Generic[M], frozen=True, kw_only=True, omit_def
 # Requests and operations of streams.
 
 
-class ReceiptsGiven(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+class ReceiptsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """The messages to settle, by the receipts of their leases."""
 
     receipts: Receipts
@@ -112,23 +114,23 @@ class ReceiptsGiven(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     request_seconds: Period | None = None
 
 
-class NackGiven(ReceiptsGiven):
+class NackRequest(ReceiptsRequest):
     delay_seconds: Delay | None = None
     #: Why the work failed. The message shows it until it fails again. Its length is in bytes.
     reason: Reason | None = None
 
 
-class ReleaseGiven(ReceiptsGiven):
+class ReleaseRequest(ReceiptsRequest):
     #: Time until the messages are ready again.
     delay_seconds: Delay | None = None
 
 
-class RejectGiven(ReceiptsGiven):
+class RejectRequest(ReceiptsRequest):
     #: Shown with the dead letter. Its length is in bytes.
     reason: Reason | None = None
 
 
-class ExtendGiven(ReceiptsGiven):
+class ExtendRequest(ReceiptsRequest):
     lease_seconds: LeaseSeconds | None = None
 
 

@@ -33,9 +33,9 @@ _SWITCHES: Final = {
 _PART: Final = r"(\d[\d_]*(?:\.\d+)?) *([A-Za-z]+) *"
 _PARTS: Final = re.compile(f"(?:{_PART})+")
 #: The unit of `16M`. It counts in 1024s, as for Docker, systemd and GNU programs.
-_LETTER: Final = re.compile(r"(?<![A-Za-z])[KMGT](?![A-Za-z])", re.IGNORECASE)
+_SINGLE_LETTER_UNIT: Final = re.compile(r"(?<![A-Za-z])[KMGT](?![A-Za-z])", re.IGNORECASE)
 #: The end of `1h30` and `5m30`.
-_REST: Final = re.compile(r"(?<=\d)([hm]) ?([0-5]\d)$", re.IGNORECASE)
+_UNITLESS_TAIL: Final = re.compile(r"(?<=\d)([hm]) ?([0-5]\d)$", re.IGNORECASE)
 #: Some countries write a point or a comma between thousands, others before decimals.
 _THOUSANDS: Final = re.compile(r"(?<![\d.,_])([1-9]\d{0,2})[.,](\d{3})(?![\d.,_e])", re.IGNORECASE)
 _SEPARATED: Final = re.compile(r"[1-9]\d{0,2}([ .,'’]\d{3})+(?!\d).*|\d+,\d+.*")  # noqa: RUF001
@@ -54,20 +54,20 @@ def seconds(value: str | float, unit: str = "s") -> float:
     text = _text(value, has_decimals=True)
     if clock := _CLOCK.fullmatch(text):
         raise Ambiguous(f"{value!r} is ambiguous: write {clock[1]}h{clock[2]}m or {clock[1]}m{clock[2]}s")
-    text = _REST.sub(lambda rest: f"{rest[0]}{'m' if rest[1] in 'hH' else 's'}", text)
+    text = _UNITLESS_TAIL.sub(lambda rest: f"{rest[0]}{'m' if rest[1] in 'hH' else 's'}", text)
     found = _amount(text, unit, _MILLISECONDS)
     if found is None:
         plain = {"s": "seconds", "ms": "milliseconds"}.get(unit, unit)
-        raise _refusal(value, "a duration", f"30s, 5m, 12h or 7d, or a number of {plain}")
+        raise _invalid_value(value, "a duration", f"30s, 5m, 12h or 7d, or a number of {plain}")
     return float(found / 1000)
 
 
 def size(value: str | float) -> int:
     """Return the bytes in `16MB` (16,000,000), `16MiB` or `16M` (16,777,216), or `1024`. Raises ValueError."""
     text = _text(value, has_decimals=str(value).strip()[-1:].isalpha())
-    found = _amount(_LETTER.sub(r"\g<0>i", text), "b", _BYTES)
+    found = _amount(_SINGLE_LETTER_UNIT.sub(r"\g<0>i", text), "b", _BYTES)
     if found is None or found % 1:
-        raise _refusal(value, "a size", "16MB, 16MiB or a whole number of bytes")
+        raise _invalid_value(value, "a size", "16MB, 16MiB or a whole number of bytes")
     return int(found)
 
 
@@ -75,15 +75,15 @@ def number(value: str | float) -> float:
     """Return the number in `2`, `1.5` or `1e3`. Raises ValueError, also if it is negative."""
     found = _amount(_text(value), "", {"": 1})
     if found is None:
-        raise _refusal(value, "a number", "one such as 2 or 1.5")
+        raise _invalid_value(value, "a number", "one such as 2 or 1.5")
     return float(found)
 
 
-def whole(value: str | float) -> int:
+def integer(value: str | float) -> int:
     """Return the whole number in `1000` or `1e3`. Raises ValueError, also if it is negative."""
     found = _amount(_text(value), "", {"": 1})
     if found is None or found % 1:
-        raise _refusal(value, "a whole number", "digits only, as 1000")
+        raise _invalid_value(value, "a whole number", "digits only, as 1000")
     return int(found)
 
 
@@ -104,7 +104,7 @@ def switch(value: str | bool | int) -> bool:
     return found
 
 
-def bare(value: str) -> str:
+def strip_quotes(value: str) -> str:
     """Return the value of a variable without the quotes, blanks and line ends that an .env file may leave around it."""
     return value.strip("'\" \t\r\n\ufeff")
 
@@ -118,7 +118,7 @@ def _text(value: str | float, *, has_decimals: bool = False) -> str:
     return " ".join(str(value).split())
 
 
-def _refusal(value: str | float, what: str, forms: str) -> ValueError:
+def _invalid_value(value: str | float, what: str, forms: str) -> ValueError:
     if _SEPARATED.fullmatch(str(value).strip()):
         forms = "a point before decimals and nothing between thousands, as 1.5 or 1000"
     return ValueError(f"{value!r} is not {what}: write {forms}")

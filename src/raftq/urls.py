@@ -30,16 +30,16 @@ def node_url(text: str, *, secure: bool = False, exact: bool = False) -> str:
     secure: a URL without a scheme means https, not http. Use it if there is a token or a CA.
     exact: refuse a URL without a scheme or with a path. Use it for URLs that are passed on to others.
     """
-    url = _bare(text)
+    url = _strip_quotes(text)
     if "://" not in url and not exact and not _INCOMPLETE.match(url):
         url = f"{'https' if secure else 'http'}://{url}"
     try:
         parts = urlsplit(url)
-        is_good = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
-        is_good = is_good and not (exact and (parts.path.strip("/") or parts.query))
+        is_valid = parts.scheme in ("http", "https") and parts.hostname and parts.port != 0
+        is_valid = is_valid and not (exact and (parts.path.strip("/") or parts.query))
     except ValueError:  # the port is not a number, or an IPv6 address lacks its brackets
-        is_good = False
-    if not is_good or _INVALID.search(parts.netloc):
+        is_valid = False
+    if not is_valid or _INVALID.search(parts.netloc):
         raise ValueError(f"{text!r} is not the URL of a node: write it like {DEFAULT_URL}")
     path = "" if _INVALID.search(parts.path) else _API.split(parts.path, maxsplit=1)[0].rstrip("/")
     return f"{parts.scheme}://{parts.netloc.removesuffix(':')}{path}"
@@ -50,19 +50,19 @@ def without_path(url: str) -> str:
     return "/".join(url.split("/")[:3])
 
 
-def node_urls(given: str | Iterable[str], *, secure: bool = False, exact: bool = False) -> list[str]:
+def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool = False) -> list[str]:
     """Return `node_url` of each URL. A text may contain several, separated by commas. Raises ValueError, also if there
     is none."""
-    texts = given if isinstance(given, Iterable) and not isinstance(given, str) else [given]
-    parts = [part for text in texts for part in _bare(text).split(",") if _bare(part)]
+    texts = value if isinstance(value, Iterable) and not isinstance(value, str) else [value]
+    parts = [part for text in texts for part in _strip_quotes(text).split(",") if _strip_quotes(part)]
     urls = [node_url(part, secure=secure, exact=exact) for part in parts]
     if not urls:
         raise ValueError(f"the URL is missing: name at least one node, like {DEFAULT_URL}")
     return urls
 
 
-def _bare(text: str) -> str:
+def _strip_quotes(text: str) -> str:
     """Raises ValueError for anything but text."""
     if not isinstance(text, str):
         raise ValueError(f"a URL must be a string like {DEFAULT_URL!r}, not {text!r}")
-    return units.bare(text)
+    return units.strip_quotes(text)

@@ -10,10 +10,10 @@ import aiohttp
 import msgspec
 import pytest
 
-from raftq.api.ports import Limits
-from tests.api import conformance
-from tests.api.raw import Raw
-from tests.api.replica import LocalNode, LocalReplica
+from raftq.api.interfaces import Limits
+from tests.api import openapi_conformance
+from tests.api.fake_node import LocalNode, LocalReplica
+from tests.api.raw_http_client import Raw
 
 
 class Reply(NamedTuple):
@@ -49,7 +49,7 @@ class Client:
         options.setdefault("skip_auto_headers", ["Content-Type"])
         async with self.session.request(method, self.node.url + path, allow_redirects=False, **options) as response:
             reply = Reply(response.status, response.headers, await response.read())
-        conformance.check(method, path, reply.status, reply.headers.get("Content-Type", ""), reply.data)
+        openapi_conformance.check(method, path, reply.status, reply.headers.get("Content-Type", ""), reply.data)
         return reply
 
     async def enqueue(self, *bodies: Any, queue: str = "jobs") -> list[str]:

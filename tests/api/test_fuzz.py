@@ -16,11 +16,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftq.api.ports import Limits
+from raftq.api.interfaces import Limits
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
-from tests.api import conformance
-from tests.api.replica import LocalNode
+from tests.api import openapi_conformance
+from tests.api.fake_node import LocalNode
 
 LIMITS = Limits(
     wait_seconds=0.02,
@@ -190,9 +190,9 @@ def test_any_request_is_answered(fuzzed: tuple[asyncio.Runner, Fuzzed], data: by
     assert status != 500, answer
     if found := _AS_ANSWERED.search(head):
         method, target, _ = data.split(b" ", 2)
-        conformance.check(method.decode(), target.decode("latin-1"), status, found[1].decode(), body)
+        openapi_conformance.check(method.decode(), target.decode("latin-1"), status, found[1].decode(), body)
     if b"application/problem+json" in head and not data.startswith(b"HEAD"):
         problem = msgspec.json.decode(body)
         assert problem["status"] == status
         assert problem["applied"] in ("no", "unknown")
-    assert nodes.leader.api.shared.counts.in_flight == nodes.follower.api.shared.counts.in_flight == 0
+    assert nodes.leader.api.shared.counters.in_flight == nodes.follower.api.shared.counters.in_flight == 0

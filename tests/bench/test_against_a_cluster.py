@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from raftq.bench import cluster, failover, measure, talks, traffic
-from raftq.bench.connection import Failed
+from raftq.bench import cluster, failover, load_generator, request_scripts, system_stats
+from raftq.bench.connection import BenchmarkError
 
 pytestmark = pytest.mark.cluster
 
@@ -25,19 +25,19 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[cluster.Cluster]
 
 
 def test_enqueues_are_in_the_queue(nodes: cluster.Cluster) -> None:
-    seen = nodes.offer(talks.enqueue("enqueued", 7), connections=3, seconds=1).load.checked()
+    seen = nodes.run_load(request_scripts.enqueue("enqueued", 7), connections=3, seconds=1).load.require_success()
     assert nodes.stats("enqueued")["ready"] == seen.messages > 0
 
 
 def test_streamed_enqueues_are_in_the_queue(nodes: cluster.Cluster) -> None:
-    seen = nodes.offer(talks.stream("streamed", 20), connections=1, seconds=1).load.checked()
+    seen = nodes.run_load(request_scripts.stream("streamed", 20), connections=1, seconds=1).load.require_success()
     assert nodes.stats("streamed")["ready"] == seen.messages > 0
-    with pytest.raises(Failed, match="a name has 1 to 128"):
-        nodes.offer(talks.stream("no/name", 1), connections=1, seconds=1)
+    with pytest.raises(BenchmarkError, match="a name has 1 to 128"):
+        nodes.run_load(request_scripts.stream("no/name", 1), connections=1, seconds=1)
 
 
 def test_cycles_ack_what_they_enqueue(nodes: cluster.Cluster) -> None:
-    seen = nodes.offer(talks.cycle("cycled", 7), connections=3, seconds=1).load.checked()
+    seen = nodes.run_load(request_scripts.cycle("cycled", 7), connections=3, seconds=1).load.require_success()
     assert len(seen.steps[0]) == 3
     stats = nodes.stats("cycled")
     assert stats["totals"]["acked"] == seen.messages > 0
@@ -47,15 +47,15 @@ def test_cycles_ack_what_they_enqueue(nodes: cluster.Cluster) -> None:
 
 def test_a_load_on_a_follower_gives_no_figures(nodes: cluster.Cluster) -> None:
     url = nodes.followers()[0].api_url
-    with pytest.raises(Failed, match="'307'"):
-        traffic.offer(url, talks.cycle("jobs", 7), connections=3, seconds=1).checked()
+    with pytest.raises(BenchmarkError, match="'307'"):
+        load_generator.run_load(url, request_scripts.cycle("jobs", 7), connections=3, seconds=1).require_success()
 
 
 def test_usage_grows_with_work(nodes: cluster.Cluster) -> None:
-    used = nodes.offer(talks.enqueue("used"), connections=1, seconds=1)
+    used = nodes.run_load(request_scripts.enqueue("used"), connections=1, seconds=1)
     assert used.fsyncs * used.load.messages >= 2
     assert min(used.commit_ms, used.cpu_us, used.anonymous_bytes) > 0
-    assert nodes.memory().pss > measure.MIB
+    assert nodes.memory().pss > system_stats.MIB
     assert nodes.allocated_bytes() > 0
 
 
@@ -63,5 +63,5 @@ def test_a_failover_loses_nothing_acknowledged(nodes: cluster.Cluster) -> None:
     client = failover.Client()
     client.enqueue(nodes.leader().api_url)
     before = nodes.stats("failover")["ready"]
-    assert failover.one(nodes, client) > 0
+    assert failover.measure_failover(nodes, client) > 0
     assert nodes.stats("failover")["ready"] >= before + 2

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from raftq.bench import outbox, postgres
+from raftq.bench import outbox, temporary_postgres
 
 
 @pytest.mark.cluster
 @pytest.mark.bench
-@pytest.mark.skipif(postgres.missing() is not None, reason="PostgreSQL is not installed")
+@pytest.mark.skipif(temporary_postgres.why_unavailable() is not None, reason="PostgreSQL is not installed")
 def test_each_variant_commits(tmp_path: Path) -> None:
     table, _ = outbox.run(tmp_path, rounds=1, seconds=0.1, messages=2).parts
     assert [name for name, *_ in table.rows] == [*outbox.VARIANTS] * len(outbox.DELAYS_MS)

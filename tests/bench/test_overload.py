@@ -7,17 +7,17 @@ from pathlib import Path
 import pytest
 
 from raftq.bench import overload
-from raftq.bench.cluster import Measured
-from raftq.bench.load import Load
-from raftq.bench.overload import Kind, Step
+from raftq.bench.cluster import Measurement
+from raftq.bench.load_result import LoadResult
+from raftq.bench.overload import RequestKind, Step
 
 
 @pytest.mark.cluster
 @pytest.mark.bench
 def test_a_small_overload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overload, "TIMES", (0.1, 1.0, 2.0))
+    monkeypatch.setattr(overload, "LOAD_FACTORS", (0.1, 1.0, 2.0))
     outcome = overload.run(tmp_path, seconds=1, connections=300)
-    singles, _, batches = (outcome.parts[0], outcome.parts[1], *outcome.more["others"])
+    singles, _, batches = (outcome.parts[0], outcome.parts[1], *outcome.extra["others"])
     assert [table.head[0] for table in (singles, batches)] == ["single POSTs", "batches of 100"]
     for table in (singles, batches):
         assert table.rows[0][2] > 0
@@ -25,14 +25,14 @@ def test_a_small_overload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
         for row in table.rows[1:]:
             assert row[2] > 0  # accepted
             assert int(row[-1]) > 0  # memory
-    lost, unasked = outcome.bars[-3:-1]
+    lost, unasked = outcome.thresholds[-3:-1]
     assert (lost.value, unasked.value) == (0, 0)
-    assert len(outcome.bars) == 12
+    assert len(outcome.thresholds) == 12
     assert "| 2 times that |" in outcome.body
 
 
 def test_lost_messages_and_high_latency_miss_their_bars() -> None:
-    bars = {bar.what: bar.passed for bar in overload.bars([kind(), kind(p99_ms=41, lost=1)])}
+    bars = {bar.what: bar.passed for bar in overload.build_thresholds([kind(), kind(p99_ms=41, lost=1)])}
     assert bars == {
         "kind at 2 times the capacity: p99 of the accepted, since sent": True,
         "kind at 2 times the capacity: p99 of the accepted, since due": False,
@@ -45,13 +45,15 @@ def test_lost_messages_and_high_latency_miss_their_bars() -> None:
     }
 
 
-def kind(*, p99_ms: float = 40, lost: int = 0) -> Kind:
+def kind(*, p99_ms: float = 40, lost: int = 0) -> RequestKind:
     """Figures with an unloaded latency of 4 ms."""
 
-    def measured(rate: int, ms: float) -> Measured:
+    def measured(rate: int, ms: float) -> Measurement:
         """Each request was sent 4 ms before its answer."""
         done = [(0.5, 0.5 + (ms - 4) / 1e3, 0.5 + ms / 1e3, 1)] * rate
-        return Measured(Load(ended=1, done=done), 100, 0.1, 1, 0, 1000)
+        return Measurement(LoadResult(ended=1, done=done), 100, 0.1, 1, 0, 1000)
 
-    steps = [Step(times, 100 * times, measured(80, 4 if times < 1 else p99_ms), lost) for times in overload.TIMES]
-    return Kind("kind", measured(100, 4), steps)
+    steps = [
+        Step(times, 100 * times, measured(80, 4 if times < 1 else p99_ms), lost) for times in overload.LOAD_FACTORS
+    ]
+    return RequestKind("kind", measured(100, 4), steps)

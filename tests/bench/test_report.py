@@ -7,29 +7,29 @@ import json
 import re
 from pathlib import Path
 
-from raftq.bench import failover, measure, scenarios
-from raftq.bench.report import Outcome, Report, save, with_section
+from raftq.bench import failover, system_stats, throughput
+from raftq.bench.report import BenchmarkResult, Report, save, with_section
 
-MACHINE = measure.Machine(
+MACHINE = system_stats.Machine(
     cores=2,
     busy_cores=0.01,
     processor="a processor",
     memory_bytes=8 << 30,
     system="Linux 6.1",
     file_system="ext4",
-    sync=measure.Sync(0.05, 0.1, 18_000.0),
+    sync=system_stats.SyncLatency(0.05, 0.1, 18_000.0),
     python="3.12.1",
     versions={"raftq": "0.1.0"},
     commit="abc1234",
 )
 
 
-def figure(name: str, rate: float, **more: float) -> scenarios.Figure:
+def figure(name: str, rate: float, **more: float) -> throughput.ScenarioResult:
     costs = {"cpu_us_per_message": 60.0, "fsyncs_per_message": 0.2, "commit_ms": 0.3, "load_cores": 0.3}
-    return scenarios.Figure(name=name, rate=rate, **{"p50_ms": 0.5, "p99_ms": 1.0} | costs | more)  # type: ignore[arg-type]
+    return throughput.ScenarioResult(name=name, rate=rate, **{"p50_ms": 0.5, "p99_ms": 1.0} | costs | more)  # type: ignore[arg-type]
 
 
-def outcome() -> Outcome:
+def outcome() -> BenchmarkResult:
     figures = [
         figure("single POSTs c=1", 1_500.0, p50_ms=0.62),
         figure("single POSTs c=32", 12_000.0, echo_rate=24_000.0),
@@ -38,9 +38,9 @@ def outcome() -> Outcome:
         figure("batches of 100 c=1", 50_000.0),
         figure("batches of 100 c=32", 410_000.0),
     ]
-    idle, waiting = (measure.Memory(rss, rss - (10 << 20), 5 << 20) for rss in (160 << 20, 250 << 20))
-    empty = scenarios.Footprint(idle, 1 << 20)
-    return scenarios.outcome(figures, empty, scenarios.Footprint(waiting, (1 << 20) + 100_000_000))
+    idle, waiting = (system_stats.Memory(rss, rss - (10 << 20), 5 << 20) for rss in (160 << 20, 250 << 20))
+    empty = throughput.Footprint(idle, 1 << 20)
+    return throughput.build_result(figures, empty, throughput.Footprint(waiting, (1 << 20) + 100_000_000))
 
 
 def report(name: str = "load") -> Report:
@@ -48,20 +48,20 @@ def report(name: str = "load") -> Report:
 
 
 def test_each_bar_of_the_load_is_judged() -> None:
-    verdicts = [bar.passed for bar in outcome().bars]
+    verdicts = [bar.passed for bar in outcome().thresholds]
     # Single requests at c=1 are too slow, and so are the cycles. 410,000 in batches is enough, since the echo reached
     # 24,000 instead of 30,000.
     assert verdicts == [True, False, True, False, True, True, True, True]
 
 
 def test_the_batch_bar_states_the_echo_it_is_scaled_by() -> None:
-    batches = outcome().bars[2]
+    batches = outcome().thresholds[2]
     assert batches.limit == 400_000
     assert "500,000 where the echo does 30,000, here 24,000" in batches.unit
 
 
 def test_disk_is_the_difference_against_empty() -> None:
-    assert outcome().bars[-1].value == 500
+    assert outcome().thresholds[-1].value == 500
 
 
 def test_saved_json_holds_figures_bars_and_command(tmp_path: Path) -> None:
@@ -101,4 +101,4 @@ def test_the_page_has_no_verdicts_on_the_goals(tmp_path: Path) -> None:
 
 
 def test_failover_bars_take_median_and_worst() -> None:
-    assert [bar.passed for bar in failover.outcome([100.0, 200.0, 1600.0]).bars] == [True, False]
+    assert [bar.passed for bar in failover.build_result([100.0, 200.0, 1600.0]).thresholds] == [True, False]

@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from raftq.api.monitoring.history import QUEUE, SUMS, Kept
-from raftq.api.monitoring.series import HOUR_MS, Series, Steps, begun
-from raftq.api.state.kept_file import KeptFile
+from raftq.api.monitoring.stats_history import CLUSTER_RESOLUTION, QUEUE_RESOLUTION, SavedHistory
+from raftq.api.monitoring.time_series import HOUR_MS, Resolution, Series, empty_series
+from raftq.api.state.monitoring_file import MonitoringFile
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from tests.browser.troubles import PastCluster, make_troubles
@@ -73,26 +73,26 @@ def _counts(stats: dict[str, Any]) -> Counts:
 
 def _remember(data: Path, found: dict[str, list[Counts]]) -> None:
     """Write the history of a node that is down."""
-    file = KeptFile(data / "history.msgpack", Kept)
+    file = MonitoringFile(data / "history.msgpack", SavedHistory)
     kept = file.read()
     assert kept is not None
     now_ms = round(time.time() * 1000)
     queues = {
-        key: _series(QUEUE, series.created_index, found[name], now_ms)
+        key: _series(QUEUE_RESOLUTION, series.created_index, found[name], now_ms)
         for key, series in kept.queues.items()
         if (name := key.partition("/")[2]) in found
     }
-    runs, sums = [(now_ms - HOUR_MS, now_ms)], _series(SUMS, 0, found[""], now_ms)
+    runs, sums = [(now_ms - HOUR_MS, now_ms)], _series(CLUSTER_RESOLUTION, 0, found[""], now_ms)
     file.write(msgspec.structs.replace(kept, runs=runs, starts={}, sums=sums, queues=kept.queues | queues))
 
 
-def _series(steps: Steps, created_index: int, counts: list[Counts], now_ms: int) -> Series:
+def _series(steps: Resolution, created_index: int, counts: list[Counts], now_ms: int) -> Series:
     """Return a series that spreads the counts over the last hour."""
     rows = HOUR_MS // steps.small_ms
-    series = begun(created_index, counts[0][1])
+    series = empty_series(created_index, counts[0][1])
     for row in range(1, rows):
         at, part = divmod(row * (len(counts) - 1) / rows, 1)
         (states, before), (_, after) = counts[int(at)], counts[int(at) + 1]
         totals = [round(one + (other - one) * part) for one, other in zip(before, after, strict=True)]
-        series = series.grown(steps, now_ms // steps.small_ms - rows + row, states, totals)
+        series = series.with_row(steps, now_ms // steps.small_ms - rows + row, states, totals)
     return series

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from raftq.client.sync import Client
-from raftq.free_ports import free_first
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
@@ -30,7 +30,9 @@ def browser() -> Iterator[Any]:
 
 
 def start(folder: Path, *, secure: bool = False) -> LocalCluster:
-    cluster = LocalCluster(folder, size=3, port=free_first(3, PEER_PORTS), secure=secure, flags=LASTING_LEADER)
+    cluster = LocalCluster(
+        folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), secure=secure, flags=LASTING_LEADER
+    )
     cluster.start_all()
     cluster.wait_ready()
     return cluster

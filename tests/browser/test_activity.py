@@ -10,7 +10,7 @@ import pytest
 
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
-from raftq.node.secure_folder import authority
+from raftq.node.local_credentials import ca_file_path
 from tests.browser.conftest import start
 
 pytestmark = pytest.mark.browser
@@ -80,7 +80,7 @@ def test_only_a_cluster_token_sees_the_activity(page: Any, tmp_path: Any) -> Non
     try:
         url = cluster.url(cluster.wait_ready())
         assert cluster.secure is not None
-        with Client(url, token=cluster.secure.first_token, ca_file=authority(cluster.folder)) as client:
+        with Client(url, token=cluster.secure.first_token, ca_file=ca_file_path(cluster.folder)) as client:
             client.enqueue("jobs", [NewMessage(body=1)])
             client.lease("jobs", lease_seconds=3600)
             reader = client.create_token("reader", [Grant(scope="read", names="*")]).token

@@ -16,7 +16,7 @@ import pytest
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
 from raftq.free_ports import free_port
-from raftq.node.secure_folder import authority
+from raftq.node.local_credentials import ca_file_path
 from tests.browser.conftest import start
 from tests.browser.steps import choose, open_message, open_queue, press, see
 
@@ -494,7 +494,7 @@ def test_the_page_asks_for_a_token_when_its_own_was_revoked(page: Any, tmp_path:
     try:
         url = cluster.url(cluster.wait_ready())
         assert cluster.secure is not None
-        with Client(url, token=cluster.secure.first_token, ca_file=authority(cluster.folder)) as client:
+        with Client(url, token=cluster.secure.first_token, ca_file=ca_file_path(cluster.folder)) as client:
             made = client.create_token("reader", [Grant(scope="read", names="*")])
             page.goto(url)
             page.get_by_label("Token").fill(made.token)
@@ -626,7 +626,7 @@ def test_a_token_shows_only_what_it_may_do(page: Any, tmp_path: Path) -> None:
         url = cluster.url(cluster.wait_ready())
         assert cluster.secure is not None
         first = cluster.secure.first_token
-        with Client(url, token=first, ca_file=authority(cluster.folder)) as client:
+        with Client(url, token=first, ca_file=ca_file_path(cluster.folder)) as client:
             client.enqueue("jobs", [NewMessage(body="secret")])
             reader = client.create_token("reader", [Grant(scope="read", names="*")]).token
 

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
-from raftq.chaos.clusters import clocks
-from raftq.node.waiting import wait_until
+from raftq.chaos.clusters import faketime
+from raftq.node.polling import wait_until
 from tests.browser.steps import see
 from tests.browser.troubles import PastCluster, make_troubles, work
 
@@ -27,7 +27,7 @@ AGO_SECONDS = 20 * 60
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PastCluster]:
-    lacking = clocks.lacking()
+    lacking = faketime.why_unavailable()
     if lacking and os.environ.get("BROWSER_TESTS") != "required":
         pytest.skip(lacking)
     cluster = PastCluster(tmp_path_factory.mktemp("questions") / "cluster", AGO_SECONDS)

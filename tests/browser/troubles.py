@@ -14,14 +14,14 @@ from unittest.mock import patch
 
 import msgspec
 
-from raftq.chaos.clusters import clocks
+from raftq.chaos.clusters import faketime
 from raftq.client.models import Grant, NewMessage
 from raftq.client.sync import Client
-from raftq.free_ports import free_first
-from raftq.node import first_token, probe, secret_file
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
-from raftq.node.probe import Access
-from raftq.node.waiting import wait_until
+from raftq.free_ports import free_port_range
+from raftq.node import first_token, http_probe, secret_file
+from raftq.node.http_probe import Credentials
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
 
 
@@ -29,34 +29,34 @@ class PastCluster(LocalCluster):
     """Three nodes that require tokens, and whose clocks are behind until `go_to`."""
 
     def __init__(self, folder: Path, behind_seconds: float) -> None:
-        self.token, kept = first_token.make()
+        self.token, kept = first_token.generate()
         folder.mkdir()
         secret_file.write(folder / "first.token", kept)
         flags = (*LASTING_LEADER, "--tokens", f"--first-token-file={folder / 'first.token'}")
-        super().__init__(folder, size=3, port=free_first(3, PEER_PORTS), flags=flags)
+        super().__init__(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=flags)
         self._clock = folder / "clock"
-        with patch.dict(os.environ, clocks.environment(self._clock)):
-            clocks.write(self._clock, -behind_seconds)
+        with patch.dict(os.environ, faketime.environment(self._clock)):
+            faketime.write_clock(self._clock, -behind_seconds)
             self.start_all()
         self.wait_ready()
         #: When `work` ended, in cluster time.
         self.worked_until = 0.0
 
     @property
-    def access(self) -> Access:
-        return Access(self.token)
+    def credentials(self) -> Credentials:
+        return Credentials(self.token)
 
     def ask(self, method: str, url: str, body: Any = None, headers: Mapping[str, str] | None = None) -> Any:
         """Send a request to the leader, and return its answer."""
         text = None if body is None else msgspec.json.encode(body).decode()
         leader = self.url(self.wait_ready())
-        answer = probe.ask(method, f"{leader}/v1/{url}", text, access=self.access, headers=headers)
+        answer = http_probe.request(method, f"{leader}/v1/{url}", text, credentials=self.credentials, headers=headers)
         assert answer.status < 300, answer
         return answer.json()
 
     def go_to(self, behind_seconds: float) -> None:
         """Set the clocks, and wait until the cluster's time has followed."""
-        clocks.write(self._clock, -behind_seconds)
+        faketime.write_clock(self._clock, -behind_seconds)
         wait_until(lambda: abs(self.now() + behind_seconds - time.time()) < 10, 60, "the cluster's time")
 
     def now(self) -> float:

@@ -18,17 +18,17 @@ import msgspec
 import pytest
 
 import raftq
-from raftq.chaos import history, matrix
+from raftq.chaos import history, run_matrix
+from raftq.chaos.checkers import check
 from raftq.chaos.clusters import local
-from raftq.chaos.clusters.cluster import Ended, Unable, Ways
+from raftq.chaos.clusters.cluster import DirectedLinks, NodeExit, Unsupported
 from raftq.chaos.clusters.local import LocalCluster
 from raftq.chaos.nemeses import machines, network
-from raftq.chaos.nemeses.nemesis import Context, Restarter
-from raftq.chaos.nemeses.network import between
+from raftq.chaos.nemeses.nemesis import NemesisContext, Restarter
+from raftq.chaos.nemeses.network import links_between
 from raftq.chaos.plan import Plan
 from raftq.chaos.probes import Probes
-from raftq.chaos.promises import check
-from raftq.chaos.run import defects, run
+from raftq.chaos.run import find_defects, run
 
 pytestmark = pytest.mark.cluster
 
@@ -79,57 +79,59 @@ async def test_nothing_is_lost_or_doubled_while_leaders_are_killed(tmp_path: Pat
 
 def test_a_run_of_the_matrix_is_made_once(tmp_path: Path) -> None:
     plan, page = planned("reads", "none", seconds=1.0), tmp_path / "page.md"
-    judgement = matrix.judged(plan, folder := tmp_path / "run")
+    judgement = run_matrix.run_or_load(plan, folder := tmp_path / "run")
     assert judgement.outcome == "valid"
     assert (folder / "report.html").exists()
     (folder / "history.jsonl").unlink()
-    assert matrix.judged(plan, folder) == judgement
+    assert run_matrix.run_or_load(plan, folder) == judgement
 
-    page.write_text(f"before {matrix.BEGIN} old {matrix.END} after")
-    matrix.write(page, matrix.summary([judgement]))
+    page.write_text(f"before {run_matrix.BEGIN} old {run_matrix.END} after")
+    run_matrix.write_table(page, run_matrix.summary_table([judgement]))
     text = page.read_text()
     assert "| local | 1 | " in text
-    assert "| local | reads | none | 7 |" in matrix.row(judgement)
+    assert "| local | reads | none | 7 |" in run_matrix.format_row(judgement)
     assert "old" not in text
 
 
 def test_defects_of_an_older_version_while_it_stops_are_ignored() -> None:
     stop, start = [b"event=stopping", b"2 Traceback"], [b"3 Traceback", b"event=started", b"4 Traceback"]
     log = b"\n".join([b"event=started", b"1 Traceback", *stop, b"event=stopped", *start, *stop, *start, *stop])
-    assert b"".join(line[:1] for line in defects(log)) == b"12342342"
-    assert b"".join(line[:1] for line in defects(log, older=True)) == b"1344"  # of a stop that broke off no end is told
+    assert b"".join(line[:1] for line in find_defects(log)) == b"12342342"
+    assert (
+        b"".join(line[:1] for line in find_defects(log, older=True)) == b"1344"
+    )  # of a stop that broke off no end is told
 
 
 async def test_unsupported_faults_are_refused_before_the_cluster_starts(tmp_path: Path) -> None:
-    with pytest.raises(Unable, match="5 nodes or more"):
+    with pytest.raises(Unsupported, match="5 nodes or more"):
         await run(planned("queue", "ring"), tmp_path, print)
-    with pytest.raises(Unable, match="name the Python of an older installation with --upgrade-from"):
+    with pytest.raises(Unsupported, match="name the Python of an older installation with --upgrade-from"):
         await run(planned("queue", "upgrade"), tmp_path, print)
-    with pytest.raises(Unable, match="nowhere/python runs no node of raftq"):
+    with pytest.raises(Unsupported, match="nowhere/python runs no node of raftq"):
         LocalCluster(tmp_path, 3, older="nowhere/python")
-    with pytest.raises(Unable, match="runs this very version"):
+    with pytest.raises(Unsupported, match="runs this very version"):
         LocalCluster(tmp_path, 3, older=sys.executable)
     assert not (tmp_path / "n1.log").exists()
 
 
-def context_of(cluster: LocalCluster) -> tuple[Context, list[list[str]]]:
+def context_of(cluster: LocalCluster) -> tuple[NemesisContext, list[list[str]]]:
     """Return a context, and the list to which the nodes of each strike are added."""
     told = list[list[str]]()
     restarter = Restarter(cluster, lambda _: None)
     rng, lock = random.Random(7), asyncio.Lock()
-    return Context(
+    return NemesisContext(
         cluster, Probes(cluster), restarter, rng, lambda _, nodes: told.append(nodes), lambda _: None, None, lock
     ), told
 
 
 @asynccontextmanager
-async def struck(cluster: LocalCluster) -> AsyncIterator[tuple[Context, list[list[str]]]]:
+async def struck(cluster: LocalCluster) -> AsyncIterator[tuple[NemesisContext, list[list[str]]]]:
     """Start the cluster, and yield a context."""
     context, told = context_of(cluster)
     try:
-        await cluster.begin()
+        await cluster.set_up()
         for node in cluster.nodes:
-            await context.probes.heard(node)
+            await context.probes.wait_ready(node)
         yield context, told
     finally:
         await context.probes.close()
@@ -139,8 +141,8 @@ async def struck(cluster: LocalCluster) -> AsyncIterator[tuple[Context, list[lis
 async def test_a_rolling_restart_goes_on_past_a_node_that_is_cut_off(tmp_path: Path) -> None:
     """The restart must not wait for a node that is cut off: the cut may end only after the restart."""
     async with struck(cluster := LocalCluster(tmp_path, 3)) as (context, told):
-        await cluster.cut(between(["n1"], ["n2", "n3"]))
-        async with machines.roll.strike(context):
+        await cluster.cut(links_between(["n1"], ["n2", "n3"]))
+        async with machines.rolling_restart.strike(context):
             assert told == [cluster.nodes]
             while await context.probes.leader() not in ("n2", "n3"):
                 await asyncio.sleep(0.1)
@@ -149,11 +151,11 @@ async def test_a_rolling_restart_goes_on_past_a_node_that_is_cut_off(tmp_path: P
 async def test_a_rolling_restart_skips_a_node_that_another_fault_has_reserved(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(machines, "ROLL_SECONDS", 60.0)
+    monkeypatch.setattr(machines, "RESTART_WAIT_SECONDS", 60.0)
     async with struck(cluster := LocalCluster(tmp_path, 3)) as (context, _):
         with ExitStack() as others:
-            context.tell = lambda *_: others.enter_context(context.restarter.reserving("n2"))
-            async with machines.roll.strike(context):
+            context.tell = lambda *_: others.enter_context(context.restarter.reserve("n2"))
+            async with machines.rolling_restart.strike(context):
                 starts = {node: cluster.log(node).read_text().count("event=started") for node in cluster.nodes}
         assert starts == {"n1": 2, "n2": 1, "n3": 2}
 
@@ -163,21 +165,21 @@ async def test_a_node_that_does_not_stop_on_sigterm_is_reported(
 ) -> None:
     """A node that another fault kills meanwhile is not reported."""
     async with struck(cluster := LocalCluster(tmp_path, 1)) as (context, _):
-        blamed: list[Ended] = []
-        context.restarter.on_end = blamed.append
+        blamed: list[NodeExit] = []
+        context.restarter.on_exit = blamed.append
         stopping = asyncio.create_task(cluster.stop("n1"))
         await asyncio.sleep(0)  # it has begun
         await cluster.kill("n1")
         assert await stopping is None
         await cluster.start("n1")
-        await context.probes.heard("n1")
-        async with machines.roll.strike(context):
+        await context.probes.wait_ready("n1")
+        async with machines.rolling_restart.strike(context):
             assert not blamed
-        await context.probes.heard("n1")
-        monkeypatch.setattr(machines, "ROLL_SECONDS", 60.0)
+        await context.probes.wait_ready("n1")
+        monkeypatch.setattr(machines, "RESTART_WAIT_SECONDS", 60.0)
         monkeypatch.setattr(local, "_STOP_SECONDS", 0.0)
         while not blamed:  # on a busy machine the node may not answer yet
-            async with machines.roll.strike(context):
+            async with machines.rolling_restart.strike(context):
                 pass
         assert [(ended.node, ended.code) for ended in blamed] == [("n1", -signal.SIGKILL)]
 
@@ -214,17 +216,17 @@ async def test_an_upgrade_takes_one_node_at_a_time_to_this_version(tmp_path: Pat
         assert started() == {"n1": 1, "n2": 1, "n3": 1}
         async with machines.upgrade.strike(context):
             [first] = told[0]
-            [second, third] = sorted(cluster.older)
+            [second, third] = sorted(cluster.old_version_nodes)
         for node in (first, second):  # each comes back in the version that it had
             await cluster.kill(node)
             await cluster.start(node)
-            await context.probes.heard(node)
+            await context.probes.wait_ready(node)
         assert started() == {first: 1, second: 2, third: 1}
         for _ in range(3):
             async with machines.upgrade.strike(context):
-                await asyncio.gather(*map(context.probes.heard, cluster.nodes))
+                await asyncio.gather(*map(context.probes.wait_ready, cluster.nodes))
         assert sorted(map(len, told)) == [1, 1, 1, 3]
-        assert not cluster.older
+        assert not cluster.old_version_nodes
         assert started() == {first: 1, second: 2, third: 1}
 
 
@@ -262,11 +264,11 @@ class SlowFilters(LocalCluster):
         self.cuts = 0
         self.mending = asyncio.Event()
 
-    async def cut(self, ways: Ways) -> None:
+    async def cut(self, ways: DirectedLinks) -> None:
         await asyncio.sleep(0)
         self.cuts += 1
 
-    async def reconnect(self, ways: Ways) -> None:
+    async def reconnect(self, ways: DirectedLinks) -> None:
         self.mending.set()
         await asyncio.sleep(0)
         self.cuts -= 1

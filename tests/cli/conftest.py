@@ -1,4 +1,4 @@
-"""`raftq` commands against a node in this process (`tests.client.nodes`)."""
+"""`raftq` commands against a node in this process (`tests.client.fake_nodes`)."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ import structlog
 from click.testing import CliRunner
 
 from raftq.cli.main import run
-from raftq.node.exits import Fatal
+from raftq.node.exit_codes import Fatal
 from raftq.node_process import RAFTQ
-from tests.client.nodes import Node, running, without_delays
+from tests.client.fake_nodes import Node, running, without_delays
 
 
 class Ended(NamedTuple):
@@ -48,8 +48,10 @@ class Raftq:
         before = Path.cwd()
         with (
             mock.patch.dict(os.environ, self.environment, clear=True),
-            mock.patch("raftq.cli.files._stoppable", lambda moving, _stop: moving),  # signals need the main thread
-            mock.patch("raftq.client.calls.SLOW_SECONDS", 25.0),  # a busy machine causes no warnings
+            mock.patch(
+                "raftq.cli.file_transfer._stop_on_signal", lambda moving, _stop: moving
+            ),  # signals need the main thread
+            mock.patch("raftq.client.request_retries.SLOW_SECONDS", 25.0),  # a busy machine causes no warnings
             CliRunner().isolation(stdin) as (out, error, _),
         ):
             os.chdir(self.folder)

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.node_process import RAFTQ
 from tests.cli.conftest import Raftq
-from tests.cli.terminal import Terminal
-from tests.node.test_restoring import backup_in
+from tests.cli.pseudo_terminal import Terminal
+from tests.node.test_restore import backup_in
 
 PIPE = asyncio.subprocess.PIPE
 

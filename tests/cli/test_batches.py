@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 
 from raftq import AsyncClient, NewMessage, NextMessage
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
@@ -43,7 +43,7 @@ async def test_a_batch_is_followed_with_a_bar_until_its_results_can_be_read(raft
             positions.append(position)
             loop.call_soon_threadsafe(looked.set)
 
-        with mock.patch("raftq.cli.batches.bar", return_value=nullcontext(show)):
+        with mock.patch("raftq.cli.batches.progress_bar", return_value=nullcontext(show)):
             followed = asyncio.create_task(raftq("batches", "show", "import", "--wait", "1m"))
             await looked.wait()
             await work(client, 1)

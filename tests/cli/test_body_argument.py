@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from tests.cli.conftest import Raftq
 
 

@@ -11,17 +11,17 @@ import click
 import msgspec
 import pytest
 
-from raftq.cli import members
-from raftq.cli.restarts import restarts
+from raftq.cli import cluster_members
+from raftq.cli.restart_safety import check_restarts
 from raftq.client.models import Cluster, ClusterNode
 from raftq.node.cluster_file import ClusterFile
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
 from raftq.node.local_cluster import new_state
 from raftq.replication.replica import ChangeRefused, PeerStatus, Status
-from tests.api.test_node_causes import peer
+from tests.api.monitoring.causes.test_node_rules import peer
 from tests.cli.conftest import Raftq
-from tests.client.nodes import Node, running
+from tests.client.fake_nodes import Node, running
 
 
 def voter(node: str, applied: int | None = 5) -> PeerStatus:
@@ -126,7 +126,7 @@ async def test_replace_waits_until_the_new_node_votes_and_the_old_one_is_removed
 
 @pytest.mark.parametrize(
     ("interrupted", "folder"),
-    [("raftq.cli.members.wait_for", "n1"), ("raftq.client.client.AsyncClient.add_node", "n1-2")],
+    [("raftq.cli.cluster_members.wait_or_fail", "n1"), ("raftq.client.client.AsyncClient.add_node", "n1-2")],
 )
 async def test_an_interrupted_replacement_is_undone_unless_the_cluster_may_have_been_asked(
     raftq: Raftq, node: Node, monkeypatch: pytest.MonkeyPatch, interrupted: str, folder: str
@@ -137,7 +137,7 @@ async def test_an_interrupted_replacement_is_undone_unless_the_cluster_may_have_
     file = ClusterFile(data)
     file.create(new_state(data, 3, 7701))
     node.replica.members += [voter("n2"), voter("n3")]
-    monkeypatch.setattr("raftq.cli.members.wait_for", lambda _condition, _what: None)
+    monkeypatch.setattr("raftq.cli.cluster_members.wait_or_fail", lambda _condition, _what: None)
     monkeypatch.setattr(interrupted, mock.Mock(side_effect=KeyboardInterrupt))
     ended = await raftq("cluster", "replace", "n1", "n1", "--data", "data", "--url", node.url)
     lock.unlock()
@@ -165,7 +165,7 @@ async def test_a_backup(raftq: Raftq, node: Node) -> None:
 @pytest.fixture
 def valid_backups(monkeypatch: pytest.MonkeyPatch) -> None:
     """Accept the backup of the node in this process, which is not a real one."""
-    monkeypatch.setattr("raftq.node.restoring.checked", lambda _file: SimpleNamespace(cluster_id="c1", index=1))
+    monkeypatch.setattr("raftq.node.restore.verify_backup", lambda _file: SimpleNamespace(cluster_id="c1", index=1))
 
 
 @pytest.mark.usefixtures("valid_backups")
@@ -220,7 +220,7 @@ async def test_two_backups_to_one_file_do_not_mix(raftq: Raftq, monkeypatch: pyt
             ended.append(raftq._run(("backup", "b")))
         return SimpleNamespace(cluster_id="c1", index=1, clocks=b"")
 
-    monkeypatch.setattr("raftq.node.restoring.checked", checked)
+    monkeypatch.setattr("raftq.node.restore.verify_backup", checked)
     assert (await raftq("backup", "b")).code == 0
     assert ended[0].code == Exit.FILE_REFUSED
     assert "another raftq backup writes b: wait until it has ended" in ended[0].error
@@ -292,7 +292,7 @@ async def test_a_cluster_is_restored_into_the_home_folder(raftq: Raftq, monkeypa
         folders.append(folder)
         return SimpleNamespace(cluster_id="c2"), SimpleNamespace(cluster_id="c1", index=1, clocks=b"")
 
-    monkeypatch.setattr("raftq.node.restoring.local", local)
+    monkeypatch.setattr("raftq.node.restore.restore_local_cluster", local)
     raftq.environment["HOME"] = "/home/ada"
     assert (await raftq("restore", "b", "--data=~/new")).code == 0
     assert folders == [Path("/home/ada/new")]
@@ -314,13 +314,13 @@ async def test_the_wait_for_a_node_without_progress_ends(monkeypatch: pytest.Mon
             return seen
 
     now = iter(range(0, 1000, 10))
-    monkeypatch.setattr("raftq.cli.members.time", SimpleNamespace(monotonic=lambda: float(next(now))))
-    monkeypatch.setattr(members, "POLL_SECONDS", 0)
+    monkeypatch.setattr("raftq.cli.cluster_members.time", SimpleNamespace(monotonic=lambda: float(next(now))))
+    monkeypatch.setattr(cluster_members, "POLL_SECONDS", 0)
     with (
-        click.Context(members.add),
+        click.Context(cluster_members.add),
         pytest.raises(Fatal, match=r"no progress \(waiting for n4 at h:1: start it with raftq node --join\)") as caught,
     ):
-        await members._Progress("n4", None).follow(Client())  # type: ignore[arg-type]
+        await cluster_members._JoinProgress("n4", None).follow(Client())  # type: ignore[arg-type]
     assert caught.value.code is Exit.NOT_READY
 
 
@@ -336,13 +336,13 @@ async def test_restarts_are_judged_without_the_help_of_an_older_leader(third: Cl
     others = [
         ClusterNode(id=node, api_url="", reachable=True, applied_index=5_000, version="0.3.0") for node in ("n1", "n2")
     ]
-    found = await restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=[*others, third]))
+    found = await check_restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=[*others, third]))
     assert [(one.safe, one.reason) for one in found] == [(not reason, reason)] * 2 + [(True, "")]
 
 
 async def test_no_restart_is_safe_if_only_a_follower_of_an_older_leader_has_answered() -> None:
     nodes = [ClusterNode(id=node, api_url="", reachable=True, version="0.3.0") for node in ("n1", "n2", "n3")]
-    found = await restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=nodes))
+    found = await check_restarts(mock.Mock(spec=[]), Cluster(cluster_id="c1", leader="n1", nodes=nodes))
     assert [one.safe for one in found] == [False] * 3
 
 

@@ -8,18 +8,18 @@ from pathlib import Path
 import click
 import pytest
 
-from raftq.cli.command_table import MARK, PAGE, commands
+from raftq.cli.command_group import CommandGroup
+from raftq.cli.command_table import MARK, PAGE, commands_table
 from raftq.cli.commands import COMMANDS, SECTIONS, raftq, sections
-from raftq.cli.groups import Group
-from raftq.node.docs_tables import with_table
+from raftq.node.docs_tables import replace_table
 
 ROOT = click.Context(raftq, info_name="raftq")
-GROUPS = [found for name in COMMANDS if isinstance(found := raftq.get_command(ROOT, name), Group)]
+GROUPS = [found for name in COMMANDS if isinstance(found := raftq.get_command(ROOT, name), CommandGroup)]
 
 
 def test_the_table_of_commands_is_up_to_date() -> None:
     text = (Path(__file__).parents[2] / "docs" / PAGE).read_text(encoding="utf-8")
-    assert text == with_table(text, MARK, commands()), f"docs/{PAGE} is behind the code: make docs"
+    assert text == replace_table(text, MARK, commands_table()), f"docs/{PAGE} is behind the code: make docs"
 
 
 def test_each_command_is_in_one_section() -> None:
@@ -28,7 +28,7 @@ def test_each_command_is_in_one_section() -> None:
 
 
 @pytest.mark.parametrize("group", GROUPS, ids=lambda group: group.name)
-def test_the_examples_of_a_group_are_commands_of_it(group: Group) -> None:
+def test_the_examples_of_a_group_are_commands_of_it(group: CommandGroup) -> None:
     assert group.examples
     for example in group.examples:
         program, name, *words = shlex.split(example)

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from raftq.cli.commands import COMMANDS, raftq
 from raftq.cli.main import run
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 
 def test_help_lists_every_command_and_exit_code() -> None:
@@ -36,7 +36,7 @@ run(["--help"])
 print(*sorted(name for name in sys.modules if name.startswith(("raftq.", "aiohttp", "lmdb", "msgspec", "structlog"))))
 """
     said = subprocess.run([sys.executable, "-P", "-c", code], capture_output=True, text=True, check=True)
-    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.node raftq.node.exits raftq.terminals"
+    ours = "raftq.cli raftq.cli.commands raftq.cli.main raftq.node raftq.node.exit_codes raftq.terminals"
     assert said.stdout.splitlines()[-1] == ours
 
 

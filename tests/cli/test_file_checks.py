@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from raftq.cli.file_checks import check, form_of
+from raftq.cli.file_checks import check, format_from_suffix
 from raftq.client.errors import FileRefused
-from raftq.client.files.lines import Form
-from raftq.client.files.source import SourceFile
+from raftq.client.files.line_format import LineFormat
+from raftq.client.files.source_file import SourceFile
 
 #: More than one batch.
 MANY = b'{"a": 1}\n' * 1200
 
 
-def checked(file: Path, content: bytes, form: Form | None = None) -> None:
+def checked(file: Path, content: bytes, form: LineFormat | None = None) -> None:
     file.write_bytes(content)
-    for _ in check(SourceFile(file), form or form_of(file)):
+    for _ in check(SourceFile(file), form or format_from_suffix(file)):
         pass
 
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.queues.commands import CancelMessage, CancelMessageBy, ReleaseLater
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
@@ -85,7 +85,7 @@ async def test_stats_and_cluster(raftq: Raftq) -> None:
     assert (await raftq("stats", "jobs", "--json")).json["ready"] == 1
     assert "ready" in (await raftq("stats")).out
     await raftq("queues", "pause", "jobs")
-    raftq.node.api.shared.causes.forget()
+    raftq.node.api.shared.causes.invalidate()
     for queue in (["jobs"], []):
         *_, cause, help_text = (await raftq("stats", *queue)).out.splitlines()
         assert cause.startswith("look: `jobs` ")

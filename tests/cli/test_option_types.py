@@ -15,14 +15,14 @@ from raftq.cli.option_types import (
     FILE,
     FOLDER,
     Duration,
+    DurationOrTime,
     Number,
-    Past,
+    PastTime,
     PeriodEnd,
     Rate,
     Size,
-    Until,
-    moment_of,
-    period_end,
+    parse_date_time,
+    resolve_period_end,
 )
 
 
@@ -35,7 +35,7 @@ from raftq.cli.option_types import (
         (Duration(0), "7d", 604_800.0),
         (Size(1), "16KiB", 16_384),
         (Size(1), "100", 100),
-        (Until(0), "1h30", 5400.0),
+        (DurationOrTime(0), "1h30", 5400.0),
         (Number(1), "1000", 1000),
         (Rate(0.1), "0.5", 0.5),
     ],
@@ -55,11 +55,15 @@ def test_units_are_optional(kind: click.ParamType, given: str, value: Any) -> No
         (Number(1, 1000), "1001", "1<=x<=1000"),
         (Number(1), "10k", "'10k' is not a whole number: write digits only, as 1000"),
         (Rate(0.1), "1.000", "'1.000' is ambiguous: write 1000 or 1"),
-        (Until(0), "24.12.2026", "or a time, as tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"),
-        (Until(0), "01/02/2026", "or a time, as tomorrow"),
-        (Until(0), "18:00", "'18:00' is ambiguous: write 18h00m or 18m00s; or a time, as tomorrow, 'tomorrow 9:00'"),
-        (Until(0), "2026-02-30", "'2026-02-30' is not a time: day is out of range for month"),
-        (Until(0), "2020-02-29 12:00", "'2020-02-29 12:00' has passed: it is 20"),
+        (DurationOrTime(0), "24.12.2026", "or a time, as tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"),
+        (DurationOrTime(0), "01/02/2026", "or a time, as tomorrow"),
+        (
+            DurationOrTime(0),
+            "18:00",
+            "'18:00' is ambiguous: write 18h00m or 18m00s; or a time, as tomorrow, 'tomorrow 9:00'",
+        ),
+        (DurationOrTime(0), "2026-02-30", "'2026-02-30' is not a time: day is out of range for month"),
+        (DurationOrTime(0), "2020-02-29 12:00", "'2020-02-29 12:00' has passed: it is 20"),
         (Duration(0), "tomorrow", "'tomorrow' is not a duration"),
     ],
 )
@@ -84,18 +88,18 @@ def test_a_value_that_cannot_be_used_is_named(kind: click.ParamType, given: str,
 )
 def test_a_time_is_in_utc_unless_it_names_its_offset(text: str, at: str) -> None:
     now = datetime(2027, 1, 1, 0, 30, tzinfo=timezone(timedelta(hours=1)))
-    assert moment_of(text, now) == datetime.fromisoformat(at)
+    assert parse_date_time(text, now) == datetime.fromisoformat(at)
 
 
 @pytest.mark.parametrize("text", ["14:00", "today 0:00", "2026-01-01", "2h", "90 min ago"])
 def test_a_time_that_has_passed(text: str) -> None:
-    assert datetime.now(UTC) - timedelta(days=1000) < Past().convert(text, None, None) <= datetime.now(UTC)
+    assert datetime.now(UTC) - timedelta(days=1000) < PastTime().convert(text, None, None) <= datetime.now(UTC)
 
 
 def test_a_duration_may_be_given_by_the_time_when_it_ends() -> None:
-    assert 0 < Until(0).convert("tomorrow", None, None) <= 86_400
+    assert 0 < DurationOrTime(0).convert("tomorrow", None, None) <= 86_400
     again = f"{datetime.now(UTC) + timedelta(hours=1):%Y-%m-%d %H:%M:%SZ}"  # as `raftq messages show` prints it
-    assert 0 < Until(0).convert(again, None, None) <= 3600
+    assert 0 < DurationOrTime(0).convert(again, None, None) <= 3600
 
 
 @pytest.mark.parametrize("kind", [FILE, FOLDER])
@@ -142,7 +146,9 @@ def test_the_end_of_a_period_may_be_ahead(now: str, start: str | None, given: st
     def at(text: str) -> datetime:
         return datetime.fromisoformat(f"2026-12-{text}Z")
 
-    assert period_end(PeriodEnd().convert(given, None, None), None if start is None else at(start), at(now)) == at(end)
+    assert resolve_period_end(
+        PeriodEnd().convert(given, None, None), None if start is None else at(start), at(now)
+    ) == at(end)
 
 
 def test_the_help_names_the_value_of_each_option() -> None:

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from raftq import outbox
 from raftq.cli.commands import raftq
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 
 
 def test_the_printed_table_takes_messages() -> None:

@@ -15,30 +15,30 @@ from raftq.cli import queue_copy, restore_queue
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, Refused
 from raftq.client.models import NewMessage, NextMessage
-from raftq.node.exits import Exit
-from raftq.queues import keys, packing
+from raftq.node.exit_codes import Exit
+from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     VERSION_MAX,
     DefineQueue,
-    DescribeQueue,
+    DefineQueueWithMetadata,
     Enqueue,
+    EnqueuePart,
+    FollowUp,
     InBatch,
-    Later,
     MessageOption,
-    Part,
     QueueSettings,
     Redrive,
-    SubscribeLasting,
+    SubscribeDurable,
 )
-from raftq.queues.features.copies import MessageCopy, QueueCopy
-from raftq.queues.features.options import OPTIONS
+from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.features.pauses import Pause
+from raftq.queues.features.queue_export import MessageCopy, QueueCopy
+from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.features.results import JobRecord
 from raftq.queues.features.topics.topics import SubscriptionRecord
 from raftq.queues.machine import Machine
 from raftq.queues.records import QueueRecord
-from raftq.queues.tallies import COUNTS, TOTALS
-from raftq.queues.views import Peeked
+from raftq.queues.views.view import PeekedMessage
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Ended, Raftq
 from tests.storage.test_formats import MADE
@@ -48,7 +48,7 @@ JOBS = "default/jobs"
 BACKUP = str(MADE[-1] / "backup.raftq")
 
 # What becomes of each table and field: RESTORED, a kind of `queue_copy.LEFT_OUT`, or INTERNAL for what follows from the
-# others or belongs to no queue. Before you add a name here, add it to `queues/features/copies.py` and
+# others or belongs to no queue. Before you add a name here, add it to `queues/features/queue_export.py` and
 # `cli/queue_copy.py`, and to a test below.
 RESTORED, INTERNAL = "restored", "internal"
 TABLES = {
@@ -82,21 +82,21 @@ FIELDS: dict[Any, dict[str, str]] = {
         "expires_seconds then",
         "batch": "batch",
     },
-    Peeked: {
+    PeekedMessage: {
         RESTORED: "priority data due_ms",
         "identity": "number enqueued_at_ms",
         "attempts": "deliveries failures nack_reason",
         "lease": "state deadline_ms worker leased_at_ms",
     },
-    packing.Content: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
-    packing.Extension: {
+    message_format.UnpackedMessage: {RESTORED: "kind group attributes body", INTERNAL: "extension"},
+    message_format.Extension: {
         "origin": "dead",
         "attempts": "redriven nack_reason",
         "sender": "sender",
         INTERNAL: "replace_key",
     },
     JobRecord: {"progress": "progress", "cancelled": "cancelled", "identity": "first"},
-    Later: {RESTORED: "queue part options takes_result"},
+    FollowUp: {RESTORED: "queue part options takes_result"},
     InBatch: {RESTORED: "then", "batch": "batch part", INTERNAL: "is_promised"},
 }
 
@@ -126,7 +126,7 @@ class Scene:
         tables = MemoryTxn()
         for key, value in self._raftq.node.replica.machine._state.txn.scan(b"\0", b"\xff"):
             tables.put(key, value)
-        self._monkeypatch.setattr(restore_queue, "_opened", lambda _file: nullcontext(Machine(tables).view()))
+        self._monkeypatch.setattr(restore_queue, "_open_backup", lambda _file: nullcontext(Machine(tables).view()))
 
     async def lose(self) -> None:
         """Make a backup, then delete the queue."""
@@ -149,7 +149,7 @@ class Scene:
         return found
 
     def bodies(self) -> list[bytes]:
-        return [packing.unpack_message(one.message.data).body for one in self.copy().messages]
+        return [message_format.unpack_message(one.message.data).body for one in self.copy().messages]
 
     async def enqueue(self, *messages: NewMessage) -> list[str]:
         return [one.id for one in (await self.client.enqueue("jobs", messages)).messages]
@@ -211,7 +211,7 @@ async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: S
         "jobs", {**settings, "dead_letter_queue": "dead", "backoff": {"initial_seconds": 1}}
     )
     notes = {"ContentBasedDeduplication": "true", "MaximumMessageSize": "2048", "tag.team": "shop"}
-    scene.apply(DescribeQueue(JOBS, QueueSettings(), create=False, only=[], notes=dict(notes)))
+    scene.apply(DefineQueueWithMetadata(JOBS, QueueSettings(), create=False, only=[], metadata=dict(notes)))
     await scene.client.mute_causes("jobs", ["paused"])
     await scene.client.define_topic("sales")
     await scene.client.subscribe("sales", "jobs", {"color": ["red"]})
@@ -294,7 +294,14 @@ async def test_the_history_of_messages_is_printed_as_left_out(scene: Scene) -> N
     await client.extend("jobs", [running.receipt], progress=50)
     await scene.enqueue(NewMessage(body=3, batch="import"))
     scene.apply(
-        Enqueue("default/first", [Part(0, 0, packing.pack(packing.signed([packing.pack_message(b"4")], "ci")))])
+        Enqueue(
+            "default/first",
+            [
+                EnqueuePart(
+                    0, 0, message_format.pack(message_format.with_sender([message_format.pack_message(b"4")], "ci"))
+                )
+            ],
+        )
     )
     await client.reject("first", [one.receipt for one in await client.lease("first")])
     scene.apply(Redrive(JOBS, "default/first", per_second=1))
@@ -309,7 +316,7 @@ async def test_subscriptions_that_cannot_be_restored_are_printed(scene: Scene) -
         await scene.client.define_topic(topic)
     await scene.client.subscribe("deleted", "jobs")
     for topic in ("default/sns", "default/stays"):
-        scene.apply(SubscribeLasting(topic, JOBS, notes={"Protocol": "sqs"}))
+        scene.apply(SubscribeDurable(topic, JOBS, metadata={"Protocol": "sqs"}))
     await scene.lose()
     await scene.client.delete_topic("deleted")
     await scene.client.unsubscribe("sns", "jobs")
@@ -328,11 +335,11 @@ async def test_purged_messages_return_although_the_queue_remembers_their_dedup_i
 
 
 async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(scene: Scene) -> None:
-    scene.apply(DescribeQueue(JOBS, QueueSettings(lease_ms=5_000), notes={"tag.team": "red"}))
+    scene.apply(DefineQueueWithMetadata(JOBS, QueueSettings(lease_ms=5_000), metadata={"tag.team": "red"}))
     held = NewMessage(body=2, dedup_id="a", dedup_until="done")
     await scene.enqueue(NewMessage(body=1, replace_key="key"), held)
     await scene.lose()
-    scene.apply(DescribeQueue(JOBS, QueueSettings(), notes={"tag.team": "blue"}))
+    scene.apply(DefineQueueWithMetadata(JOBS, QueueSettings(), metadata={"tag.team": "blue"}))
     await scene.enqueue(NewMessage(body=3, replace_key="key"), held)
     assert await scene.restore("--add") == {
         "duplicate": 1,
@@ -350,8 +357,8 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     await scene.enqueue(*[NewMessage(body=at) for at in range(5)])
     await scene.lose()
     await scene.client.define_queue("jobs", {"partitions": partitions})
-    monkeypatch.setattr(queue_copy, "_PAGE", 2)
-    pages = queue_copy._pages
+    monkeypatch.setattr(queue_copy, "_PAGE_MESSAGES", 2)
+    pages = queue_copy._paginate
 
     async def refuse(*_arguments: Any, **_options: Any) -> None:
         raise Forbidden.__new__(Forbidden)
@@ -363,7 +370,7 @@ async def test_a_continued_restore_counts_only_the_messages_that_it_adds(
     if not may_read:
         monkeypatch.setattr(AsyncClient, "peek", refuse)
     with monkeypatch.context() as patch:
-        patch.setattr(queue_copy, "_pages", interrupted)
+        patch.setattr(queue_copy, "_paginate", interrupted)
         ended = await scene.run("--add")
     assert (ended.code, "is incomplete" in ended.error, "--add" in ended.error) == (128 + signal.SIGINT, True, True)
     result = (await scene.run("--add", "--json")).json
@@ -392,9 +399,18 @@ async def test_a_queue_above_its_limits_or_without_a_visibility_timeout_is_resto
 
 
 async def test_a_refused_message_is_named_and_does_not_stop_the_others(scene: Scene) -> None:
-    large = packing.pack_message(b"2", attributes=b'{"from-sqs":"%b"}' % (b"x" * 9_000))
+    large = message_format.pack_message(b"2", attributes=b'{"from-sqs":"%b"}' % (b"x" * 9_000))
     scene.apply(
-        Enqueue(JOBS, [Part(0, 0, packing.pack([packing.pack_message(b"1"), large, packing.pack_message(b"3")]))])
+        Enqueue(
+            JOBS,
+            [
+                EnqueuePart(
+                    0,
+                    0,
+                    message_format.pack([message_format.pack_message(b"1"), large, message_format.pack_message(b"3")]),
+                )
+            ],
+        )
     )
     await scene.lose()
     ended = await scene.run()

@@ -11,11 +11,11 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Unavailable
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.queues.commands import (
     AWS_VERSION,
     CancelMessage,
-    DefineEndingSchedule,
+    DefineScheduleWithRepeat,
     DeleteQueue,
     PauseSchedule,
     PurgeQueue,
@@ -248,7 +248,7 @@ async def test_a_schedule(raftq: Raftq) -> None:
 
 
 async def test_a_schedule_that_ends_shows_how_many_ticks_are_left(raftq: Raftq) -> None:
-    raftq.node.replica.apply(SetVersion(DefineEndingSchedule.since))
+    raftq.node.replica.apply(SetVersion(DefineScheduleWithRepeat.since))
     made = await raftq("schedules", "set", "some", "hi", "--every", "60", "--queue", "reports", "--repeat", "2")
     assert re.search(r"^next +\S+ \S+, 2 left$", made.out, re.MULTILINE), made
     raftq.node.replica.later(61)

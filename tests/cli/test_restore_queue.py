@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from raftq.api.routes.queues import described
+from raftq.api.routes.queues import queue_response
 from raftq.cli import queue_copy, restore_queue
-from raftq.cli.tables import utc
-from raftq.node.exits import Exit
-from raftq.queues import packing
+from raftq.cli.table_output import format_utc
+from raftq.node.exit_codes import Exit
+from raftq.queues import message_format
 from raftq.queues.commands import VERSION_MAX
-from raftq.queues.views import Peeked, QueueInfo
+from raftq.queues.views.view import PeekedMessage, QueueInfo
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
 from tests.storage.test_formats import MADE
@@ -23,23 +23,23 @@ BACKUP = MADE[-1] / "backup.raftq"
 
 
 def shown(info: QueueInfo) -> Any:
-    return described("", info.settings, info.options, info.partitions)
+    return queue_response("", info.settings, info.options, info.partitions)
 
 
-def content(found: Sequence[Peeked]) -> list[Any]:
+def content(found: Sequence[PeekedMessage]) -> list[Any]:
     """Return what a message keeps. The time until a delayed one is ready counts by the clock of the client."""
-    return [(one.priority, packing.unpack_message(one.data)[:4], one.due_ms is None) for one in found]
+    return [(one.priority, message_format.unpack_message(one.data)[:4], one.due_ms is None) for one in found]
 
 
 @pytest.mark.parametrize("queue", ["jobs", "fair", "grouped", "later", "parted", "orders"])
 async def test_a_queue_has_its_settings_and_messages_again(
     raftq: Raftq, monkeypatch: pytest.MonkeyPatch, queue: str
 ) -> None:
-    monkeypatch.setattr(queue_copy, "_PAGE", 3)
+    monkeypatch.setattr(queue_copy, "_PAGE_MESSAGES", 3)
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
     namespace = ["--namespace", "other"] if queue == "orders" else []
     key = f"{namespace[-1] if namespace else 'default'}/{queue}"
-    with restore_queue._opened(BACKUP) as view:
+    with restore_queue._open_backup(BACKUP) as view:
         known = view.queue(key)
         assert known is not None
         keys = [key] if known.partitions is None else [f"{key}.{at}" for at in range(known.partitions)]
@@ -107,7 +107,7 @@ async def test_what_cannot_be_restored_is_named(raftq: Raftq) -> None:
 )
 def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: str | None, namespace: str) -> None:
     """A cluster token, which may make backups, is for all namespaces."""
-    assert restore_queue._namespace(given, None if token is None else {"namespace": token}) == namespace
+    assert restore_queue._effective_namespace(given, None if token is None else {"namespace": token}) == namespace
 
 
 @pytest.mark.parametrize(
@@ -115,8 +115,8 @@ def test_the_queue_is_in_the_namespace_of_the_request(given: str | None, token: 
 )
 async def test_every_restore_prints_the_time_of_the_backup_and_a_warning(raftq: Raftq, how: list[str]) -> None:
     raftq.node.replica.apply(SetVersion(VERSION_MAX))
-    with restore_queue._opened(BACKUP) as view:
-        when = utc(view.wall_ms)
+    with restore_queue._open_backup(BACKUP) as view:
+        when = format_utc(view.wall_ms)
     ended = await raftq("restore", str(BACKUP), *how)
     assert (ended.code, when in ended.out, "finished after that will run again" in ended.out) == (0, True, True), ended
     if "n1" in how:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli.stats import when_empty
+from raftq.cli.stats import estimate_drain_time
 
 
 @pytest.mark.parametrize(
@@ -18,4 +18,4 @@ from raftq.cli.stats import when_empty
     ],
 )
 def test_a_queue_says_when_it_is_empty(ready: int, come: float, done: float, when: str | None) -> None:
-    assert when_empty({"ready": ready, "leased": 0}, {"enqueued": come, "acked": done}) == when
+    assert estimate_drain_time({"ready": ready, "leased": 0}, {"enqueued": come, "acked": done}) == when

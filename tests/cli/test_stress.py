@@ -9,7 +9,7 @@ from raftq.cli.stress import Ledger, Load, Stress, histogram
 from raftq.client.client import AsyncClient
 from raftq.queues.commands import Enqueue
 from tests.cli.conftest import Raftq
-from tests.cli.terminal import Terminal
+from tests.cli.pseudo_terminal import Terminal
 
 
 async def test_every_acknowledged_message_is_delivered_and_the_queue_is_deleted(raftq: Raftq) -> None:
@@ -67,7 +67,7 @@ async def test_a_second_ctrl_c_does_not_wait_for_the_cluster(raftq: Raftq) -> No
 
 def test_the_ledger_counts_missing_messages() -> None:
     ledger = Ledger(2)
-    assert (ledger.number(1, 3), ledger.number(1, 2), ledger.number(0, 1)) == (0, 3, 0)
+    assert (ledger.reserve_numbers(1, 3), ledger.reserve_numbers(1, 2), ledger.reserve_numbers(0, 1)) == (0, 3, 0)
     ledger.acknowledge(1, 0, 3)
     for number in (0, 1, 1, 4):  # the last one was delivered without being acknowledged
         ledger.deliver(1, number)

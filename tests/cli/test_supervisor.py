@@ -10,9 +10,9 @@ import pytest
 from raftq.cli import supervisor
 from raftq.cli.supervisor import RESTART_SECONDS_MAX, RESTART_SECONDS_MIN, Supervisor
 from raftq.node.cluster_file import LocalNode
-from raftq.node.exits import Exit
-from raftq.node.local_cluster import Ended
-from raftq.node.probe import NO_ACCESS
+from raftq.node.exit_codes import Exit
+from raftq.node.http_probe import NO_CREDENTIALS
+from raftq.node.local_cluster import NodeExit
 
 
 class Cluster:
@@ -26,24 +26,24 @@ class Cluster:
         self.started: list[str] = []
         self.stray: list[str] = []
         self.left: list[LocalNode] = []
-        self._ended: list[Ended] = []
+        self._ended: list[NodeExit] = []
 
     def end(self, node: str, code: int) -> None:
         self.running.remove(node)
-        self._ended.append(Ended(node, code, "its last line"))
+        self._ended.append(NodeExit(node, code, "its last line"))
 
-    def ended(self) -> list[Ended]:
+    def reap_exited(self) -> list[NodeExit]:
         ended, self._ended = self._ended, []
         return ended
 
-    def strays(self) -> list[str]:
+    def unlisted_nodes(self) -> list[str]:
         return self.stray
 
-    def stop_one(self, node: str) -> None:
+    def stop_node(self, node: str) -> None:
         self.stray.remove(node)
         self.running.remove(node)
 
-    def drop_those_that_left(self) -> list[LocalNode]:
+    def drop_removed_nodes(self) -> list[LocalNode]:
         left, self.left = self.left, []
         self.nodes = [node for node in self.nodes if node not in left]
         self.running = [node.id for node in self.nodes if node.id in self.running]
@@ -56,7 +56,7 @@ class Cluster:
     def keep_down(self, node: str) -> None:
         next(each for each in self.nodes if each.id == node).kept_down = True
 
-    access = NO_ACCESS
+    credentials = NO_CREDENTIALS
 
     def pid(self, node: str) -> int:
         return 7
@@ -92,8 +92,8 @@ class Scene:
 def scene(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Scene:
     made = Scene(restart=getattr(request, "param", True))
     monkeypatch.setattr(supervisor.time, "monotonic", made.clock.monotonic)
-    monkeypatch.setattr(supervisor, "say", made.said.append)
-    monkeypatch.setattr(supervisor.probe, "cluster", lambda _url, **_how: made.answer)
+    monkeypatch.setattr(supervisor, "print_event", made.said.append)
+    monkeypatch.setattr(supervisor.http_probe, "cluster_status", lambda _url, **_how: made.answer)
     made.supervisor = Supervisor(made.cluster, restart=made.restart, leader="n1")  # type: ignore[arg-type]
     assert made.step() == []
     return made
@@ -121,7 +121,7 @@ def test_a_crash_names_its_likely_cause(scene: Scene) -> None:
 
 def test_a_node_that_ran_for_a_while_is_restarted_soon(scene: Scene) -> None:
     for _ in range(4):
-        scene.step(supervisor.LIVED_SECONDS + 1)
+        scene.step(supervisor.STABLE_SECONDS + 1)
         scene.cluster.end("n2", 1)
         assert scene.step()[0].endswith(f"its last line; restarting it in {RESTART_SECONDS_MIN:g} s")
         scene.step(RESTART_SECONDS_MIN)

@@ -6,9 +6,9 @@ import signal
 
 import msgspec
 
-from raftq.queues.commands import DeleteMessage, Enqueue, Part
+from raftq.queues.commands import DeleteMessage, Enqueue, EnqueuePart
 from tests.cli.conftest import Raftq
-from tests.client.nodes import without_delays
+from tests.client.fake_nodes import without_delays
 from tests.queues.conftest import blob
 
 
@@ -33,7 +33,7 @@ async def test_missed_messages_are_counted(raftq: Raftq) -> None:
     assert process.stdout is not None
     assert msgspec.json.decode(await process.stdout.readline())["body"] == "old"
     # In one pass of the event loop, so that `tail` cannot read in between.
-    raftq.node.replica.apply(Enqueue("default/jobs", [Part(0, None, blob(b'"a"', b'"b"', b'"c"'))]))
+    raftq.node.replica.apply(Enqueue("default/jobs", [EnqueuePart(0, None, blob(b'"a"', b'"b"', b'"c"'))]))
     for number in (2, 4):
         raftq.node.replica.apply(DeleteMessage("default/jobs", 1, 0, number))
     assert msgspec.json.decode(await process.stdout.readline())["body"] == "b"

@@ -9,16 +9,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftq.api.http import token_text
+from raftq.api.http import token_format
 from raftq.cli.main import run
 from raftq.node import first_token, secret_file
-from raftq.node.authority import Authority
-from raftq.node.certificates import Certificates, Files
-from raftq.node.exits import Exit, Fatal
+from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.certificates import Certificates, TlsFiles
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues.commands import CreateToken
 from raftq.replication.commands import SetVersion
 from tests.cli.conftest import Raftq
-from tests.client.nodes import Node, running
+from tests.client.fake_nodes import Node, running
 from tests.replication import certificates
 
 TEXT = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}\n")
@@ -27,7 +27,7 @@ TEXT = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}\n")
 @pytest.fixture
 def admin(node: Node, tmp_path: Path) -> str:
     """Let the node require tokens, and return one with all rights."""
-    text, kept = first_token.make()
+    text, kept = first_token.generate()
     secret_file.write(tmp_path / "first", kept)
     node.replica.apply(SetVersion(CreateToken.since))
     node.replica.apply(first_token.read(tmp_path / "first"))
@@ -94,7 +94,7 @@ def test_errors_are_one_line(arguments: list[str], words: str) -> None:
 
 
 def test_a_token_in_place_of_its_id_is_not_printed() -> None:
-    text = token_text.text(token_text.new())
+    text = token_format.text(token_format.new())
     for command in ("show", "revoke"):
         with pytest.raises(Fatal, match="ID is the id of a token") as caught:
             run(["tokens", command, text])
@@ -114,10 +114,10 @@ def test_a_first_token_is_printed_once_and_its_file_has_no_secret(
 ) -> None:
     file = tmp_path / "first-token.json"
     run(["tokens", "first", str(file)])
-    made = token_text.parse(capsys.readouterr().out.strip())
+    made = token_format.parse(capsys.readouterr().out.strip())
     assert made is not None
     kept = first_token.read(file)
-    assert (kept.id, kept.digest, kept.namespace, kept.first) == (made.id, token_text.digest(made.secret), "*", True)
+    assert (kept.id, kept.digest, kept.namespace, kept.first) == (made.id, token_format.digest(made.secret), "*", True)
     assert {grant.scope for grant in kept.grants} == {"produce", "consume", "admin"}
     assert made.secret not in file.read_text()
     with pytest.raises(Fatal, match="already exists"):
@@ -129,7 +129,7 @@ def test_a_secret_is_random_and_readable_only_by_its_owner(tmp_path: Path, capsy
     found = set()
     for name in ("a", "b"):
         run(["secret", "new", str(tmp_path / name)])
-        found.add(secret_file.secret(tmp_path / name, "peer_secret_file"))
+        found.add(secret_file.read_secret(tmp_path / name, "peer_secret_file"))
         assert (tmp_path / name).stat().st_mode & 0o777 == 0o600
     said = capsys.readouterr().out
     assert len(found) == 2
@@ -141,12 +141,12 @@ def test_a_secret_is_random_and_readable_only_by_its_owner(tmp_path: Path, capsy
 def test_certificates_for_tests_are_made_and_added_to(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     run(["tls", "dev", str(tmp_path), "--node", "n1=10.0.0.1,n1.example", "--node", "n2=[::1]"])
     assert "The keys are not encrypted" in capsys.readouterr().out
-    authority = Authority(tmp_path)
+    authority = CertificateAuthority(tmp_path)
     before = authority.certificate.read_bytes()
     run(["tls", "dev", str(tmp_path), "--node", "n3=host"])
     assert authority.certificate.read_bytes() == before
     for node in ("n1", "n2", "n3"):
-        files = Files("peer", authority.certificate_of(node), authority.key_of(node), authority.certificate)
+        files = TlsFiles("peer", authority.certificate_path(node), authority.key_path(node), authority.certificate)
         assert Certificates(files, mutual=True).warnings() == []
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
 
@@ -171,16 +171,16 @@ def test_a_node_without_a_host_gets_no_certificate(tmp_path: Path, node: str) ->
 async def test_only_the_answer_to_a_creation_has_the_token(raftq: Raftq, admin: str) -> None:
     raftq.environment["RAFTQ_TOKEN"] = admin
     made = (await raftq("tokens", "create", "app", "--grant", "admin:*", "--namespace", "*", "--json")).json
-    assert token_text.parse(made["token"]) is not None
+    assert token_format.parse(made["token"]) is not None
     listed = await raftq("tokens", "list", "--json")
     assert msgspec.json.decode(listed.out)["tokens"][0].keys() == made.keys() - {"token"}
 
 
 async def test_a_certificate_of_an_unknown_authority_needs_a_ca(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "tls")
+    authority = CertificateAuthority(tmp_path / "tls")
     authority.issue("n1", [])
     served = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    served.load_cert_chain(authority.certificate_of("n1"), authority.key_of("n1"))
+    served.load_cert_chain(authority.certificate_path("n1"), authority.key_path("n1"))
     async with running(served) as node:
         raftq = Raftq(node, tmp_path)
         refused = await raftq("stats")

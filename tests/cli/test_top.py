@@ -8,12 +8,12 @@ import signal
 
 import pytest
 
-from raftq.cli.screen import WARNING
 from raftq.cli.stats import QueueCounts
-from raftq.cli.top import Snapshot, Top
+from raftq.cli.terminal_screen import WARNING
+from raftq.cli.top import Sample, Top
 from raftq.client.models import Cluster, ClusterNode
 from tests.cli.conftest import Raftq
-from tests.cli.terminal import Terminal
+from tests.cli.pseudo_terminal import Terminal
 
 N1 = ClusterNode(id="n1", api_url="http://h:1", role="leader", reachable=True, match_index=1200)
 N2 = ClusterNode(id="n2", api_url="http://h:2", role="follower", reachable=True, match_index=1190)
@@ -23,7 +23,7 @@ N3 = ClusterNode(id="n3", api_url="http://h:3", role="follower", reachable=False
 @pytest.fixture
 def top() -> Top:
     queues = [QueueCounts(f"queue-{at:02}", at, 40 - at, 0, at / 3, 0.0, None, False) for at in range(40)]
-    return Top(Snapshot(Cluster(cluster_id="c", leader="n1", term=7, nodes=[N1, N2, N3]), queues))
+    return Top(Sample(Cluster(cluster_id="c", leader="n1", term=7, nodes=[N1, N2, N3]), queues))
 
 
 def names(top: Top, size: tuple[int, int] = (80, 24)) -> list[str]:

@@ -11,7 +11,7 @@ import pytest
 
 from raftq.cli import up
 from raftq.cli.main import run
-from raftq.node.exits import Fatal
+from raftq.node.exit_codes import Fatal
 
 
 @pytest.fixture

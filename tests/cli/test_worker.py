@@ -15,13 +15,13 @@ import click
 import msgspec
 import pytest
 
-from raftq.cli.worker import load, log, name_cluster, worker
+from raftq.cli.worker import export_cluster_environment, load_worker, setup_logging, worker
 from raftq.client.client import AsyncClient
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
-from raftq.node.exits import Exit, Fatal
-from raftq.node.secure_folder import authority
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.local_credentials import ca_file_path
 from tests.cli.conftest import Raftq
-from tests.client.nodes import Node, client_of
+from tests.client.fake_nodes import Node, client_of
 
 PROGRAM = """
 import asyncio, time
@@ -153,8 +153,8 @@ def test_an_empty_variable_does_not_hide_the_authority_of_this_folder(
     for name in ("RAFTQ_URL", "RAFTQ_CA", "RAFTQ_TOKEN"):
         monkeypatch.setenv(name, "")
     with click.Context(worker):
-        name_cluster()
-    assert os.environ["RAFTQ_CA"] == str(authority(Path("data")))
+        export_cluster_environment()
+    assert os.environ["RAFTQ_CA"] == str(ca_file_path(Path("data")))
 
 
 async def test_it_serves_only_the_queues_that_are_given(raftq: Raftq, program: Path, node: Node) -> None:
@@ -316,7 +316,7 @@ async def test_a_line_that_a_handler_logs_has_the_fields_of_its_message(raftq: R
 
 def test_the_text_format_names_the_time_zone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logging, "root", logging.RootLogger(logging.WARNING))
-    log("text")
+    setup_logging("text")
     record = logging.makeLogRecord({"name": "app", "levelname": "INFO", "msg": "paid", "created": 0.25, "msecs": 250.0})
     assert logging.root.handlers[0].format(record) == "1970-01-01 00:00:00.250 UTC INFO app: paid"
 
@@ -338,7 +338,7 @@ def test_a_wrong_name_is_one_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     Path("tasks.py").write_text(PROGRAM)
     Path("wrong.py").write_text("1 / 0")
     with pytest.raises(Fatal) as caught:
-        load(name)
+        load_worker(name)
     assert caught.value.code == Exit.USAGE
     assert says in str(caught.value)
     assert "\n" not in str(caught.value)

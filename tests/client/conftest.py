@@ -4,15 +4,15 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from raftq.client import calls
+from raftq.client import request_retries
 from raftq.client.client import AsyncClient
-from tests.client.nodes import Node, client_of, running
+from tests.client.fake_nodes import Node, client_of, running
 
 
 @pytest.fixture(autouse=True)
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy machine a request may take more than 2 s, and the client would log that."""
-    monkeypatch.setattr(calls, "SLOW_SECONDS", 25.0)
+    monkeypatch.setattr(request_retries, "SLOW_SECONDS", 25.0)
 
 
 @pytest.fixture

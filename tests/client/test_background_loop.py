@@ -31,7 +31,7 @@ async def answer() -> int:
 def loop() -> Iterator[BackgroundLoop]:
     loop = BackgroundLoop(90, at_exit=nothing)
     yield loop
-    loop.end(nothing)
+    loop.stop(nothing)
 
 
 def test_a_call_can_interrupt_another_one_at_every_line() -> None:
@@ -61,7 +61,7 @@ def _call_interrupted_at(line: int) -> bool:
         assert loop.call(answer()) == 42
     finally:
         sys.settrace(before)
-    loop.end(nothing)
+    loop.stop(nothing)
     return left < 0
 
 
@@ -118,7 +118,7 @@ def test_a_call_ends_when_the_loop_is_blocked(monkeypatch: pytest.MonkeyPatch) -
     caller.join()
     free.set()
     monkeypatch.undo()
-    loop.end(nothing)
+    loop.stop(nothing)
 
 
 class Handler(logging.Handler):
@@ -149,7 +149,7 @@ def test_a_log_handler_can_call_the_client_although_that_logs(loop: BackgroundLo
     log.addHandler(handler)
     try:
         logging.getLogger("program").warning("from the program")
-        loop.end(nothing)
+        loop.stop(nothing)
     finally:
         log.removeHandler(handler)
     refused = "the client cannot wait for its own thread: a log handler or destructor has called it from there"

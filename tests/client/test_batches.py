@@ -10,15 +10,15 @@ from unittest.mock import ANY
 import pytest
 
 from raftq import AsyncClient, Delivery, NewMessage, NextMessage, Refused, SyncDelivery, Worker
-from raftq.api.monitoring import batch_parts
+from raftq.api.monitoring import pending_batch_parts
 from raftq.client import tracing
 from raftq.client.models import Parts
-from raftq.client.worker import dead_letters
+from raftq.client.worker import queue_setup
 from raftq.queues.commands import VERSION_MAX, AckWithResults
 from raftq.replication.commands import SetVersion
 from raftq.replication.replica import DiskReserve
-from tests.client.nodes import Node
-from tests.client.test_round_trip import Salted
+from tests.client.fake_nodes import Node
+from tests.client.worker.test_json_round_trip import Salted
 
 worker = Worker()
 
@@ -100,7 +100,7 @@ async def test_a_message_gets_the_result_of_the_one_before_it(client: AsyncClien
 async def test_a_trace_continues_in_a_chain_but_does_not_change_a_batch(client: AsyncClient) -> None:
     for number in (1, 2):
         trace = {"traceparent": f"00-{number:032x}-{1:016x}-01"}
-        with tracing.continued(trace):
+        with tracing.continue_trace(trace):
             await client.batch("import", then=resize.message("a.png")).create()
             await client.queue("resize").enqueue("a.png", then=publish.message(1, then=publish.message(2)))
     for queue in ("resize", "publish", "publish"):
@@ -158,7 +158,7 @@ async def test_work_is_not_repeated_when_a_disk_has_no_room_for_its_result(
     node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker, calls, propose = Worker(client), list[str](), node.replica.propose
-    monkeypatch.setattr(dead_letters, "PAUSE_SECONDS", 0.001)
+    monkeypatch.setattr(queue_setup, "PAUSE_SECONDS", 0.001)
 
     @worker.handler("big")
     async def big(name: str) -> str:
@@ -292,7 +292,7 @@ async def test_the_search_for_pending_parts_is_bounded(client: AsyncClient, monk
         return len(pending.parts), pending.complete
 
     assert (await found("many"), await found("hidden")) == ((10, False), (1, True))
-    monkeypatch.setattr(batch_parts, "RECORDS_MAX", 200)
+    monkeypatch.setattr(pending_batch_parts, "RECORDS_MAX", 200)
     assert await found("hidden") == (0, False)
 
 

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 import pytest
 
 from raftq import AsyncClient, Enqueue, NewMessage, Schedule, Worker
-from raftq.outbox.messages import addressed, from_json, to_json
+from raftq.outbox.message_json import build_message, from_json, to_json
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 from tests.client.test_batches import ack_all
 
 worker = Worker()
@@ -55,7 +55,7 @@ def test_a_time_in_when_is_refused_with_the_name_of_eta() -> None:
 
 
 def test_a_row_of_the_outbox_keeps_when() -> None:
-    row = to_json(addressed(note, "charge", {"then": THEN}).message)
+    row = to_json(build_message(note, "charge", {"then": THEN}).message)
     assert [one.when for one in from_json(row, 0.0).then] == [None, "failed", "always"]
     assert row.count('"when"') == 2, "older relays can read rows that do not use it"
 

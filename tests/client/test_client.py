@@ -11,7 +11,7 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
-from tests.client.nodes import Node, client_of
+from tests.client.fake_nodes import Node, client_of
 
 
 async def test_enqueue_lease_ack(client: AsyncClient) -> None:

@@ -16,7 +16,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.transport import Exchange, Lost, Response
 from raftq.replication.replica import ChangeRefused
-from tests.client.nodes import IMPATIENT, FaultyTransport, Node, ScriptedTransport, answer, client_of, running
+from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node, ScriptedTransport, answer, client_of, running
 
 
 def once(kind: str, method: str) -> FaultyTransport:

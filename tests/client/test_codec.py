@@ -30,7 +30,7 @@ from raftq.client.errors import JobFailed
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from raftq.testing import Recorder
-from tests.client.nodes import IMPATIENT, FaultyTransport, Node
+from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node
 from tests.client.test_consumer import until
 
 SECRET = "Rosebud"
@@ -214,7 +214,7 @@ async def test_results_of_parts_and_following_messages_reach_their_handlers(node
 async def test_a_worker_without_the_key_leaves_messages_in_the_queue(
     node: Node, codec: Any, why: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consumer, "UNREADABLE_SECONDS", 3600.0)
+    monkeypatch.setattr(consumer, "UNDECODABLE_DELAY_SECONDS", 3600.0)
     worker = Worker(node.url, codec=codec)
 
     @worker.handler("letters", retries=0, dead_letter_queue="dead")
@@ -291,8 +291,8 @@ async def test_nothing_is_sent_if_the_codec_fails(node: Node) -> None:
 async def test_a_filter_that_cannot_read_encoded_bodies_is_reported_once(
     node: Node, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, has_body_filter: bool
 ) -> None:
-    monkeypatch.setattr("raftq.client.dropped_messages.CHECK_INTERVAL_SECONDS", 0.0)
-    monkeypatch.setattr("raftq.client.dropped_messages.CHECK_TIMEOUT_SECONDS", None)
+    monkeypatch.setattr("raftq.client.dropped_message_warnings.CHECK_INTERVAL_SECONDS", 0.0)
+    monkeypatch.setattr("raftq.client.dropped_message_warnings.CHECK_TIMEOUT_SECONDS", None)
     by_country: Any = {"country": ["de"]}
     async with client_with(node) as client:
         await client.define_topic("orders")

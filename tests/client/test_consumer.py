@@ -9,18 +9,18 @@ from typing import Any
 import pytest
 
 from raftq.client import consumer as consumer_module
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.consumer import Consumer
 from raftq.client.delivery import Delivery
 from raftq.client.errors import LeaseLost, NotFound, OutcomeUnknown, Refused
 from raftq.client.models import LeasedMessage, NewMessage
+from raftq.client.request_retries import Patience
 from raftq.client.transactions import Enqueue
 from raftq.client.transport import Exchange
 from raftq.queues import commands
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import Node, client_of
+from tests.client.fake_nodes import Node, client_of
 
 QUEUE = "jobs"
 
@@ -193,7 +193,9 @@ async def test_nothing_is_prefetched_from_a_queue_with_a_rate_limit(
 
 
 def set_rate(node: Node, rate: int | None) -> None:
-    node.replica.apply(commands.SetUpQueue(f"default/{QUEUE}", commands.QueueSettings(), options={"rate": rate}))
+    node.replica.apply(
+        commands.DefineQueueWithOptions(f"default/{QUEUE}", commands.QueueSettings(), options={"rate": rate})
+    )
 
 
 async def test_prefetched_messages_are_released_after_a_break(node: Node, client: AsyncClient) -> None:
@@ -342,7 +344,7 @@ async def test_a_late_lease_is_extended_before_its_message_is_handled(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The answers to two lease requests are late. The first lease has expired, the second one has not."""
-    monkeypatch.setattr(consumer_module, "LATE_SHARE", -1.0)
+    monkeypatch.setattr(consumer_module, "LATE_FRACTION", -1.0)
     passing = iter([31, 20])
 
     class Slow(AsyncClient):

@@ -10,7 +10,7 @@ import pytest
 
 from raftq.api.http.problems import invalid
 from raftq.api.routes.messages import settlements
-from raftq.client.bodies import small
+from raftq.client.body_encoding import encode_limited
 from raftq.client.client import AsyncClient
 from raftq.client.delivery import Delivery
 from raftq.client.errors import LeaseLost, NotFound, Refused
@@ -18,11 +18,11 @@ from raftq.client.models import NewMessage
 from raftq.client.sync import SyncDelivery
 from raftq.client.transactions import Ack
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import SetUpQueue
+from raftq.queues.commands import DefineQueueWithOptions
 from raftq.replication.commands import SetVersion
 from raftq.requests import RESULT_BYTES_MAX
-from tests.client.nodes import Node
-from tests.client.test_worker import QUEUE, enqueued
+from tests.client.fake_nodes import Node
+from tests.client.worker.test_worker import QUEUE, enqueued
 
 
 @dataclass
@@ -32,7 +32,7 @@ class Link:
 
 @pytest.fixture
 async def client(node: Node, client: AsyncClient) -> AsyncClient:
-    node.replica.apply(SetVersion(SetUpQueue.since))
+    node.replica.apply(SetVersion(DefineQueueWithOptions.since))
     await client.queue(QUEUE).define(result_seconds=60)
     return client
 
@@ -81,7 +81,7 @@ async def test_many_large_results_are_split_into_requests_that_nodes_take(client
 def test_a_result_that_no_node_would_keep_is_refused_by_itself(value: Any, why: str) -> None:
     """Otherwise it would also keep other messages from being acked, which share its request."""
     with pytest.raises((TypeError, ValueError), match=why):
-        small(value, RESULT_BYTES_MAX)
+        encode_limited(value, RESULT_BYTES_MAX)
 
 
 async def test_job_waits_until_the_work_is_done(client: AsyncClient) -> None:
@@ -156,8 +156,8 @@ async def test_an_older_node_gets_acks_and_extensions_without_the_fields_that_it
 
         return checked
 
-    monkeypatch.setattr(settlements, "to_ack", old("results", settlements.to_ack))
-    monkeypatch.setattr(settlements, "to_extend", old("progress", settlements.to_extend))
+    monkeypatch.setattr(settlements, "ack_factory", old("results", settlements.ack_factory))
+    monkeypatch.setattr(settlements, "extend_factory", old("progress", settlements.extend_factory))
     await enqueued(client, 1)
     delivery = await anext(client.queue(QUEUE).consume())
     await delivery.report(1)

@@ -12,8 +12,8 @@ import pytest
 
 import raftq
 from raftq.client.log import Log
-from raftq.client.worker.processes.messages import Logged
-from raftq.client.worker.processes.processes import _is_logged
+from raftq.client.worker.processes.messages import ForwardedLogRecord
+from raftq.client.worker.processes.pool import _log_if_record
 
 FILE = """
 [loggers]
@@ -66,7 +66,7 @@ def test_a_program_that_sets_up_its_log_finds_raftq_there(lines: Lines, set_up: 
     set_up()
     logging.root.addHandler(lines)
     record = logging.makeLogRecord({"name": "raftq.set_up", "levelno": logging.ERROR, "msg": "of a process"})
-    assert _is_logged(Logged(vars(record), None))
+    assert _log_if_record(ForwardedLogRecord(vars(record), None))
     assert lines.texts == ["a job failed", "a second one failed", "of a process"]
 
 

@@ -6,15 +6,15 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.worker.worker import Worker
-from raftq.queues.commands import EnqueueWith
+from raftq.queues.commands import EnqueueWithOptions
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import Node
-from tests.client.test_worker import QUEUE
+from tests.client.fake_nodes import Node
+from tests.client.worker.test_worker import QUEUE
 
 
 @pytest.fixture
 def node(node: Node) -> Node:
-    node.replica.apply(SetVersion(EnqueueWith.since))
+    node.replica.apply(SetVersion(EnqueueWithOptions.since))
     return node
 
 

@@ -12,61 +12,69 @@ import msgspec
 import pytest
 
 from raftq import Delivery, Queue
-from raftq.api.http import answer_schemas as shown
-from raftq.api.http import schemas
-from raftq.api.monitoring import batch_parts, groups, past, reasons, stories, why, workers
-from raftq.api.monitoring.causes import cause
+from raftq.api.http import request_schemas
+from raftq.api.http import response_schemas as shown
+from raftq.api.monitoring import (
+    diagnosis_routes,
+    failure_reasons,
+    group_stats,
+    history_routes,
+    message_history,
+    pending_batch_parts,
+    workers,
+)
+from raftq.api.monitoring.causes import cause_types
 from raftq.client import models, settings, stats, transactions
-from raftq.client.worker.function import Options
+from raftq.client.worker.handler_function import Options
 
 #: Fields that only a message in its queue has.
 PEEKED = {"state", "due_ms", "worker", "leased_at_ms"}
 #: Type of the client, struct of the API, and the fields that only one of them has.
 PAIRS: list[tuple[Any, Any, set[str]]] = [
-    (models.NewMessage, schemas.MessageGiven, {"eta"}),
-    (models.NextMessage, schemas.NextGiven, {"eta"}),
-    (settings.QueueSettings, schemas.QueueGiven, set()),
-    (settings.Condition, schemas.Condition, set()),
-    (transactions.Enqueue, schemas.EnqueueOperation, {"auto_create"}),
+    (models.NewMessage, request_schemas.MessageRequest, {"eta"}),
+    (models.NextMessage, request_schemas.FollowUpRequest, {"eta"}),
+    (settings.QueueSettings, request_schemas.QueueRequest, set()),
+    (settings.Condition, request_schemas.Condition, set()),
+    (transactions.Enqueue, request_schemas.EnqueueOperation, {"auto_create"}),
     # A leased message has its own type, which adds the deadline.
-    (models.Message, shown.MessagePeeked, {"deadline_ms"}),
+    (models.Message, shown.PeekedMessage, {"deadline_ms"}),
     # It inherits the fields of a peek. `Leased` says for all its messages whether there is a rate limit.
-    (models.LeasedMessage, shown.MessageLeased, PEEKED | {"rate_limited"}),
+    (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited"}),
     (models.DeadLetter, shown.DeadLetter, set()),
     (models.Page, shown.MessagePage, set()),
-    (models.EnqueuedMessage, shown.EnqueuedOne, set()),
-    (models.Enqueued, shown.Enqueued, set()),
-    (models.PublishedMessage, shown.PublishedOne, set()),
-    (models.Published, shown.Published, set()),
+    (models.EnqueuedMessage, shown.EnqueueResult, set()),
+    (models.Enqueued, shown.EnqueueResponse, set()),
+    (models.PublishedMessage, shown.PublishResult, set()),
+    (models.Published, shown.PublishResponse, set()),
     # `Results` moves the receipts of cancelled messages to their results.
-    (models.Settled, shown.SettledOne, {"detail", "cancelled"}),
-    (models.Results, shown.Extended, {"deadline_ms"}),
+    (models.Settled, shown.SettleResult, {"detail", "cancelled"}),
+    (models.Results, shown.ExtendResponse, {"deadline_ms"}),
     (models.ScheduleRun, shown.ScheduleRun, set()),
-    (models.OperationDone, shown.OperationDone, set()),
-    (models.Transacted, shown.Transacted, set()),
-    (models.Reason, reasons.ReasonCounted, set()),
-    (models.Reasons, reasons.ReasonList, set()),
-    (models.GroupState, groups.Group, set()),
-    (models.MessageStory, stories.MessageStory, set()),
-    (models.StoryEvent, stories.StoryEvent, set()),
+    (models.OperationDone, shown.OperationResult, set()),
+    (models.Transacted, shown.TransactionResponse, set()),
+    (models.Reason, failure_reasons.ReasonCount, set()),
+    (models.Reasons, failure_reasons.ReasonList, set()),
+    (models.GroupState, group_stats.Group, set()),
+    (models.MessageStory, message_history.MessageHistory, set()),
+    (models.StoryEvent, message_history.MessageEvent, set()),
     (models.BatchState, shown.Batch, set()),
     (models.BatchResults, shown.BatchResults, set()),
-    (models.PendingPart, batch_parts.PendingPart, set()),
-    (models.PendingParts, batch_parts.PendingParts, set()),
-    (models.Purged, shown.Purged, set()),
+    (models.PendingPart, pending_batch_parts.PendingPart, set()),
+    (models.PendingParts, pending_batch_parts.PendingParts, set()),
+    (models.Purged, shown.PurgeResponse, set()),
     (models.QueueConsumer, workers.Consumer, set()),
-    (models.LeasesEnded, shown.LeasesEnded, set()),
+    (models.LeasesEnded, shown.EndLeasesResponse, set()),
     (models.Redrive, shown.Redrive, set()),
-    (models.Cause, cause.Cause, set()),
-    (models.Causes, why.QueueCauses, set()),
-    (models.Muted, why.Muted, set()),
+    (models.Cause, cause_types.Cause, set()),
+    (models.Causes, diagnosis_routes.QueueCauses, set()),
+    (models.Muted, diagnosis_routes.MutedResponse, set()),
     (models.Cluster, shown.Cluster, set()),
     (models.ClusterNode, shown.PeerStatus, set()),
     (models.Action, shown.Action, set()),
-    (models.Activity, past.Activity, set()),
-    (models.Grant, shown.GrantShown, set()),
-    (models.Token, shown.TokenShown, set()),
-    (models.MadeToken, shown.TokenMade, set()),
+    (models.Activity, history_routes.ActivityResponse, set()),
+    (models.Grant, shown.GrantInfo, set()),
+    (models.Token, shown.TokenInfo, set()),
+    (models.MadeToken, shown.CreateTokenResponse, set()),
     (settings.QueueState, shown.Queue, set()),
     (stats.Stats, shown.QueueStats, {"queues"}),
     (stats.Stats, shown.AllStats, {"name", "paused"}),
@@ -97,7 +105,7 @@ def test_a_message_can_be_enqueued_with_every_field() -> None:
     """`encoding` is chosen by the client."""
     given = fields(models.NewMessage) - {"encoding"}
     assert {*inspect.signature(Queue.enqueue).parameters} - {"self"} == given, "change Queue.enqueue"
-    assert fields(Options) == given - {"body"}, "change Options of client/worker/function.py"
+    assert fields(Options) == given - {"body"}, "change Options of client/worker/handler_function.py"
 
 
 def test_a_delivery_has_every_field_of_its_message() -> None:

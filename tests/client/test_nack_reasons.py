@@ -17,10 +17,10 @@ from raftq.client.transactions import Nack
 from raftq.client.worker.worker import Worker
 from raftq.queues.commands import NackWithReason
 from raftq.replication.commands import SetVersion
-from raftq.requests import NackGiven, NackOperation
-from tests.client.nodes import Node
+from raftq.requests import NackOperation, NackRequest
+from tests.client.fake_nodes import Node
 from tests.client.test_consumer import until
-from tests.client.test_worker import QUEUE, at_work, enqueued
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ async def test_a_long_reason_that_a_person_gives_is_refused(client: AsyncClient)
         await client.nack(QUEUE, [message.receipt], reason="é" * 513)
 
 
-def without_reasons(given: NackGiven | NackOperation) -> str:
+def without_reasons(given: NackRequest | NackOperation) -> str:
     """Refuse a reason as nodes up to version 0.2 do."""
     if given.reason is not None:
         raise invalid("reason", "there is no such field")

@@ -9,7 +9,7 @@ from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 
 
 async def test_purge_pause_resume_delete(client: AsyncClient) -> None:

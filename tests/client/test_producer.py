@@ -10,13 +10,13 @@ from itertools import count
 import msgspec
 import pytest
 
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Busy, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.producer import Batching, Producer
+from raftq.client.request_retries import Patience
 from raftq.client.transport import Exchange
-from tests.client.nodes import IMPATIENT, FaultyTransport, Node, client_of
+from tests.client.fake_nodes import IMPATIENT, FaultyTransport, Node, client_of
 
 
 class Watched:
@@ -120,7 +120,7 @@ async def test_a_full_request_does_not_linger(node: Node, monkeypatch: pytest.Mo
             lingered_after.append(len(watched.requests))
         await real(0 if seconds == 7.0 else seconds)
 
-    monkeypatch.setattr("raftq.client.batcher.asyncio.sleep", sleep)
+    monkeypatch.setattr("raftq.client.request_coalescing.asyncio.sleep", sleep)
     async with watched.client as client:
         await asyncio.gather(*[client.queue("jobs").enqueue(number) for number in range(6)])
     assert watched.requests == [[0, 1, 2], [3, 4, 5]]
@@ -286,7 +286,7 @@ async def test_closing_refuses_further_messages_and_sends_the_others(node: Node,
 async def test_a_queue_without_calls_needs_no_memory(watched: Watched) -> None:
     await asyncio.gather(*[watched.client.queue(f"q-{number}").enqueue(1) for number in range(10)])
     await watched.client.producer.close()
-    assert not watched.client.producer._batchers
+    assert not watched.client.producer._coalescers
 
 
 def test_a_refusal_can_be_copied() -> None:

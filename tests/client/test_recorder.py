@@ -25,14 +25,14 @@ from raftq import (
     SyncDelivery,
     Worker,
 )
-from raftq.client import recorded_work
+from raftq.client import simulated_worker
 from raftq.client.models import Parts
 from raftq.client.transactions import Ack, Enqueue
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
 from raftq.requests import When
 from raftq.testing import RecordedMessage, Recorder
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 
 #: Nothing listens there.
 NOWHERE = "http://127.0.0.1:1"
@@ -365,7 +365,7 @@ def test_a_job_that_repeats_runs_for_the_simulated_time(recorder: Recorder, monk
     assert runs == [1]
     recorder.work(worker, seconds=3601)
     assert runs == [1, 2, 3]
-    monkeypatch.setattr(recorded_work, "DEPTH_MAX", 10)
+    monkeypatch.setattr(simulated_worker, "DEPTH_MAX", 10)
     with pytest.raises(RuntimeError, match=r"poll of feeds does not end .* seconds="):
         recorder.work(worker)
 

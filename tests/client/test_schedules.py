@@ -7,7 +7,7 @@ from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
 from raftq.client.settings import Schedule
 from raftq.client.worker.worker import Worker
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 
 
 async def test_a_schedule_ticks(node: Node, client: AsyncClient) -> None:

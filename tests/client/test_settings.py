@@ -7,7 +7,7 @@ import typing
 import msgspec
 import pytest
 
-from raftq.api.http.schemas import QueueGiven
+from raftq.api.http.request_schemas import QueueRequest
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
@@ -20,9 +20,9 @@ def fields(kind: type[msgspec.Struct]) -> set[str]:
 
 
 def test_settings_have_the_fields_of_the_api() -> None:
-    assert fields(QueueSettings) == fields(QueueGiven)
-    assert typing.get_type_hints(QueueChanges).keys() == fields(QueueGiven) - {"partitions"}
-    assert typing.get_type_hints(QueueState).keys() == fields(QueueGiven) | {"name"}
+    assert fields(QueueSettings) == fields(QueueRequest)
+    assert typing.get_type_hints(QueueChanges).keys() == fields(QueueRequest) - {"partitions"}
+    assert typing.get_type_hints(QueueState).keys() == fields(QueueRequest) | {"name"}
 
 
 async def test_the_defaults_of_a_queue_are_those_of_a_node(client: AsyncClient) -> None:

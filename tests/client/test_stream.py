@@ -7,11 +7,11 @@ from typing import NoReturn
 
 import pytest
 
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Busy, NotFound, OutcomeUnknown, Refused, Unavailable
 from raftq.client.models import Enqueued, NewMessage
-from tests.client.nodes import IMPATIENT, Node, ScriptedTransport, problem, running
+from raftq.client.request_retries import Patience
+from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, problem, running
 
 
 async def test_operations_in_flight_at_once(node: Node, client: AsyncClient) -> None:
@@ -89,7 +89,7 @@ async def test_operations_raise_the_right_error_when_the_stream_ends(node: Node,
         sent = asyncio.ensure_future(stream.enqueue("jobs", NewMessage(body=1)))
         while not node.replica.withheld:
             await asyncio.sleep(0.001)
-        [connection] = node.api.shared.sockets
+        [connection] = node.api.shared.websockets
         connection.socket._req.transport.abort()  # type: ignore[union-attr]
         with pytest.raises(OutcomeUnknown):
             await sent

@@ -21,7 +21,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
-from tests.client.nodes import Node, without_delays
+from tests.client.fake_nodes import Node, without_delays
 
 
 def test_the_generated_file_is_up_to_date() -> None:

@@ -12,17 +12,17 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from raftq.client.calls import Patience
-from raftq.client.checks import checked_token
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden, NotApplied, RaftqError, Unauthorized, Unavailable
 from raftq.client.models import Grant, MadeToken, NewMessage
+from raftq.client.request_retries import Patience
 from raftq.client.transport import AiohttpTransport, Distrusted, Exchange, Lost, Response
-from raftq.node.authority import Authority
+from raftq.client.validation import checked_token
+from raftq.node.certificate_authority import CertificateAuthority
 from raftq.queues.commands import CreateToken
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import IMPATIENT, Node, ScriptedTransport, answer, problem, running
-from tests.client.test_calls import Clock
+from tests.client.fake_nodes import IMPATIENT, Node, ScriptedTransport, answer, problem, running
+from tests.client.test_request_retries import Clock
 
 SECRET = "s" * 43
 TOKEN = f"rq_0123456789ab_{SECRET}"
@@ -145,22 +145,22 @@ def test_blanks_around_a_token_do_not_count() -> None:
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    made = Authority(tmp_path / "tls")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    made = CertificateAuthority(tmp_path / "tls")
     made.issue("n1", [])
     return made
 
 
 @pytest.fixture
-def served(authority: Authority) -> ssl.SSLContext:
+def served(authority: CertificateAuthority) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(authority.certificate_of("n1"), authority.key_of("n1"))
+    context.load_cert_chain(authority.certificate_path("n1"), authority.key_path("n1"))
     return context
 
 
 @pytest.mark.parametrize("mark", [b"", codecs.BOM_UTF8])
 async def test_a_client_that_trusts_the_authority_works_by_https(
-    served: ssl.SSLContext, authority: Authority, tmp_path: Path, mark: bytes
+    served: ssl.SSLContext, authority: CertificateAuthority, tmp_path: Path, mark: bytes
 ) -> None:
     ca = tmp_path / "ca"
     ca.write_bytes(mark + authority.certificate.read_bytes())
@@ -172,9 +172,9 @@ async def test_a_client_that_trusts_the_authority_works_by_https(
 
 
 async def test_a_running_client_follows_a_change_of_the_authority(
-    served: ssl.SSLContext, authority: Authority, tmp_path: Path
+    served: ssl.SSLContext, authority: CertificateAuthority, tmp_path: Path
 ) -> None:
-    other = Authority(tmp_path / "other")
+    other = CertificateAuthority(tmp_path / "other")
     other.issue("n1", [])
     ca = tmp_path / "ca"
     ca.write_bytes(authority.certificate.read_bytes())
@@ -183,7 +183,7 @@ async def test_a_running_client_follows_a_change_of_the_authority(
         ca.write_bytes(other.certificate.read_bytes())
         with pytest.raises(Unavailable, match="is not trusted"):
             await client.enqueue("jobs", HELLO)
-        served.load_cert_chain(other.certificate_of("n1"), other.key_of("n1"))
+        served.load_cert_chain(other.certificate_path("n1"), other.key_path("n1"))
         await client.enqueue("jobs", HELLO)
 
 
@@ -197,7 +197,7 @@ async def test_plain_http_to_a_node_with_a_certificate_is_named(served, monkeypa
 
 
 async def test_an_untrusted_certificate_is_reported_at_once(served: ssl.SSLContext, tmp_path: Path) -> None:
-    other = Authority(tmp_path / "other").certificate
+    other = CertificateAuthority(tmp_path / "other").certificate
     async with running(served) as node, AsyncClient(node.url, ca_file=other, patience=IMPATIENT) as client:
         with pytest.raises(Unavailable, match="is not trusted"):
             await client.enqueue("jobs", HELLO)

@@ -7,7 +7,7 @@ import pytest
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, Refused
 from raftq.client.models import NewMessage
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 
 
 async def test_a_published_message_goes_to_matching_subscriptions(client: AsyncClient) -> None:

@@ -16,10 +16,10 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from raftq import AsyncClient, NewMessage, NextMessage, NotFound, Refused, Worker
 from raftq.api.routes.batch_traces import TRACE_VERSION
 from raftq.client import tracing
-from raftq.client.bodies import ATTRIBUTES_MAX
+from raftq.client.body_encoding import ATTRIBUTES_MAX
 from raftq.client.models import Attribute
 from raftq.replication.commands import SetVersion
-from tests.client.nodes import Node
+from tests.client.fake_nodes import Node
 
 
 @pytest.fixture(autouse=True)
@@ -103,8 +103,8 @@ def test_without_opentelemetry_only_baggage_in_the_w3c_format_is_copied(
     monkeypatch: pytest.MonkeyPatch, value: str, is_copied: bool
 ) -> None:
     monkeypatch.delitem(tracing.sys.modules, "opentelemetry.trace")
-    with tracing.handling("jobs", "1-0-1", {"baggage": value}):
-        assert tracing.outgoing() == ({"baggage": value} if is_copied else {})
+    with tracing.consumer_span("jobs", "1-0-1", {"baggage": value}):
+        assert tracing.outgoing_attributes() == ({"baggage": value} if is_copied else {})
 
 
 def after(**fields: Any) -> NextMessage:

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import msgspec
 
-from raftq.node import probe
+from raftq.node import http_probe
+from raftq.node.http_probe import ProbeResponse
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.probe import ProbeResult
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 
 SECONDS = 60.0
 
 
-def ask(method: str, url: str, given: object = None) -> ProbeResult:
+def ask(method: str, url: str, given: object = None) -> ProbeResponse:
     """Repeat the request while there is no leader: a busy machine may elect another at any time. Raises OSError without
     an answer."""
     body = None if given is None else msgspec.json.encode(given).decode()
 
-    def answer() -> ProbeResult | None:
-        found = probe.ask(method, url, body, seconds=SECONDS)
+    def answer() -> ProbeResponse | None:
+        found = http_probe.request(method, url, body, seconds=SECONDS)
         if found.location is not None:
             return ask(method, found.location, given)
         return None if found.status == 503 and "/problems/no-leader" in found.text else found
@@ -26,7 +26,7 @@ def ask(method: str, url: str, given: object = None) -> ProbeResult:
     return wait_until(answer, SECONDS, f"{url} to know a leader")
 
 
-def enqueue(cluster: LocalCluster, node: str, body: object) -> ProbeResult:
+def enqueue(cluster: LocalCluster, node: str, body: object) -> ProbeResponse:
     return ask("POST", f"{cluster.url(node)}/v1/queues/jobs/messages", {"body": body})
 
 

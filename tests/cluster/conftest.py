@@ -14,9 +14,9 @@ from typing import IO
 
 import pytest
 
-from raftq.bench import postgres
-from raftq.free_ports import free_first
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.bench import temporary_postgres
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.testing import Server
 from tests.cluster.programs import Start
 from tests.cluster.up import Up
@@ -42,7 +42,7 @@ def new_cluster(tmp_path: Path) -> Iterator[NewCluster]:
 
     def make(size: int = 3, flags: list[str] | None = None) -> LocalCluster:
         folder = tmp_path / f"cluster{len(made) + 1}"
-        made.append(LocalCluster(folder, size=size, port=free_first(size, PEER_PORTS), flags=flags or []))
+        made.append(LocalCluster(folder, size=size, port=free_port_range(size, PEER_PORT_OFFSET), flags=flags or []))
         made[-1].start_all()
         made[-1].wait_ready()
         return made[-1]
@@ -72,7 +72,7 @@ def up(tmp_path: Path) -> Iterator[Callable[..., Up]]:
     def start(
         *flags: str, data: Path = tmp_path / "data", new: bool = True, environ: Mapping[str, str] | None = None
     ) -> Up:
-        port = (f"--port={free_first(3, PEER_PORTS)}",) if new else ()
+        port = (f"--port={free_port_range(3, PEER_PORT_OFFSET)}",) if new else ()
         started.append(Up(data, *port, *flags, environ=environ))
         return started[-1]
 
@@ -108,10 +108,10 @@ def start(environ: dict[str, str]) -> Iterator[Start]:
 
 
 @pytest.fixture
-def database(environ: dict[str, str]) -> Iterator[postgres.Database]:
+def database(environ: dict[str, str]) -> Iterator[temporary_postgres.Database]:
     """PostgreSQL is required if POSTGRES_TESTS says so. Otherwise these tests are skipped without it."""
-    if why := postgres.missing():
+    if why := temporary_postgres.why_unavailable():
         (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
-    with postgres.running() as database:
+    with temporary_postgres.running() as database:
         environ["DATABASE_URL"] = database.url
         yield database

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from raftq.free_ports import free_first, free_port
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.free_ports import free_port, free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 
 ROOT = Path(__file__).parents[2]
 COMMAND_SECONDS_MAX = 60.0
@@ -70,7 +70,7 @@ def environment(url: str) -> dict[str, str]:
 def fresh_cluster() -> Iterator[str]:
     """Start three nodes, and yield the URL of a follower."""
     with tempfile.TemporaryDirectory(prefix="features-") as folder:
-        cluster = LocalCluster(Path(folder), size=3, port=free_first(3, PEER_PORTS))
+        cluster = LocalCluster(Path(folder), size=3, port=free_port_range(3, PEER_PORT_OFFSET))
         try:
             cluster.start_all()
             leader = cluster.wait_ready()

@@ -13,11 +13,11 @@ import time
 from collections.abc import Awaitable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
 
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound, RaftqError
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.node.waiting import wait_until
+from raftq.client.request_retries import Patience
+from raftq.node.polling import wait_until
 
 QUEUE = "jobs"
 #: Leases do not expire. Only some messages are released or nacked.

@@ -5,8 +5,8 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Callable
 
-from raftq.node import probe
-from raftq.node.waiting import wait_until
+from raftq.node import http_probe
+from raftq.node.polling import wait_until
 
 Start = Callable[..., subprocess.Popen[str]]
 
@@ -22,7 +22,7 @@ def serves(process: subprocess.Popen[str], url: str) -> None:
     def answers() -> bool:
         assert process.poll() is None
         try:
-            return probe.ask("GET", url, seconds=5).status < 500
+            return http_probe.request("GET", url, seconds=5).status < 500
         except OSError:
             return False
 

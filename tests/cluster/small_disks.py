@@ -14,9 +14,9 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from pathlib import Path
 
-from raftq.free_ports import free_first
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask, drain
 
 ROUNDS = 3
@@ -38,7 +38,7 @@ def command(*arguments: str) -> list[str]:
 
 
 def main(folder: Path) -> None:
-    cluster = LocalCluster(folder, size=3, port=free_first(3, PEER_PORTS), flags=FLAGS)
+    cluster = LocalCluster(folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), flags=FLAGS)
     for node in cluster.nodes:
         Path(node.data).mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", DISK, "none", node.data], check=True)
@@ -59,7 +59,7 @@ def main(folder: Path) -> None:
             found = [str(body).rstrip("x") for body in drain(cluster, leader)]
             assert sorted(found) == sorted(stored), f"found {len(found)} messages"
         wait_until(lambda: has_equal_tables(cluster, leader), SECONDS, "equal tables on all nodes")
-        assert cluster.ended() == []
+        assert cluster.reap_exited() == []
     finally:
         cluster.close()
 

@@ -12,12 +12,12 @@ import pytest
 
 from raftq.client.client import AsyncClient
 from raftq.client.models import LeasedMessage, NewMessage
-from raftq.free_ports import free_first
-from raftq.node import probe
+from raftq.free_ports import free_port_range
+from raftq.node import http_probe
 from raftq.node.cluster_file import ClusterFile
-from raftq.node.exits import Exit
-from raftq.node.local_cluster import PEER_PORTS, new_state
-from raftq.node.waiting import wait_until
+from raftq.node.exit_codes import Exit
+from raftq.node.local_cluster import PEER_PORT_OFFSET, new_state
+from raftq.node.polling import wait_until
 from raftq.node_process import RAFTQ
 from raftq.storage import snapshot
 from tests.cluster.client import ask
@@ -109,7 +109,7 @@ def test_a_backup_under_load_becomes_a_new_cluster(old: Up, up: Callable[..., Up
     assert not list((Path(follower.data) / "snapshots").iterdir())
 
     data = tmp_path / "new"
-    port = free_first(3, PEER_PORTS)
+    port = free_port_range(3, PEER_PORT_OFFSET)
     code, said = run("restore", str(tmp_path / "b.snapshot"), "--data", str(data), "--port", str(port))
     assert (code, said.endswith(f"raftq up --data {data}")) == (0, True), said
     new = up(data=data, new=False)
@@ -169,7 +169,7 @@ def test_what_is_left_of_the_old_cluster_cannot_mix_with_the_new_one(
     after = ask("GET", told).json()
     assert (after["leader"], after["term"]) == (before["leader"], before["term"])
     assert run("start", "n1", "--data", str(new.data))[0] == 0
-    wait_until(lambda: (probe.cluster(urls(new)[0]) or {}).get("leader"), 90, "n1 to be ready")
+    wait_until(lambda: (http_probe.cluster_status(urls(new)[0]) or {}).get("leader"), 90, "n1 to be ready")
     assert bodies_of(new) == ["one", "two"]
     assert_equal(new)
 
@@ -200,7 +200,7 @@ def test_a_cluster_of_machines_is_restored_node_by_node(old: Up, up: Callable[..
     assert run("backup", str(tmp_path / "b"), "--url", urls(old)[1])[0] == 0
     folder = tmp_path / "new"
     folder.mkdir()
-    state = new_state(folder, 3, free_first(3, PEER_PORTS))
+    state = new_state(folder, 3, free_port_range(3, PEER_PORT_OFFSET))
     members = ",".join(f"{node.id}={node.peer_address}" for node in state.nodes)
     for node in state.nodes:
         flags = [f"--node-id={node.id}", f"--cluster-id={state.cluster_id}", f"--members={members}"]

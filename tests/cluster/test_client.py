@@ -12,7 +12,7 @@ import pytest
 
 from raftq import AsyncClient, Client
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
 pytestmark = pytest.mark.cluster

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from raftq.free_ports import free_port
-from raftq.node import probe
+from raftq.node import http_probe
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 
 pytestmark = pytest.mark.cluster
@@ -53,7 +53,7 @@ def front(example: Callable[..., Example]) -> str:
     def healthy() -> bool:
         assert process.poll() is None
         try:
-            return probe.ask("GET", f"{url}/health", seconds=5).status == 200
+            return http_probe.request("GET", f"{url}/health", seconds=5).status == 200
         except OSError:
             return False
 

@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.api.test_fuzz import requests
 from tests.cluster.client import ask, enqueue
 from tests.cluster.test_paused_leader import answered

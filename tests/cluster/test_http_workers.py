@@ -16,7 +16,7 @@ import pytest
 
 from raftq import Client
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from raftq.testing import Server
 
 pytestmark = pytest.mark.cluster

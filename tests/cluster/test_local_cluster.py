@@ -7,9 +7,9 @@ import threading
 
 import pytest
 
-from raftq.node import probe
+from raftq.node import http_probe
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 
 pytestmark = pytest.mark.cluster
@@ -81,7 +81,9 @@ def test_a_leader_that_is_stopped_hands_over_and_answers_everything(cluster: Loc
     with Load(cluster, followers(cluster, leader)[0]) as running:
         running.wait_for(50)
         cluster.signal(leader, signal.SIGTERM)
-        wait_until(lambda: [ended for ended in cluster.ended() if ended.code == 0], 90, f"{leader} to end with code 0")
+        wait_until(
+            lambda: [ended for ended in cluster.reap_exited() if ended.code == 0], 90, f"{leader} to end with code 0"
+        )
         running.wait_for(50)
     # A connection that the stopping node has not accepted yet is refused. Every other request is answered.
     assert running.others <= {("none",), (503, "no")}
@@ -102,8 +104,10 @@ def test_without_a_majority_nothing_is_acknowledged(cluster: LocalCluster) -> No
     assert (bodies[0], bodies[-1]) == ("before", "after")
 
 
-def _refused(cluster: LocalCluster, node: str) -> probe.ProbeResult | None:
-    answer = probe.ask("POST", f"{cluster.url(node)}/v1/queues/jobs/messages", '{"body": "meanwhile"}', seconds=60)
+def _refused(cluster: LocalCluster, node: str) -> http_probe.ProbeResponse | None:
+    answer = http_probe.request(
+        "POST", f"{cluster.url(node)}/v1/queues/jobs/messages", '{"body": "meanwhile"}', seconds=60
+    )
     return answer if answer.status == 503 else None
 
 

@@ -14,9 +14,9 @@ import msgspec
 import pytest
 
 from raftq.client.models import Cluster, ClusterNode
-from raftq.node import probe
-from raftq.node.exits import Exit
-from raftq.node.waiting import wait_until
+from raftq.node import http_probe
+from raftq.node.exit_codes import Exit
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.load import Load
 from tests.cluster.up import READY, Up, run
@@ -53,7 +53,7 @@ def cluster_of(running: Up) -> Cluster:
     """Return the cluster as the leader sees it."""
 
     def found() -> Cluster | None:
-        known = [(node.id, probe.cluster(node.api_url)) for node in running.nodes()]
+        known = [(node.id, http_probe.cluster_status(node.api_url)) for node in running.nodes()]
         return next((msgspec.convert(each, Cluster) for node, each in known if each and each["leader"] == node), None)
 
     return wait_until(found, 90, "a leader")
@@ -133,7 +133,7 @@ def test_a_leader_that_lives_is_replaced_under_load(running: Up) -> None:
         before = running.node(old)
         change(running, "replace", old, "n4")
     assert voters(running) == sorted({"n1", "n2", "n3", "n4"} - {old})
-    assert probe.cluster(before.api_url) is None
+    assert http_probe.cluster_status(before.api_url) is None
     assert_equal(running)
 
 
@@ -144,7 +144,7 @@ def test_a_leader_is_removed_under_load(running: Up) -> None:
         change(running, "remove", old)
     rest = sorted({"n1", "n2", "n3"} - {old})
     assert [node.id for node in running.nodes()] == voters(running) == rest
-    assert probe.cluster(before.api_url) is None
+    assert http_probe.cluster_status(before.api_url) is None
     assert_equal(running)
 
 

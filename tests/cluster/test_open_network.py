@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from raftq.free_ports import free_port
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.conftest import LASTING_LEADER
 from tests.cluster.up import READY, Up
 from tests.docs.blocks import ROOT, of

@@ -17,10 +17,10 @@ from sqlalchemy import MetaData, create_engine
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from raftq import Client, outbox
-from raftq.bench import postgres
-from raftq.node.waiting import wait_until
-from raftq.outbox import databases
-from raftq.outbox.sending import Relay
+from raftq.bench import temporary_postgres
+from raftq.node.polling import wait_until
+from raftq.outbox import table_discovery
+from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
 
@@ -36,7 +36,7 @@ def client(raftq_server: Server) -> Iterator[Client]:
 
 
 @pytest.fixture
-def db(database: postgres.Database, environ: dict[str, str], start: Start) -> Iterator[Database]:
+def db(database: temporary_postgres.Database, environ: dict[str, str], start: Start) -> Iterator[Database]:
     """An autocommit connection to a database that has the table."""
     environ["RAFTQ_OUTBOX"] = database.url
     with psycopg.connect(database.url, autocommit=True) as db:
@@ -54,7 +54,7 @@ def bodies(client: Client, queue: str = "jobs") -> list[Any]:
 
 
 def test_every_driver_stores_messages_that_commit_with_its_rows(
-    client: Client, database: postgres.Database, db: Database, start: Start
+    client: Client, database: temporary_postgres.Database, db: Database, start: Start
 ) -> None:
     socket = database.url.partition("host=")[2]
 
@@ -98,7 +98,7 @@ def test_every_driver_stores_messages_that_commit_with_its_rows(
     assert bodies(client) == [f"{name}: commit" for name in [*names, "psycopg", "SQLAlchemy"]]
 
 
-def test_sqlalchemy_creates_the_same_table(database: postgres.Database, db: Database) -> None:
+def test_sqlalchemy_creates_the_same_table(database: temporary_postgres.Database, db: Database) -> None:
     def columns() -> list[tuple[Any, ...]]:
         return db.execute(COLUMNS).fetchall() + db.execute(INDEXES).fetchall()
 
@@ -120,12 +120,12 @@ INDEXES = "SELECT indexdef FROM pg_indexes WHERE tablename = 'raftq_outbox_messa
 
 
 def test_a_commit_notifies_nobody_and_the_relay_finds_its_rows(
-    client: Client, database: postgres.Database, db: Database
+    client: Client, database: temporary_postgres.Database, db: Database
 ) -> None:
     """NOTIFY would make all commits of the server wait for each other."""
     db.execute("LISTEN raftq_outbox_messages")
     client.queue("jobs").define()
-    relay = Relay(databases.table(database.url), client)
+    relay = Relay(table_discovery.open_outbox(database.url), client)
     relay.start()
     try:
         for number in range(5):
@@ -156,7 +156,7 @@ def test_several_relays_keep_the_order_though_one_is_killed_at_each_step(
 
 
 def test_the_relay_continues_after_the_database_was_down(
-    client: Client, database: postgres.Database, environ: dict[str, str], start: Start, tmp_path: Path
+    client: Client, database: temporary_postgres.Database, environ: dict[str, str], start: Start, tmp_path: Path
 ) -> None:
     environ["RAFTQ_OUTBOX"] = database.url.replace("test@", "test:secret@")
     log = tmp_path / "log"
@@ -179,7 +179,7 @@ def test_the_relay_continues_after_the_database_was_down(
 
 @pytest.mark.long
 def test_every_payment_is_posted_once_though_relay_and_worker_are_killed(
-    database: postgres.Database, raftq_server: Server, environ: dict[str, str], start: Start
+    database: temporary_postgres.Database, raftq_server: Server, environ: dict[str, str], start: Start
 ) -> None:
     """Programs of `examples/outbox.py`."""
     environ["RAFTQ_OUTBOX"] = database.url

@@ -18,9 +18,9 @@ from sqlalchemy.orm import Session, declarative_base
 from sqlalchemy.sql.dml import UpdateBase
 
 from raftq import Client, outbox
-from raftq.bench import postgres
-from raftq.outbox import databases
-from raftq.outbox.sending import Relay
+from raftq.bench import temporary_postgres
+from raftq.outbox import table_discovery
+from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.cluster.programs import Start, done
 
@@ -33,10 +33,10 @@ NewRelay = Callable[[str], Relay]
 @pytest.fixture(scope="module")
 def new_url() -> Iterator[NewUrl]:
     """Create an empty database."""
-    if why := postgres.missing():
+    if why := temporary_postgres.why_unavailable():
         (pytest.fail if os.environ.get("POSTGRES_TESTS") == "required" else pytest.skip)(why)
     names = (f"shop{number}" for number in count())
-    with postgres.running(encoding="SQL_ASCII") as server:
+    with temporary_postgres.running(encoding="SQL_ASCII") as server:
 
         def create() -> str:
             name = next(names)
@@ -61,7 +61,7 @@ def client(raftq_server: Server) -> Iterator[Client]:
 @pytest.fixture
 def new_relay(client: Client) -> Iterator[NewRelay]:
     with ExitStack() as stack:
-        yield lambda url: Relay(stack.enter_context(closing(databases.table(url))), client)
+        yield lambda url: Relay(stack.enter_context(closing(table_discovery.open_outbox(url))), client)
 
 
 def execute(url: str, *statements: str) -> None:
@@ -102,7 +102,7 @@ def counts(engine: Engine, order: Any) -> list[int | None]:
 
 
 def test_a_relay_leaves_no_state_that_a_pooler_would_pass_on(client: Client, url: str) -> None:
-    with closing(databases.table(url)) as tables:
+    with closing(table_discovery.open_outbox(url)) as tables:
         for _ in range(6):  # psycopg would prepare a statement at its sixth use
             store(url, "größe", cursor_factory=psycopg.RawCursor)
             Relay(tables, client).send_waiting()
@@ -222,7 +222,7 @@ from django.core.management import call_command
 from django.db import connection, transaction
 from raftq import Client, outbox
 from raftq.django.relay import ProjectOutbox
-from raftq.outbox.sending import Relay
+from raftq.outbox.relay_thread import Relay
 """
 
 BOTH_KINDS = """

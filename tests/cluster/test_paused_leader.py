@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask, drain, enqueue
 
 pytestmark = pytest.mark.cluster

@@ -12,9 +12,9 @@ import pytest
 from raftq import AsyncClient, NewMessage
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.client.errors import OutcomeUnknown, Unavailable
-from raftq.node import probe
+from raftq.node import http_probe
 from raftq.node.local_cluster import LocalCluster
-from raftq.queues import packing
+from raftq.queues import message_format
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Leased
 from raftq.storage.environment import Environment
@@ -57,7 +57,9 @@ async def test_no_window_has_more_leases_than_the_rate_while_the_leader_is_kille
         """These messages are acked at once."""
         while done.total() < MESSAGES:
             with suppress(OSError):
-                done["take"] += (await asyncio.to_thread(probe.ask, "POST", f"{url}/q/jobs/take?wait=1")).status == 200
+                done["take"] += (
+                    await asyncio.to_thread(http_probe.request, "POST", f"{url}/q/jobs/take?wait=1")
+                ).status == 200
 
     urls = [cluster.url(node) for node in cluster.running]
     leader = cluster.wait_ready()
@@ -87,7 +89,7 @@ def leased(folder: Path) -> list[tuple[int, str]]:
     environment, machine = Environment(folder), Machine(MemoryTxn())
     for meta, reply in replay(environment, machine):
         if isinstance(reply, Leased) and not reply.repeated:
-            messages = [packing.unpack_message(one.data) for one in machine.deliveries(reply) if one is not None]
+            messages = [message_format.unpack_message(one.data) for one in machine.deliveries(reply) if one is not None]
             found += [(meta.lease_ms, message.group) for message in messages]
     environment.close()
     return found

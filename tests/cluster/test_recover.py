@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.node_process import RAFTQ
 from tests.cluster.client import ask
 from tests.cluster.load import Load

@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.load import Known, Load, Lost
 
@@ -24,7 +24,7 @@ def test_a_rolling_restart_under_load_fails_no_request(cluster: LocalCluster) ->
         for node in [node.id for node in cluster.nodes]:
             load.wait_for(BETWEEN)
             cluster.signal(node, signal.SIGTERM)
-            (ended,) = wait_until(cluster.ended, 90, f"{node} to end")
+            (ended,) = wait_until(cluster.reap_exited, 90, f"{node} to end")
             assert (ended.node, ended.code) == (node, 0), ended
             cluster.start(node)
             cluster.wait_ready()

@@ -18,14 +18,14 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError
 
-from raftq.client.calls import Patience
 from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError, Unauthorized, Unavailable
 from raftq.client.models import Grant, NewMessage
-from raftq.node.exits import Exit
-from raftq.node.probe import Access, ask
-from raftq.node.secure_folder import authority
-from raftq.node.waiting import wait_until
+from raftq.client.request_retries import Patience
+from raftq.node.exit_codes import Exit
+from raftq.node.http_probe import Credentials, request
+from raftq.node.local_credentials import ca_file_path
+from raftq.node.polling import wait_until
 from tests.cluster.up import READY, Up, run
 
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader")]
@@ -40,8 +40,8 @@ class Secured:
         self.up = up
         up.wait_for(READY)
         [self.token] = re.findall(r"RAFTQ_TOKEN=(rq_\S+)", up.text)
-        self.ca = authority(up.data)
-        self.access = Access(self.token, self.ca)
+        self.ca = ca_file_path(up.data)
+        self.access = Credentials(self.token, self.ca)
 
     @property
     def urls(self) -> list[str]:
@@ -63,13 +63,15 @@ class Secured:
 
         def answer() -> bool:
             with suppress(OSError):
-                return all(ask("GET", f"{url}/v1/cluster", access=self.access).status == 200 for url in self.urls)
+                return all(
+                    request("GET", f"{url}/v1/cluster", credentials=self.access).status == 200 for url in self.urls
+                )
             return False
 
         wait_until(answer, 90, "every node to answer")
 
     def leader(self) -> str:
-        answers = (ask("GET", f"{url}/v1/cluster", access=self.access) for url in self.urls)
+        answers = (request("GET", f"{url}/v1/cluster", credentials=self.access) for url in self.urls)
         return next(str(answer.json()["leader"]) for answer in answers if answer.status == 200)
 
 
@@ -162,7 +164,7 @@ def test_a_secure_cluster_restarts_without_the_token_and_stores_no_secret_in_pla
     secured: Secured, up: Callable[..., Up]
 ) -> None:
     data, token = secured.up.data, secured.token
-    assert ask("POST", f"{secured.urls[0]}/q/jobs", '"kept"', access=secured.access, seconds=5).status == 201
+    assert request("POST", f"{secured.urls[0]}/q/jobs", '"kept"', credentials=secured.access, seconds=5).status == 201
     hidden = [token, *[(data / "secure" / name).read_text().strip() for name in ("cluster.secret", "supervisor.token")]]
     if sys.platform == "linux":
         shown = [f"/proc/{node.pid}/{name}" for node in secured.up.nodes() for name in ("cmdline", "environ")]
@@ -176,7 +178,7 @@ def test_a_secure_cluster_restarts_without_the_token_and_stores_no_secret_in_pla
         environs = [Path(f"/proc/{node.pid}/environ").read_text() for node in again.nodes()]
         assert not any(token in text for text in environs)
     kept = wait_until(
-        lambda: ask("GET", f"{secured.urls[1]}/q/jobs", access=secured.access, seconds=5), 20, "an answer"
+        lambda: request("GET", f"{secured.urls[1]}/q/jobs", credentials=secured.access, seconds=5), 20, "an answer"
     )
     assert (kept.status, kept.text) == (200, '"kept"')
     assert again.interrupt() == Exit.STOPPED

@@ -17,10 +17,10 @@ import pytest
 import requests
 
 from raftq import Client, NewMessage
-from raftq.bench import postgres
+from raftq.bench import temporary_postgres
 from raftq.free_ports import free_port
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.programs import Start, done, serves
 
@@ -165,7 +165,7 @@ def test_a_catalogue_is_imported_in_parts_though_a_worker_and_the_leader_are_kil
 
 def test_every_order_is_paid_and_thanked_once_though_workers_and_the_leader_are_killed(
     cluster: LocalCluster,
-    database: postgres.Database,
+    database: temporary_postgres.Database,
     start: Start,
     shop: Callable[[], Web],
     partner: str,
@@ -234,7 +234,7 @@ def test_every_order_is_paid_and_thanked_once_though_workers_and_the_leader_are_
 
 def test_an_order_is_charged_once_though_web_server_worker_and_leader_are_killed_at_each_step(
     cluster: LocalCluster,
-    database: postgres.Database,
+    database: temporary_postgres.Database,
     start: Start,
     shop: Callable[[], Web],
     partner: str,
@@ -299,7 +299,7 @@ WAITING = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory'"
 
 @pytest.mark.long
 def test_tasks_run_after_the_database_was_down_and_the_log_stays_short(
-    database: postgres.Database, raftq_server: Server, start: Start, environ: dict[str, str], tmp_path: Path
+    database: temporary_postgres.Database, raftq_server: Server, start: Start, environ: dict[str, str], tmp_path: Path
 ) -> None:
     """The shop's backend has no options."""
     done(start("examples.shop", "migrate", "--run-syncdb"))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 
 pytestmark = pytest.mark.cluster
@@ -68,7 +68,7 @@ def test_the_nodes_say_which_ones_keep_the_cluster_from_working(cluster: LocalCl
 def test_a_node_that_stops_says_so_and_one_that_is_killed_does_not(cluster: LocalCluster) -> None:
     leader = cluster.wait_ready()
     follower = next(node for node in cluster.running if node != leader)
-    cluster.stop_one(follower, 60)
+    cluster.stop_node(follower, 60)
     others = cluster.running
     wait_until(lambda: all(not seen(cluster, by, follower)["reachable"] for by in others), 90, "it to be missed")
     assert all(seen(cluster, by, follower)["stopping"] for by in others)

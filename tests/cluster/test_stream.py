@@ -12,7 +12,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from raftq.bench import measure
+from raftq.bench import system_stats
 from raftq.client.client import AsyncClient
 from raftq.client.errors import OutcomeUnknown, Unavailable
 from raftq.client.models import NewMessage
@@ -65,10 +65,10 @@ class Enqueued:
 async def waiting(session: aiohttp.ClientSession, url: str) -> float:
     """Return how many commands of this node's clients wait for the leader."""
     async with session.get(f"{url}/metrics") as answer:
-        return measure.metric(await answer.text(), "raftq_forwards")
+        return system_stats.metric(await answer.text(), "raftq_forwards")
 
 
-@pytest.mark.parametrize("end", [LocalCluster.kill, LocalCluster.stop_one], ids=["killed", "stopped"])
+@pytest.mark.parametrize("end", [LocalCluster.kill, LocalCluster.stop_node], ids=["killed", "stopped"])
 async def test_a_leader_that_ends_under_a_proxied_stream(
     cluster: LocalCluster, end: Callable[[LocalCluster, str], None]
 ) -> None:
@@ -90,7 +90,7 @@ async def test_a_leader_that_ends_under_a_proxied_stream(
         await asyncio.to_thread(end, cluster, leader)
         async with asyncio.timeout(90):
             assert await running == 1012, "connect again"
-    assert seen.unknown or end is LocalCluster.stop_one, "what the dead leader left open is told as unknown"
+    assert seen.unknown or end is LocalCluster.stop_node, "what the dead leader left open is told as unknown"
     assert len(seen.open) <= IN_FLIGHT, "what was sent as the connection closed has no answer"
     new = await asyncio.to_thread(cluster.wait_ready)
     found = await asyncio.to_thread(drain, cluster, new)

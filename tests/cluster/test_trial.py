@@ -13,7 +13,7 @@ import pytest
 
 from raftq import Client
 from raftq.free_ports import free_port
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from tests.cluster.up import READY, Running, Up
 
 pytestmark = pytest.mark.cluster

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_first
+from raftq.free_ports import free_port_range
 from raftq.node import folder_lock
-from raftq.node.exits import Exit
-from raftq.node.local_cluster import PEER_PORTS
-from raftq.node.waiting import wait_until
+from raftq.node.exit_codes import Exit
+from raftq.node.local_cluster import PEER_PORT_OFFSET
+from raftq.node.polling import wait_until
 from tests.cluster.client import ask
 from tests.cluster.up import READY, Up, run
 
@@ -157,16 +157,16 @@ def test_one_cluster_to_a_folder(up: Callable[..., Up]) -> None:
 
 @pytest.mark.parametrize(
     ("up_by", "what", "flag"),
-    [(1, "n2 needs for its API", "--port"), (PEER_PORTS, "n1 needs for its peers", "--peer-port")],
+    [(1, "n2 needs for its API", "--port"), (PEER_PORT_OFFSET, "n1 needs for its peers", "--peer-port")],
 )
 def test_a_port_that_is_taken(up: Callable[..., Up], up_by: int, what: str, flag: str) -> None:
-    port = free_first(3, PEER_PORTS)
+    port = free_port_range(3, PEER_PORT_OFFSET)
     with socket.create_server(("127.0.0.1", port + up_by)):
         failed = up(f"--port={port}", new=False)
         assert (failed.end(), len(failed.lines)) == (Exit.PORT_TAKEN, 1), failed.text
         assert f"port {port + up_by}, which {what}" in failed.text
         assert f"choose other ports with {flag}" in failed.text
-        again = up(f"--port={port}", f"{flag}={free_first(3, PEER_PORTS)}", new=False)
+        again = up(f"--port={port}", f"{flag}={free_port_range(3, PEER_PORT_OFFSET)}", new=False)
         again.wait_for(READY)
         assert again.interrupt() == Exit.STOPPED
 
@@ -174,7 +174,7 @@ def test_a_port_that_is_taken(up: Callable[..., Up], up_by: int, what: str, flag
 def test_an_api_moves_to_other_ports_and_the_peers_keep_theirs(up: Callable[..., Up]) -> None:
     first = up("--nodes=1")
     first.wait_for(READY)
-    peers, port = first.node("n1").peer_address, free_first(1, 0)
+    peers, port = first.node("n1").peer_address, free_port_range(1, 0)
     first.interrupt()
     refused = up(f"--peer-port={port}", new=False)
     assert (refused.end(), "leave out --peer-port" in refused.text) == (Exit.CONFIG, True)

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from raftq.node.cluster_file import ClusterFile, LocalNode
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from raftq.node_process import RAFTQ
 
 READY = "Ctrl-C stops the cluster"

@@ -14,7 +14,7 @@ import pytest
 
 from raftq import Client
 from raftq.django.backend import Options
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.docs import blocks
 

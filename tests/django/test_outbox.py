@@ -21,8 +21,8 @@ from django.utils import timezone
 from raftq import Client, NotFound, Patience, Worker, outbox
 from raftq.django.models import OutboxTask
 from raftq.django.relay import DEFINITION_SECONDS, ProjectOutbox, WorkerScope
-from raftq.outbox import connections, databases, sending
-from raftq.outbox.sending import Relay
+from raftq.outbox import connections, relay_thread, table_discovery
+from raftq.outbox.relay_thread import Relay
 from raftq.testing import Server
 from tests.django.conftest import Run
 from tests.django.tasks import done, fail, note, send
@@ -229,7 +229,7 @@ def test_a_message_for_a_handler_commits_with_the_rows_of_the_project(client: Cl
     with transaction.atomic():
         outbox.enqueue(connection, "others", "rolled back")
         transaction.set_rollback(True)
-    table = databases.table(f"sqlite:///{connection.settings_dict['NAME']}")
+    table = table_discovery.open_outbox(f"sqlite:///{connection.settings_dict['NAME']}")
     Relay(table, client).send_waiting()
     table.close()
     assert [message.body for message in client.queue("others").peek().messages] == ["committed 100%"]
@@ -247,7 +247,7 @@ def test_a_worker_of_the_project_lets_another_define_a_new_queue_first(
     client: Client, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     clock = SimpleNamespace(monotonic=lambda: 1.0)
-    monkeypatch.setattr(sending, "time", clock)
+    monkeypatch.setattr(relay_thread, "time", clock)
     with transaction.atomic():
         for queue in ("defined", "undefined"):
             outbox.enqueue(connection, queue, "message")
@@ -267,7 +267,7 @@ def test_a_worker_of_the_project_lets_another_define_a_new_queue_first(
 @pytest.fixture
 def standalone(client: Client) -> Iterator[Relay]:
     """A relay that does not use Django."""
-    with closing(databases.table(f"sqlite:///{connection.settings_dict['NAME']}")) as tables:
+    with closing(table_discovery.open_outbox(f"sqlite:///{connection.settings_dict['NAME']}")) as tables:
         yield Relay(tables, client)
 
 

@@ -10,7 +10,7 @@ from django.db import transaction
 from raftq import Client
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
-from raftq.django.jobs import reason
+from raftq.django.jobs import failure_reason
 from raftq.django.tasks_api import Task, TaskResultDoesNotExist
 from tests.django.conftest import Run
 from tests.django.tasks import fail, measure, note, reject
@@ -102,4 +102,4 @@ def test_results_may_be_switched_off() -> None:
 def test_the_reason_of_a_failure_names_a_line_of_the_program() -> None:
     with pytest.raises(ValueError, match="retries") as caught:
         task_options(retries=-1)
-    assert f"({__file__}:" in reason(caught.value)
+    assert f"({__file__}:" in failure_reason(caught.value)

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from raftq import Client
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from tests.docker.composed import IMAGE, Composed
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.chaos.clusters import disk, docker
+from raftq.chaos.clusters import docker, loopback_disk
 from raftq.chaos.clusters.cluster import CLIENTS
 from raftq.chaos.clusters.docker import DockerCluster
 from tests.docker.composed import IMAGE, Composed
@@ -37,12 +37,12 @@ async def test_a_node_that_is_being_killed_is_started_when_it_is_gone(
     monkeypatch.setenv("RAFTQ_IMAGE", IMAGE)
     struck = DockerCluster(tmp_path, 1)
     try:
-        await struck.begin()
+        await struck.set_up()
         killing = asyncio.create_task(struck.kill("n1"))
         await asyncio.sleep(0)  # it has begun
         await struck.start("n1")
         await killing
-        assert await struck.ended() == []
+        assert await struck.poll_exits() == []
         assert struck.is_up("n1")
     finally:
         await struck.close()
@@ -59,11 +59,11 @@ async def test_a_node_may_end_while_its_links_are_cut(
 
     async def too_late(*words: str, given: bytes) -> None:
         await struck.kill("n1")
-        await disk.command(*words, given=given)
+        await loopback_disk.run_command(*words, stdin=given)
 
     try:
-        await struck.begin()
-        monkeypatch.setattr(docker, "command", too_late)
+        await struck.set_up()
+        monkeypatch.setattr(docker, "run_command", too_late)
         await struck.cut([(CLIENTS, "n1")])
         assert not struck.is_up("n1")
     finally:
@@ -81,7 +81,7 @@ async def test_a_disk_that_is_freed_while_it_hangs_can_go_on(
     thaw = ["fsfreeze", "--unfreeze", str(tmp_path / "n1")]
     rescue = threading.Timer(10, subprocess.run, [thaw])  # nothing else ends such a wait
     try:
-        await struck.begin()
+        await struck.set_up()
         await struck.fill_disk("n1", leave_bytes=64 << 20)
         await struck.hang_disk("n1", hangs=True)
         rescue.start()

@@ -15,33 +15,33 @@ from typing import Any
 
 import msgspec
 
-from raftq.api.http import names, schemas
-from raftq.api.http.answers import JSON, MSGPACK
+from raftq.api.http import identifiers, request_schemas
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import Schema
-from raftq.api.ports import Limits
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.responses import JSON, MSGPACK
+from raftq.api.interfaces import Limits
 from raftq.api.request import reads, routing
-from raftq.api.request.call import Call
-from raftq.api.request.routing import Routes
+from raftq.api.request.context import RequestContext
+from raftq.api.request.routing import Router
 from raftq.api.route_table import ROUTES
 from raftq.api.routes import schedules, topics
-from raftq.api.routes.messages import message_answers
-from raftq.api.routes.messages.enqueue import batch, packed
-from raftq.api.routes.messages.parts import parts_of
-from raftq.api.state.pace import at_once
+from raftq.api.routes.messages import message_responses
+from raftq.api.routes.messages.enqueue import checked_messages, pack_messages
+from raftq.api.routes.messages.enqueue_blobs import split_into_parts
+from raftq.api.state.loop_throttle import run_at_once
 from raftq.api.streams import frames
-from raftq.queues import commands, packing
+from raftq.queues import commands, message_format
 from raftq.queues.commands import VERSION_MAX
 from raftq.queues.features.schedules import cron
-from raftq.queues.views import Peeked
+from raftq.queues.views.view import PeekedMessage
 from raftq.replication import entries
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.network import wire
 from raftq.replication.raft import membership
 
 _LIMITS = Limits(batch_bytes=100_000, request_bytes=100_000, body_bytes=50_000)
-_ROUTES = Routes(ROUTES)
-_SCHEMAS = [route.takes for route in ROUTES if isinstance(route.takes, Schema)]
+_ROUTES = Router(ROUTES)
+_SCHEMAS = [route.request_schema for route in ROUTES if isinstance(route.request_schema, Schema)]
 
 
 def frame(data: bytes) -> None:
@@ -100,18 +100,18 @@ def enqueue(data: bytes) -> None:
     call = _call(data[1:], MSGPACK if data[0] & 1 else JSON)
     packed = _told(lambda: _packed(call))
     for one in packed or ():
-        assert packing.unpack_message(one).kind in (packing.JSON, packing.BINARY)
-        peeked = Peeked(0, 1, 0, 0, 0, one, "ready")
-        msgspec.json.decode(msgspec.json.encode(message_answers.peeked(1, peeked, JSON)))
-        msgspec.msgpack.encode(message_answers.peeked(1, peeked, MSGPACK))
+        assert message_format.unpack_message(one).kind in (message_format.JSON, message_format.BINARY)
+        peeked = PeekedMessage(0, 1, 0, 0, 0, one, "ready")
+        msgspec.json.decode(msgspec.json.encode(message_responses.peeked_message(1, peeked, JSON)))
+        msgspec.msgpack.encode(message_responses.peeked_message(1, peeked, MSGPACK))
 
 
-def _packed(call: Call) -> list[bytes]:
-    given = _ended(call.decode(schemas.ENQUEUE))
-    messages = [given] if given.messages is None else batch(call, given)
-    stored = packed(call, messages, given)
-    for part in parts_of(messages, stored, "sender"):
-        assert packing.count_valid(part.blob)
+def _packed(call: RequestContext) -> list[bytes]:
+    given = _ended(call.decode(request_schemas.ENQUEUE))
+    messages = [given] if given.messages is None else checked_messages(call, given)
+    stored = pack_messages(call, messages, given)
+    for part in split_into_parts(messages, stored, "sender"):
+        assert message_format.count_valid(part.blob)
     return stored
 
 
@@ -120,10 +120,10 @@ def definitions(data: bytes) -> None:
     call = _call(data, JSON)
 
     def schedule() -> None:
-        made = schedules._schedule(call, _ended(call.decode(schemas.SCHEDULE)), None)
+        made = schedules._checked_schedule(call, _ended(call.decode(request_schemas.SCHEDULE)), None)
         cron.next_after(made, 1_800_000_000_000)
 
-    _told(lambda: topics.filter_text(call, _ended(call.decode(schemas.SUBSCRIPTION)).filter or {}))
+    _told(lambda: topics.filter_text(call, _ended(call.decode(request_schemas.SUBSCRIPTION)).filter or {}))
     _told(schedule)
 
 
@@ -132,8 +132,8 @@ def stream(data: bytes) -> None:
     if not data:
         return
     form = list(frames.FORMATS.values())[data[0] & 1]
-    for operation in _told(lambda: at_once(form.decode(data[1:]))) or ():
-        if isinstance(operation, frames.Bad):
+    for operation in _told(lambda: run_at_once(form.decode(data[1:]))) or ():
+        if isinstance(operation, frames.InvalidOperation):
             form.frame([form.problem(operation.id, operation.problem)])
 
 
@@ -150,18 +150,18 @@ def target(data: bytes) -> None:
             continue
         route, call.parameters = found
         call.query = {}
-        _told(lambda route=route: call.take_query(route.query, route.takes))
+        _told(lambda route=route: call.parse_query(route.query, route.request_schema))
         for name in call.query:
-            _told(lambda name=name: reads.whole_number(call, name, 1, least=0, most=500))
-            _told(lambda name=name: reads.seconds(call, name, least=0, most=60))
-            _told(lambda name=name: reads.name_text(call, name))
+            _told(lambda name=name: reads.int_parameter(call, name, 1, minimum=0, maximum=500))
+            _told(lambda name=name: reads.seconds_parameter(call, name, minimum=0, maximum=60))
+            _told(lambda name=name: reads.name_parameter(call, name))
         for parameter in call.parameters:
-            _told(lambda parameter=parameter: names.queue_key(parameter))
-            names.parse_message_id(parameter)
-            _told(lambda parameter=parameter: names.parse_receipts([parameter]))
+            _told(lambda parameter=parameter: identifiers.queue_key(parameter))
+            identifiers.parse_message_id(parameter)
+            _told(lambda parameter=parameter: identifiers.parse_receipts([parameter]))
     headers = ("Accept", "Content-Type", "Raftq-Forward", "Raftq-Namespace")
     request = SimpleNamespace(headers={name: header for name in headers if header})
-    _told(lambda: routing.plan_of(request, ROUTES[0], []))
+    _told(lambda: routing.plan_request(request, ROUTES[0], []))
 
 
 def entry(data: bytes) -> None:
@@ -189,13 +189,13 @@ def _command(data: bytes) -> None:
         assert commands.decode(commands.encode(found)) == found
 
 
-def _call(body: bytes, content_type: str) -> Call:
+def _call(body: bytes, content_type: str) -> RequestContext:
     """A call whose body has been read."""
-    call = Call.__new__(Call)
+    call = RequestContext.__new__(RequestContext)
     replica = SimpleNamespace(stale=lambda: SimpleNamespace(version=VERSION_MAX))
     call.node = SimpleNamespace(limits=_LIMITS, tokens_required=False, replica=replica)
     call.request = SimpleNamespace(body_exists=True, headers={})
-    call.content_type = call.answer_type = content_type
+    call.content_type = call.response_type = content_type
     call.body, call.received = body, True
     call.parameters, call.query = ["q"], {}
     return call

@@ -9,15 +9,15 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.api.http.schemas import Schema
+from raftq.api.http.request_schemas import Schema
 from raftq.api.route_table import ROUTES
-from raftq.queues import commands, packing
+from raftq.queues import commands, message_format
 from raftq.replication import entries
 from raftq.replication.network import wire
 from raftq.replication.network.wire import Hello
 from raftq.replication.raft import membership
 from tests.api.test_fuzz import VALID
-from tests.replication.test_wire import WHOLE
+from tests.replication.network.test_wire import WHOLE
 
 CORPUS = Path(__file__).parent / "corpus"
 
@@ -49,7 +49,7 @@ def seeds() -> Iterator[tuple[str, str, bytes]]:
     for cut in (1, 7, 127):
         yield "frame", f"all-by-{cut}", bytes([0x80 | cut]) + b"".join(map(bytes, whole))
         yield "frame", f"hello-by-{cut}", bytes([cut]) + bytes(whole[0])
-    takes = [route for route in ROUTES if isinstance(route.takes, Schema)]
+    takes = [route for route in ROUTES if isinstance(route.request_schema, Schema)]
     for number, route in enumerate(takes):
         for place, value in enumerate(VALID.get(route.pattern.rpartition("/")[2], [{}])):
             name = (
@@ -70,7 +70,10 @@ def seeds() -> Iterator[tuple[str, str, bytes]]:
     yield "target", "receipt", b"/q/jobs/ack/1.2.3?\napplication/json; charset=utf-8"
     yield "target", "message", b"/v1/queues/jobs/messages/1-0-7?consistency=stale\nproxy"
     some = (
-        commands.Enqueue("default/a", [commands.Part(3, 5, packing.pack([packing.pack_message(b"1"), b"\0\0\0\0{}"]))]),
+        commands.Enqueue(
+            "default/a",
+            [commands.EnqueuePart(3, 5, message_format.pack([message_format.pack_message(b"1"), b"\0\0\0\0{}"]))],
+        ),
         commands.Lease("default/a", 2, 1000),
         commands.Ack("default/a", 1, [commands.Slots(1, [0, 1])]),
     )

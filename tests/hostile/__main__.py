@@ -39,7 +39,7 @@ def main() -> None:
         (row, f"{tally.attacks[row]:,}", f"{answers.total():,}", _came(answers))
         for row, answers in tally.answers.items()
     ]
-    print(f"{text}\n\n{report.table(('attack', 'tries', 'answers', 'by status'), rows)}")
+    print(f"{text}\n\n{report.format_table(('attack', 'tries', 'answers', 'by status'), rows)}")
 
 
 def summary(tally: Tally, more_mib: dict[str, float], seconds: float) -> str:

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from raftq.free_ports import free_first
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from tests.cluster.conftest import LASTING_LEADER
 from tests.hostile import connections, decoding, framing, paths, peers, proxies, unauthenticated, unproved, websockets
 from tests.hostile.attack import Attack
@@ -30,7 +30,9 @@ WITHOUT_LEADER = ("no-leader", "'503'", "'1012'")
 @contextmanager
 def attacked(folder: Path, *, secure: bool) -> Iterator[Target]:
     """Start a cluster, and stop it at the end of the block."""
-    cluster = LocalCluster(folder, size=3, port=free_first(3, PEER_PORTS), secure=secure, flags=LASTING_LEADER)
+    cluster = LocalCluster(
+        folder, size=3, port=free_port_range(3, PEER_PORT_OFFSET), secure=secure, flags=LASTING_LEADER
+    )
     try:
         cluster.start_all()
         target = Target(cluster)

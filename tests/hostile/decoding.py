@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from raftq.api.http.schemas import Schema
+from raftq.api.http.request_schemas import Schema
 from raftq.api.request.routing import Route
 from raftq.api.route_table import ROUTES
 from tests.hostile.attack import REFUSED, Attack, Session, request
@@ -79,7 +79,7 @@ Place = tuple[str, Callable[[Any], Any]]
 
 def _typed() -> Iterator[Attack]:
     for route in ROUTES:
-        if isinstance(route.takes, Schema):
+        if isinstance(route.request_schema, Schema):
             name = f"{route.method} {route.pattern}"
             yield Attack("wrong types in every field", name, partial(_walk, route=route), REFUSED | DONE)
 
@@ -87,12 +87,12 @@ def _typed() -> Iterator[Attack]:
 def _walk(target: Target, route: Route) -> list[str]:
     """Send JSON to the leader, and msgpack through a follower. Values that the schema forbids must be refused. Valid
     ones may be applied, so they are left out where they would change the cluster or wait."""
-    assert isinstance(route.takes, Schema)
+    assert isinstance(route.request_schema, Schema)
     path = "/".join("decoded" if part.startswith("{") else part for part in route.pattern.split("/"))
     whole: Place = ("the whole", lambda value: value)
     found = []
     with Session(target, target.leader) as leader, Session(target, target.follower) as follower:
-        for name, made in (whole, *_places(inspect.type_info(route.takes.struct), whole[1])):
+        for name, made in (whole, *_places(inspect.type_info(route.request_schema.struct), whole[1])):
             harmless = not path.startswith("/v1/cluster") and name != "wait_seconds"
             sent = [(leader, JSON, value) for value in WRONG]
             sent += [(follower, MSGPACK, value) for value in (*WRONG[::EACH_OF_MSGPACK], *_MSGPACK_ONLY)]
@@ -100,7 +100,7 @@ def _walk(target: Target, route: Route) -> list[str]:
                 body = _encoded(made(value), content_type)
                 if body is None:
                     continue
-                fits = _fits(route.takes, body, content_type)
+                fits = _fits(route.request_schema, body, content_type)
                 if fits and not harmless:
                     continue
                 status, answer = session.ask(_post(path, body, content_type, method=route.method), route.method)

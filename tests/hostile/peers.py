@@ -11,9 +11,9 @@ import msgspec
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
-from raftq.node import probe
+from raftq.node import http_probe
 from raftq.replication.network import wire
-from raftq.replication.network.links import STRANGERS_MAX
+from raftq.replication.network.links import UNIDENTIFIED_MAX
 from raftq.replication.network.wire import Hello
 from tests.hostile.attack import CLOSED, Attack, request
 from tests.hostile.target import Target, Wire
@@ -27,7 +27,7 @@ _CLOSED = frozenset({CLOSED})
 
 def attacks() -> Iterator[Attack]:
     strangers = _Strangers()
-    yield Attack("strangers", f"{STRANGERS_MAX + 150} at once, silent or slow", strangers.come, _CLOSED)
+    yield Attack("strangers", f"{UNIDENTIFIED_MAX + 150} at once, silent or slow", strangers.come, _CLOSED)
     dice = random.Random(7)
     blobs = {
         f"{size} random bytes, {run}": dice.randbytes(size)
@@ -112,7 +112,7 @@ def _said(row: str, name: str, data: bytes) -> Attack:
 
 def _hello(target: Target, node: str, changes: dict[str, Any]) -> bytes:
     """Return the hello of another member to `node`, with these changes."""
-    cluster = probe.cluster(target.cluster.url(node))
+    cluster = http_probe.cluster_status(target.cluster.url(node))
     assert cluster is not None
     other = next(each for each in target.ports if each != node)
     address = f"127.0.0.1:{target.peer_ports[other]}"
@@ -192,7 +192,7 @@ class _Strangers:
 
     def come(self, target: Target) -> list[str]:
         hello = _hello(target, target.leader, {})
-        for number in range(STRANGERS_MAX + 150):
+        for number in range(UNIDENTIFIED_MAX + 150):
             self._wires.append(target.open_peer(target.leader))
             self._wires[-1].send(hello[: number % 20])
         return []

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.node import probe
+from raftq.node import http_probe
 from raftq.node.child_process import port_of
 from raftq.node.local_cluster import LocalCluster
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 
 #: A node that does not answer within this time hangs.
 SECONDS = 10.0
@@ -130,7 +130,7 @@ class Target:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self.cluster = cluster
-        self._access = cluster.access
+        self._access = cluster.credentials
         #: For the API. None: the cluster has no TLS.
         self.tls = None if self._access.ca_file is None else ssl.create_default_context(cafile=self._access.ca_file)
         self.ports = {node.id: port_of(node.api_url) for node in cluster.nodes}
@@ -175,7 +175,7 @@ class Target:
     def check(self) -> None:
         """Check after an attack that all nodes run under the same leader and term, that one of them serves requests,
         and that no log reports a failure."""
-        assert self.cluster.ended() == []
+        assert self.cluster.reap_exited() == []
         self.check_serves(next(self._turns))
         described = self._described()
         assert (described["leader"], described["term"]) == (self.leader, self._term), described
@@ -223,10 +223,12 @@ class Target:
             found += [f"{node}: {line}" for line in lines if not _HARMLESS.match(line) or " exception=" in line]
         return found
 
-    def ask(self, method: str, path: str, given: object = None) -> probe.ProbeResult:
+    def ask(self, method: str, path: str, given: object = None) -> http_probe.ProbeResponse:
         """Send a request to the leader on a new connection, with a token that allows everything."""
         body = None if given is None else msgspec.json.encode(given).decode()
-        return probe.ask(method, self.cluster.url(self.leader) + path, body, seconds=SECONDS, access=self._access)
+        return http_probe.request(
+            method, self.cluster.url(self.leader) + path, body, seconds=SECONDS, credentials=self._access
+        )
 
     def read_log(self, node: str) -> bytes:
         return self._logs[node].read_bytes()

@@ -18,10 +18,10 @@ import aiohttp
 import pytest
 
 from raftq.free_ports import free_port
-from raftq.node.authority import Authority
+from raftq.node.certificate_authority import CertificateAuthority
 from raftq.queues.commands import VERSION_MAX
 from raftq.replication.commands import SetVersion
-from tests.api.replica import LocalNode
+from tests.api.fake_node import LocalNode
 from tests.docs import blocks
 
 #: The part of nginx's configuration that the documents leave to the distribution.
@@ -99,14 +99,14 @@ async def nodes() -> AsyncIterator[tuple[LocalNode, LocalNode]]:
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    made = Authority(tmp_path / "tls")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    made = CertificateAuthority(tmp_path / "tls")
     made.issue("queue", [])
     return made
 
 
 @pytest.fixture
-def proxy(nodes: tuple[LocalNode, LocalNode], authority: Authority, tmp_path: Path) -> Iterator[str]:
+def proxy(nodes: tuple[LocalNode, LocalNode], authority: CertificateAuthority, tmp_path: Path) -> Iterator[str]:
     """Start nginx with the documented configuration, and return its URL. Only addresses, files and the rate differ."""
     [site] = [block.text for block in blocks.of(blocks.ROOT / "docs" / "security.md") if block.language == "nginx"]
     leader, follower = nodes
@@ -117,8 +117,8 @@ def proxy(nodes: tuple[LocalNode, LocalNode], authority: Authority, tmp_path: Pa
         "    server 10.0.0.3:7701;\n": "",
         "rate=200r/s": "rate=1r/s",  # so that a slow machine reaches it
         "listen 443 ssl": f"listen 127.0.0.1:{port} ssl",
-        "/etc/nginx/queue.crt": str(authority.certificate_of("queue")),
-        "/etc/nginx/queue.key": str(authority.key_of("queue")),
+        "/etc/nginx/queue.crt": str(authority.certificate_path("queue")),
+        "/etc/nginx/queue.key": str(authority.key_path("queue")),
     }.items():
         assert documented in site
         site = site.replace(documented, here)
@@ -135,7 +135,7 @@ def cache(nodes: tuple[LocalNode, LocalNode], tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.fixture
-async def session(authority: Authority) -> AsyncIterator[aiohttp.ClientSession]:
+async def session(authority: CertificateAuthority) -> AsyncIterator[aiohttp.ClientSession]:
     """A client with an address of its own."""
     trusting = ssl.create_default_context(cafile=authority.certificate)
     connector = aiohttp.TCPConnector(ssl=trusting, limit=50, local_addr=("127.0.0.2", 0))

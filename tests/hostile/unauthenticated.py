@@ -9,10 +9,10 @@ from functools import partial
 
 import msgspec
 
-from raftq.api.http import token_text
-from raftq.api.request.routing import Need, Route
+from raftq.api.http import token_format
+from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.hostile.attack import Attack, Session, request
 from tests.hostile.target import Target
 
@@ -23,8 +23,8 @@ _STRANGE = {
     "no token": ("Authorization: Bearer",),
     "another scheme": (f"Authorization: Basic {base64.b64encode(b'admin:admin').decode()}",),
     "a token that is none": ("Authorization: Bearer admin",),
-    "a token that never was": (f"Authorization: Bearer {token_text.text(token_text.new())}",),
-    "a token in a cookie": (f"Cookie: token={token_text.text(token_text.new())}",),
+    "a token that never was": (f"Authorization: Bearer {token_format.text(token_format.new())}",),
+    "a token in a cookie": (f"Cookie: token={token_format.text(token_format.new())}",),
     "bytes that are no text": (b"Authorization: Bearer rq_\xff\xfe_\xc0\xaf",),
     "a long one": ("Authorization: Bearer rq_" + "a" * 4000,),
     "forwarded, as by a node": ("Raftq-Forwarded: n1", "X-Forwarded-For: 127.0.0.1"),
@@ -32,7 +32,7 @@ _STRANGE = {
 
 
 def attacks() -> Iterator[Attack]:
-    guarded = [route for route in ROUTES if route.needs not in (Need.NOTHING, Need.HEALTH)]
+    guarded = [route for route in ROUTES if route.needs not in (Permission.NOTHING, Permission.HEALTH)]
     for route in guarded:
         name = f"{route.method} {route.pattern}"
         # A follower asks the leader about an unknown token, and opens no WebSocket before.
@@ -43,7 +43,7 @@ def attacks() -> Iterator[Attack]:
     yield Attack("tokens after their time", "revoked, and used again", _revoked, UNAUTHORIZED)
     yield Attack("tokens after their time", "expired", _expired, UNAUTHORIZED)
     for route in guarded:
-        if route.needs not in (Need.TOKEN, Need.EACH):
+        if route.needs not in (Permission.TOKEN, Permission.EACH):
             name = f"{route.method} {route.pattern}"
             yield Attack("tokens that may do less", name, partial(_lesser, route=route), FORBIDDEN)
     yield Attack("tokens that may do less", "names beside the path", _beside, FORBIDDEN)
@@ -88,7 +88,7 @@ _CONSUME = [{"scope": "consume", "names": "mine"}]
 
 
 def _changed(target: Target) -> list[str]:
-    good = target.cluster.access.token
+    good = target.cluster.credentials.token
     assert good is not None
     other = "A" if good[-2] != "A" else "B"
     texts = (
@@ -107,7 +107,7 @@ def _changed(target: Target) -> list[str]:
 
 
 def _elsewhere(target: Target) -> list[str]:
-    good = target.cluster.access.token
+    good = target.cluster.credentials.token
     queries = ("token", "access_token", "authorization", "Authorization")
     headers = ("X-Authorization", "Proxy-Authorization", "X-Api-Key", "Authorization2", "Sec-WebSocket-Protocol")
     requests = [request(f"/v1/queues?{query}={good}") for query in queries]
@@ -120,7 +120,7 @@ def _revoked(target: Target) -> list[str]:
     text = _make(target, grants=_CONSUME)
     assert target.ask("PUT", "/v1/queues/mine", {}).status in (200, 201)
     assert _used(target, text, "/v1/queues/mine/lease") == ["200", "200"]
-    answer = target.ask("DELETE", f"/v1/tokens/{token_text.Token(*text.split('_', 2)[1:]).id}")
+    answer = target.ask("DELETE", f"/v1/tokens/{token_format.Token(*text.split('_', 2)[1:]).id}")
     assert answer.status in (200, 204), answer
     return [status for _ in range(3) for status in _used(target, text, "/v1/queues/mine/lease")]
 
@@ -205,7 +205,7 @@ def _untold(target: Target) -> list[str]:
     """No secret may appear in logs, answers, command lines or environments."""
     secure = target.cluster.secure
     assert secure is not None
-    texts = [target.cluster.access.token or "", *_made.values()]
+    texts = [target.cluster.credentials.token or "", *_made.values()]
     found = [text.split("_", 2)[2].encode() for text in texts] + [(secure.path / "cluster.secret").read_bytes().strip()]
     places = [target.read_log(node) for node in target.ports] + [target.command_line(node) for node in target.ports]
     asked = ("/metrics", "/v1/tokens", "/v1/cluster", "/openapi.json", "/v1/queues")

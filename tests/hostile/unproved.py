@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftq.node.authority import Authority
+from raftq.node.certificate_authority import CertificateAuthority
 from raftq.replication.network import wire
 from raftq.replication.network.security import Secret
 from raftq.replication.network.wire import Hello
@@ -146,7 +146,7 @@ def _another(cluster: Path) -> Path:
     folder = cluster / "another-authority"
     if not folder.exists():
         folder.mkdir()
-        Authority(folder).ensure("n1", [])
+        CertificateAuthority(folder).ensure("n1", [])
     return folder
 
 

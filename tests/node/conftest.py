@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from raftq.free_ports import free_first
-from raftq.node.local_cluster import PEER_PORTS
+from raftq.free_ports import free_port_range
+from raftq.node.local_cluster import PEER_PORT_OFFSET
 from raftq.node_process import spawn_node, wait_until_ready
 
 
@@ -32,14 +32,14 @@ class Settings(dict[str, str]):
 
 @pytest.fixture
 def settings(tmp_path: Path) -> Settings:
-    port = free_first(1, PEER_PORTS)
+    port = free_port_range(1, PEER_PORT_OFFSET)
     return Settings(
         {
             "node-id": "n1",
             "cluster-id": "c1",
             "data": str(tmp_path / "n1"),
             "api-listen": f"127.0.0.1:{port}",
-            "peer-listen": f"127.0.0.1:{port + PEER_PORTS}",
+            "peer-listen": f"127.0.0.1:{port + PEER_PORT_OFFSET}",
         }
     )
 

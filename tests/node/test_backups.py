@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.api.ports import BackupRefused
-from raftq.node import probe
+from raftq.api.interfaces import BackupRefused
+from raftq.node import http_probe
 from raftq.node.backups import Backups
-from raftq.node.probe import ProbeResult
-from raftq.node.waiting import wait_until
+from raftq.node.http_probe import ProbeResponse
+from raftq.node.polling import wait_until
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 from tests.node.conftest import Node, Settings
 
@@ -92,7 +92,7 @@ def test_a_node_that_waits_to_be_added_makes_no_backup(start: Callable[..., Node
     assert node.process.poll() is None
 
 
-def _asked(url: str) -> ProbeResult | None:
+def _asked(url: str) -> ProbeResponse | None:
     with suppress(OSError):
-        return probe.ask("GET", url)
+        return http_probe.request("GET", url)
     return None

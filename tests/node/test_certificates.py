@@ -18,36 +18,38 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from structlog.testing import capture_logs
 
 from raftq.node import secret_file
-from raftq.node.authority import Authority
-from raftq.node.certificates import Certificates, Files
-from raftq.node.secret_file import Unusable
+from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.certificates import Certificates, TlsFiles
+from raftq.node.secret_file import UnusableFile
 from tests.replication import certificates
 from tests.replication.certificates import shaken
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    made = Authority(tmp_path / "ca")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    made = CertificateAuthority(tmp_path / "ca")
     made.issue("n1", ["n1.example", "10.0.0.1"])
     return made
 
 
-def files(authority: Authority, side: str = "api") -> Files:
-    return Files(side, authority.certificate_of("n1"), authority.key_of("n1"), authority.certificate)  # type: ignore[arg-type]
+def files(authority: CertificateAuthority, side: str = "api") -> TlsFiles:
+    return TlsFiles(side, authority.certificate_path("n1"), authority.key_path("n1"), authority.certificate)  # type: ignore[arg-type]
 
 
-def serial(authority: Authority, node: str = "n1") -> bytes:
-    return ssl.PEM_cert_to_DER_cert(authority.certificate_of(node).read_text())
+def serial(authority: CertificateAuthority, node: str = "n1") -> bytes:
+    return ssl.PEM_cert_to_DER_cert(authority.certificate_path(node).read_text())
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "n1.example", "10.0.0.1"])
-def test_a_client_that_trusts_the_authority_reaches_each_name_of_the_node(authority: Authority, host: str) -> None:
+def test_a_client_that_trusts_the_authority_reaches_each_name_of_the_node(
+    authority: CertificateAuthority, host: str
+) -> None:
     side = Certificates(files(authority), mutual=False)
-    assert shaken(side.lasting_context(), side.client_context(), host) == (serial(authority), b"")
+    assert shaken(side.listener_context(), side.client_context(), host) == (serial(authority), b"")
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_certificates_saved_by_windows_are_used(authority: Authority, encoding: str) -> None:
+def test_certificates_saved_by_windows_are_used(authority: CertificateAuthority, encoding: str) -> None:
     for path in filter(None, files(authority)[1:]):
         assert isinstance(path, Path)
         path.write_bytes(path.read_text().replace("\n", "\r\n").encode(encoding))
@@ -55,47 +57,47 @@ def test_certificates_saved_by_windows_are_used(authority: Authority, encoding: 
     assert all(shaken(side.server_context(), side.client_context()))
 
 
-def test_a_client_refuses_another_name_and_another_authority(authority: Authority, tmp_path: Path) -> None:
+def test_a_client_refuses_another_name_and_another_authority(authority: CertificateAuthority, tmp_path: Path) -> None:
     side = Certificates(files(authority), mutual=False)
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(side.lasting_context(), side.client_context(), "elsewhere.example")
-    other = Authority(tmp_path / "other")
+        shaken(side.listener_context(), side.client_context(), "elsewhere.example")
+    other = CertificateAuthority(tmp_path / "other")
     with pytest.raises(ssl.SSLCertVerificationError):
-        shaken(side.lasting_context(), ssl.create_default_context(cafile=other.certificate))
+        shaken(side.listener_context(), ssl.create_default_context(cafile=other.certificate))
 
 
-def test_a_new_certificate_is_used_for_new_connections(authority: Authority) -> None:
+def test_a_new_certificate_is_used_for_new_connections(authority: CertificateAuthority) -> None:
     side = Certificates(files(authority), mutual=False)
-    server = side.lasting_context()
+    server = side.listener_context()
     before = serial(authority)
     authority.issue("n1", ["n1.example"])
     assert shaken(server, side.client_context())[0] == before
-    side.look()
+    side.poll()
     assert shaken(server, side.client_context())[0] == serial(authority) != before
     assert shaken(side.server_context(), side.client_context())[0] == serial(authority)
 
 
-def test_a_client_that_names_no_server_gets_the_new_certificate_too(authority: Authority) -> None:
+def test_a_client_that_names_no_server_gets_the_new_certificate_too(authority: CertificateAuthority) -> None:
     side = Certificates(files(authority), mutual=False)
-    server = side.lasting_context()
+    server = side.listener_context()
     authority.issue("n1", [])
-    side.look()
+    side.poll()
     client = ssl.create_default_context(cafile=authority.certificate)
     client.check_hostname = False
     assert shaken(server, client, None)[0] == serial(authority)
 
 
 @pytest.mark.parametrize("broken", ["cert", "key", "both", "half", "gone", "open"])
-def test_unusable_files_change_nothing_and_are_reported(authority: Authority, broken: str) -> None:
+def test_unusable_files_change_nothing_and_are_reported(authority: CertificateAuthority, broken: str) -> None:
     side = Certificates(files(authority), mutual=True)
     before = serial(authority)
-    cert, key = authority.certificate_of("n1"), authority.key_of("n1")
+    cert, key = authority.certificate_path("n1"), authority.key_path("n1")
     authority.issue("n2", [])
     match broken:
         case "cert":
-            shutil.copy(authority.certificate_of("n2"), cert)
+            shutil.copy(authority.certificate_path("n2"), cert)
         case "key":
-            shutil.copy(authority.key_of("n2"), key)
+            shutil.copy(authority.key_path("n2"), key)
         case "both":
             cert.write_text("no certificate")
             key.write_text("no key")
@@ -106,18 +108,18 @@ def test_unusable_files_change_nothing_and_are_reported(authority: Authority, br
         case _:
             key.chmod(0o644)
     with capture_logs() as logs:
-        side.look()
-        side.look()
+        side.poll()
+        side.poll()
     assert [(line["log_level"], "still in use" in line["event"]) for line in logs] == [("error", True)]
     assert shaken(side.server_context(), side.client_context())[0] == before
     authority.issue("n1", [])
     with capture_logs() as logs:
-        side.look()
+        side.poll()
     assert [line["event"] for line in logs] == ["certificates changed"]
     assert shaken(side.server_context(), side.client_context())[0] == serial(authority)
 
 
-def test_between_nodes_both_sides_show_a_certificate(authority: Authority) -> None:
+def test_between_nodes_both_sides_show_a_certificate(authority: CertificateAuthority) -> None:
     side = Certificates(files(authority, "peer"), mutual=True)
     assert shaken(side.server_context(), side.client_context()) == (serial(authority), serial(authority))
     stranger = ssl.create_default_context(cafile=authority.certificate)
@@ -125,20 +127,22 @@ def test_between_nodes_both_sides_show_a_certificate(authority: Authority) -> No
         shaken(side.server_context(), stranger)
 
 
-def test_only_the_new_authority_is_trusted_after_a_change(authority: Authority, tmp_path: Path) -> None:
+def test_only_the_new_authority_is_trusted_after_a_change(authority: CertificateAuthority, tmp_path: Path) -> None:
     mine = Certificates(files(authority, "peer"), mutual=True)
-    other = Authority(tmp_path / "other")
+    other = CertificateAuthority(tmp_path / "other")
     other.issue("n1", [])
     theirs = Certificates(files(other, "peer"), mutual=True)
     with pytest.raises(ssl.SSLError):
         shaken(mine.server_context(), theirs.client_context())
     with pytest.raises(ssl.SSLError):
-        shaken(mine.lasting_context(), theirs.client_context())
-    lasting = mine.lasting_context()
+        shaken(mine.listener_context(), theirs.client_context())
+    lasting = mine.listener_context()
     for name in ("ca.crt", "n1.crt", "n1.key"):
         shutil.copy(other.folder / name, authority.folder / name)
-    old = Certificates(files(Authority(tmp_path / "old"), "peer")._replace(cert=None, key=None), mutual=False)
-    mine.look()
+    old = Certificates(
+        files(CertificateAuthority(tmp_path / "old"), "peer")._replace(cert=None, key=None), mutual=False
+    )
+    mine.poll()
     for server in (mine.server_context(), lasting):
         assert shaken(server, theirs.client_context()) == (serial(other), serial(other))
         with pytest.raises(ssl.SSLError):
@@ -151,19 +155,19 @@ def test_a_certificate_that_other_nodes_would_refuse_is_refused_at_once(
 ) -> None:
     made = certificates.Authority(tmp_path, days=60)
     limited, good = made.tls("n1.raftq", uses=[use]), made.tls("n1.raftq", days=60)
-    with pytest.raises(Unusable, match=r"peer_tls_cert: .* extendedKeyUsage needs serverAuth, .* clientAuth"):
-        Certificates(Files("peer", limited.certificate, limited.key, made.file), mutual=True)
-    side = Certificates(Files("peer", good.certificate, good.key, made.file), mutual=True)
+    with pytest.raises(UnusableFile, match=r"peer_tls_cert: .* extendedKeyUsage needs serverAuth, .* clientAuth"):
+        Certificates(TlsFiles("peer", limited.certificate, limited.key, made.file), mutual=True)
+    side = Certificates(TlsFiles("peer", good.certificate, good.key, made.file), mutual=True)
     before = good.certificate.read_text()
     shutil.copy(limited.certificate, good.certificate)
     shutil.copy(limited.key, good.key)
     with capture_logs() as logs:
-        side.look()
+        side.poll()
     assert ["still in use" in line["event"] for line in logs] == [True]
     assert shaken(side.server_context(), side.client_context())[0] == ssl.PEM_cert_to_DER_cert(before)
 
 
-def test_nodes_never_resume_a_tls_session(authority: Authority) -> None:
+def test_nodes_never_resume_a_tls_session(authority: CertificateAuthority) -> None:
     side = Certificates(files(authority, "peer"), mutual=True)
     assert side.server_context().num_tickets == 0
     assert side.server_context().minimum_version is ssl.TLSVersion.TLSv1_3
@@ -181,35 +185,35 @@ def test_nodes_never_resume_a_tls_session(authority: Authority) -> None:
     ],
 )
 def test_a_certificate_about_to_expire_is_reported(
-    authority: Authority, days: int, level: int | None, words: str
+    authority: CertificateAuthority, days: int, level: int | None, words: str
 ) -> None:
     left = timedelta(days=365 - days, hours=-1)
     side = Certificates(files(authority), mutual=False, now=lambda: datetime.now(UTC) + left)
     assert [(each.level, words in each.line) for each in side.warnings()] == ([(level, True)] if level else [])
     if level:
-        assert str(authority.certificate_of("n1")) in side.warnings()[0].line
+        assert str(authority.certificate_path("n1")) in side.warnings()[0].line
 
 
 @pytest.mark.parametrize("file", ["cert", "key", "ca"])
-def test_unusable_files_are_refused_at_the_start(authority: Authority, tmp_path: Path, file: str) -> None:
+def test_unusable_files_are_refused_at_the_start(authority: CertificateAuthority, tmp_path: Path, file: str) -> None:
     for path, words in ((tmp_path / "none", "cannot read"), (tmp_path / "bad", "in PEM")):
         (tmp_path / "bad").write_text("-----BEGIN NOTHING-----")
         (tmp_path / "bad").chmod(0o600)
-        with pytest.raises(Unusable) as caught:
+        with pytest.raises(UnusableFile) as caught:
             Certificates(files(authority)._replace(**{file: path}), mutual=False)
         assert words in str(caught.value)
         assert f"api_tls_{file}" in str(caught.value)
         assert str(path) in str(caught.value)
 
 
-def test_only_the_owner_can_read_an_authority(authority: Authority) -> None:
+def test_only_the_owner_can_read_an_authority(authority: CertificateAuthority) -> None:
     assert {path.stat().st_mode & 0o777 for path in authority.folder.iterdir()} == {0o600}
     assert authority.folder.stat().st_mode & 0o777 == 0o700
 
 
-def test_an_existing_authority_renews_certificates_that_expire_soon(authority: Authority) -> None:
+def test_an_existing_authority_renews_certificates_that_expire_soon(authority: CertificateAuthority) -> None:
     ca, cert = authority.certificate.read_bytes(), serial(authority)
-    again = Authority(authority.folder)
+    again = CertificateAuthority(authority.folder)
     again.ensure("n1", [])
     assert (authority.certificate.read_bytes(), serial(authority)) == (ca, cert)
     again.issue("n1", [], days=20)
@@ -217,13 +221,13 @@ def test_an_existing_authority_renews_certificates_that_expire_soon(authority: A
     again.ensure("n1", [])
     assert serial(authority) != soon
     again.ensure("n9", [])
-    assert authority.key_of("n9").exists()
+    assert authority.key_path("n9").exists()
 
 
-def test_an_interrupted_renewal_is_repeated(authority: Authority) -> None:
+def test_an_interrupted_renewal_is_repeated(authority: CertificateAuthority) -> None:
     """The interrupted renewal may have left the new key next to the old certificate."""
     authority.issue("n2", [])
-    authority.key_of("n1").write_bytes(authority.key_of("n2").read_bytes())
+    authority.key_path("n1").write_bytes(authority.key_path("n2").read_bytes())
     authority.ensure("n1", ["n1.example"])
     assert Certificates(files(authority), mutual=False).server_context() is not None
 
@@ -232,14 +236,14 @@ def test_an_interrupted_renewal_is_repeated(authority: Authority) -> None:
 def test_a_secret_is_the_same_however_its_file_was_saved(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "secret"
     secret_file.write(path, ("x" * 40 + "\r\n").encode(encoding))
-    assert secret_file.secret(path, "peer_secret_file") == b"x" * 40
+    assert secret_file.read_secret(path, "peer_secret_file") == b"x" * 40
 
 
 @pytest.mark.parametrize("begin", [b"\xef\xbb\xbf", b"\xff\xfe"])
 def test_random_bytes_that_begin_like_a_byte_order_mark_are_the_secret(tmp_path: Path, begin: bytes) -> None:
     path = tmp_path / "secret"
     secret_file.write(path, begin + bytes(range(200, 250)))
-    assert secret_file.secret(path, "peer_secret_file") == begin + bytes(range(200, 250))
+    assert secret_file.read_secret(path, "peer_secret_file") == begin + bytes(range(200, 250))
 
 
 def test_a_secret_file_is_complete_or_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -255,10 +259,10 @@ def test_a_secret_file_is_complete_or_missing(tmp_path: Path, monkeypatch: pytes
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_the_first_expiry_of_certificate_and_authority_is_known(authority: Authority) -> None:
+def test_the_first_expiry_of_certificate_and_authority_is_known(authority: CertificateAuthority) -> None:
     side = Certificates(files(authority), mutual=False)
     ends = [
         x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc.timestamp()
-        for file in (authority.certificate_of("n1"), authority.certificate)
+        for file in (authority.certificate_path("n1"), authority.certificate)
     ]
     assert side.expires_seconds == min(ends)

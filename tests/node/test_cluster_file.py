@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_first
+from raftq.free_ports import free_port_range
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.folder_lock import FolderLock
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 
 CHANGES = 50
 
@@ -114,7 +114,7 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path: Path, monkeypatch: p
 def test_a_folder_whose_name_is_not_utf_8_is_refused(tmp_path: Path) -> None:
     folder = tmp_path / os.fsdecode(b"d\xff")
     with pytest.raises(Fatal, match="is not UTF-8: use another folder") as refused:
-        LocalCluster(folder, size=1, port=free_first(1, PEER_PORTS))
+        LocalCluster(folder, size=1, port=free_port_range(1, PEER_PORT_OFFSET))
     assert refused.value.code == Exit.CONFIG
 
 
@@ -127,7 +127,7 @@ def test_the_data_folder_of_one_node_gets_no_cluster(tmp_path: Path) -> None:
 
 
 def test_a_cluster_does_not_start_while_another_process_uses_the_folder_of_a_node(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path, size=1, port=free_first(1, PEER_PORTS))
+    cluster = LocalCluster(tmp_path, size=1, port=free_port_range(1, PEER_PORT_OFFSET))
     lock = FolderLock(tmp_path / "n1")
     with pytest.raises(Fatal, match=r"another process uses .*n1: stop it first") as caught:
         cluster.start_all(seconds=0)

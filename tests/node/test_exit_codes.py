@@ -20,11 +20,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node import probe
-from raftq.node.exits import Exit
-from raftq.node.waiting import wait_until
+from raftq.node import http_probe
+from raftq.node.exit_codes import Exit
+from raftq.node.polling import wait_until
 from raftq.node_process import RAFTQ
-from raftq.storage.checksums import seal
+from raftq.storage.checksums import add_checksum
 from raftq.storage.database import FORMAT_VERSION, u64
 from tests.node.conftest import Node, Settings
 
@@ -119,7 +119,10 @@ def test_a_folder_in_use(start: Start, settings: Settings) -> None:
 
 @pytest.mark.parametrize(
     ("file", "value", "said"),
-    [("data.mdb", seal(b"format", u64(FORMAT_VERSION)), "'meta'"), ("log.1/*.wal", b"cluster_id", "damaged at byte 0")],
+    [
+        ("data.mdb", add_checksum(b"format", u64(FORMAT_VERSION)), "'meta'"),
+        ("log.1/*.wal", b"cluster_id", "damaged at byte 0"),
+    ],
 )
 def test_damaged_data(start: Start, settings: Settings, file: str, value: bytes, said: str) -> None:
     run_once(start, settings)
@@ -134,8 +137,10 @@ def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, se
     """Without the check of the tables, the node would report a broken invariant at each start."""
     running = start(settings.flags)
     running.wait_ready()
-    probe.ask("POST", f"{settings.url}/v1/queues/jobs/messages", '{"body": 1}')
-    leased = probe.ask("POST", f"{settings.url}/v1/queues/jobs/lease", '{"lease_seconds": 600}').json()["messages"][0]
+    http_probe.request("POST", f"{settings.url}/v1/queues/jobs/messages", '{"body": 1}')
+    leased = http_probe.request("POST", f"{settings.url}/v1/queues/jobs/lease", '{"lease_seconds": 600}').json()[
+        "messages"
+    ][0]
     queue, lease, _ = map(int, leased["receipt"].split("."))
     running.process.terminate()
     running.end()
@@ -153,7 +158,7 @@ def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, se
 def test_a_damaged_message_ends_the_node_that_reads_it(start: Start, settings: Settings, read: str) -> None:
     running = start(settings.flags)
     running.wait_ready()
-    probe.ask("POST", f"{settings.url}/v1/queues/jobs/messages", '{"body": "whole"}')
+    http_probe.request("POST", f"{settings.url}/v1/queues/jobs/messages", '{"body": "whole"}')
     running.process.terminate()
     running.end()
     file = Path(settings["data"]) / "data.mdb"
@@ -163,7 +168,7 @@ def test_a_damaged_message_ends_the_node_that_reads_it(start: Start, settings: S
     damaged = start(settings.flags)
     damaged.wait_ready()
     with suppress(OSError):  # the node ends, perhaps before its answer
-        probe.ask("GET", f"{settings.url}/v1/{read}")
+        http_probe.request("GET", f"{settings.url}/v1/{read}")
     code, lines = damaged.end()
     assert code == Exit.DAMAGED, lines
     assert "'tables' is damaged" in lines[-1], lines
@@ -205,11 +210,11 @@ def test_a_commit_that_fails_ends_a_serving_node(start: Start, settings: Setting
     """
     node = start(settings.flags)
     node.wait_ready()
-    assert probe.ask("POST", f"{settings.url}/q/jobs", '"kept"').status == 201
+    assert http_probe.request("POST", f"{settings.url}/q/jobs", '"kept"').status == 201
     # There is room for the entries that the node writes without a request.
     limit = (Path(settings["data"]) / "data.mdb").stat().st_size + 500_000
     resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (limit, limit))
-    answer = probe.ask("POST", f"{settings.url}/q/jobs", f'"{"x" * 1_000_000}"', seconds=60)
+    answer = http_probe.request("POST", f"{settings.url}/q/jobs", f'"{"x" * 1_000_000}"', seconds=60)
     assert (answer.status, answer.json()["applied"]) == (503, "unknown")
     code, lines = node.end()
     assert code == Exit.COMMIT_FAILED
@@ -219,7 +224,7 @@ def test_a_commit_that_fails_ends_a_serving_node(start: Start, settings: Setting
     assert "exception" not in last
 
     start(settings.flags).wait_ready()
-    assert probe.ask("GET", f"{settings.url}/q/jobs").text == '"kept"'
+    assert http_probe.request("GET", f"{settings.url}/q/jobs").text == '"kept"'
 
 
 def test_a_file_size_limit_at_the_start(start: Start, settings: Settings) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.exits import Fatal
+from raftq.node.exit_codes import Fatal
 from raftq.node.folder_lock import FolderLock, is_locked
 from raftq.storage.environment import Environment
 

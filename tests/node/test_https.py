@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from raftq.node import first_token, secret_file
-from raftq.node.authority import Authority
-from raftq.node.exits import Exit
-from raftq.node.probe import Access, ask
-from raftq.node.secure_folder import new_secret
-from raftq.node.waiting import wait_until
+from raftq.node.certificate_authority import CertificateAuthority
+from raftq.node.exit_codes import Exit
+from raftq.node.http_probe import Credentials, request
+from raftq.node.local_credentials import new_secret
+from raftq.node.polling import wait_until
 from raftq.node_process import last_line
 from tests.node.conftest import Node, Settings
 
@@ -26,29 +26,29 @@ Start = Callable[..., Node]
 
 
 @pytest.fixture
-def authority(tmp_path: Path) -> Authority:
-    made = Authority(tmp_path / "tls")
+def authority(tmp_path: Path) -> CertificateAuthority:
+    made = CertificateAuthority(tmp_path / "tls")
     made.issue("n1", [])
     return made
 
 
 @pytest.fixture
-def secured(settings: Settings, authority: Authority, tmp_path: Path) -> tuple[Settings, Access]:
+def secured(settings: Settings, authority: CertificateAuthority, tmp_path: Path) -> tuple[Settings, Credentials]:
     """A node with all security settings, and what its client needs."""
-    text, kept = first_token.make()
+    text, kept = first_token.generate()
     secret_file.write(tmp_path / "secret", new_secret())
     secret_file.write(tmp_path / "first.json", kept)
-    files = {"cert": authority.certificate_of("n1"), "key": authority.key_of("n1"), "ca": authority.certificate}
+    files = {"cert": authority.certificate_path("n1"), "key": authority.key_path("n1"), "ca": authority.certificate}
     tls = {f"{side}_tls_{kind}": str(file) for side in ("api", "peer") for kind, file in files.items()}
     others = {"peer_secret_file": str(tmp_path / "secret"), "first_token_file": str(tmp_path / "first.json")}
-    return settings.but(**tls, **others), Access(text, authority.certificate)
+    return settings.but(**tls, **others), Credentials(text, authority.certificate)
 
 
 def https(settings: Settings) -> str:
     return settings.url.replace("http:", "https:")
 
 
-def connected(settings: Settings, authority: Authority) -> ssl.SSLSocket:
+def connected(settings: Settings, authority: CertificateAuthority) -> ssl.SSLSocket:
     host, port = settings["api-listen"].split(":")
     plain = socket.create_connection((host, int(port)), timeout=60)
     return ssl.create_default_context(cafile=authority.certificate).wrap_socket(plain, server_hostname=host)
@@ -59,14 +59,14 @@ def serves(connection: ssl.SSLSocket) -> bool:
     return b"200 OK" in connection.recv(4096)
 
 
-def shown(settings: Settings, authority: Authority) -> bytes:
+def shown(settings: Settings, authority: CertificateAuthority) -> bytes:
     """Return the certificate that a new connection gets."""
     with connected(settings, authority) as connection:
         return connection.getpeercert(True) or b""
 
 
 def test_a_new_certificate_is_for_new_connections_and_old_ones_go_on(
-    start: Start, secured: tuple[Settings, Access], authority: Authority
+    start: Start, secured: tuple[Settings, Credentials], authority: CertificateAuthority
 ) -> None:
     settings, _ = secured
     node = start([*settings.flags, "--tokens"])
@@ -74,10 +74,10 @@ def test_a_new_certificate_is_for_new_connections_and_old_ones_go_on(
     old, before = connected(settings, authority), shown(settings, authority)
     assert serves(old)
 
-    key = authority.key_of("n1").read_bytes()
-    authority.key_of("n1").write_bytes(key[:100])
+    key = authority.key_path("n1").read_bytes()
+    authority.key_path("n1").write_bytes(key[:100])
     authority.issue("n1", ["n1.example"])
-    now = ssl.PEM_cert_to_DER_cert(authority.certificate_of("n1").read_text())
+    now = ssl.PEM_cert_to_DER_cert(authority.certificate_path("n1").read_text())
     assert now != before
     wait_until(lambda: shown(settings, authority) == now, 90, "the new certificate")
     assert serves(old)
@@ -90,34 +90,34 @@ def test_a_new_certificate_is_for_new_connections_and_old_ones_go_on(
 
 
 def test_a_key_that_does_not_fit_changes_nothing_and_is_reported(
-    start: Start, secured: tuple[Settings, Access], authority: Authority
+    start: Start, secured: tuple[Settings, Credentials], authority: CertificateAuthority
 ) -> None:
     settings, _ = secured
     node = start([*settings.flags, "--tokens"])
     node.wait_ready()
     before = shown(settings, authority)
     authority.issue("n2", [])
-    authority.key_of("n1").write_bytes(authority.key_of("n2").read_bytes())
+    authority.key_path("n1").write_bytes(authority.key_path("n2").read_bytes())
     wait_until(lambda: "still in use" in node.log.read_text(), 90, "the report")
     assert "is not the key of" in last_line(node.log)
     assert shown(settings, authority) == before
 
 
 def test_nothing_answers_without_tls_or_below_its_version_1_2(
-    start: Start, secured: tuple[Settings, Access], authority: Authority
+    start: Start, secured: tuple[Settings, Credentials], authority: CertificateAuthority
 ) -> None:
     settings, access = secured
     node = start([*settings.flags, "--tokens"])
     node.wait_ready()
     with pytest.raises(OSError, match="gave no complete answer"):
-        ask("GET", f"{settings.url}/healthz")
+        request("GET", f"{settings.url}/healthz")
     host, port = settings["api-listen"].split(":")
     old = ssl.create_default_context(cafile=authority.certificate)
     with pytest.warns(DeprecationWarning, match="TLSv1"):
         old.minimum_version, old.maximum_version = ssl.TLSVersion.TLSv1, ssl.TLSVersion.TLSv1_1
     with socket.create_connection((host, int(port)), timeout=60) as plain, pytest.raises(ssl.SSLError):
         old.wrap_socket(plain, server_hostname=host)
-    assert ask("GET", f"{https(settings)}/healthz", access=access).status == 200
+    assert request("GET", f"{https(settings)}/healthz", credentials=access).status == 200
     node.process.terminate()
     code, lines = node.end()
     assert code == Exit.STOPPED
@@ -126,35 +126,41 @@ def test_nothing_answers_without_tls_or_below_its_version_1_2(
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_no_secret_is_in_the_command_line_the_environment_the_log_or_an_answer(
-    start: Start, secured: tuple[Settings, Access], tmp_path: Path
+    start: Start, secured: tuple[Settings, Credentials], tmp_path: Path
 ) -> None:
     settings, access = secured
     assert access.token is not None
     hidden = [access.token.split("_", 2)[2][:20], (tmp_path / "secret").read_text().strip()[:20]]
     node = start([*settings.flags, "--tokens", "--log-level=debug"])
     node.wait_ready()
-    wait_until(lambda: ask("GET", f"{https(settings)}/v1/cluster", access=access).status == 200, 90, "the token")
+    wait_until(
+        lambda: request("GET", f"{https(settings)}/v1/cluster", credentials=access).status == 200, 90, "the token"
+    )
     texts = [Path(f"/proc/{node.process.pid}/{name}").read_text() for name in ("cmdline", "environ")]
     nearly = access._replace(token=access.token[:-1] + ("A" if access.token[-1] != "A" else "B"))
     for path in ("/metrics", "/v1/cluster", "/v1/tokens", "/v1/nothing", f"/q/{access.token}?wait=x"):
-        texts += [ask("GET", https(settings) + path, access=shown_with).text for shown_with in (access, nearly)]
-    texts.append(ask("POST", f"{https(settings)}/v1/tokens", f'{{"name": "{access.token}"}}', access=access).text)
+        texts += [
+            request("GET", https(settings) + path, credentials=shown_with).text for shown_with in (access, nearly)
+        ]
+    texts.append(
+        request("POST", f"{https(settings)}/v1/tokens", f'{{"name": "{access.token}"}}', credentials=access).text
+    )
     node.process.terminate()
     code, lines = node.end()
     assert code == Exit.STOPPED
     assert [text for text in [*texts, *lines] for secret in hidden if secret in text] == []
 
 
-def test_a_first_token_that_was_revoked_does_not_come_back(start: Start, secured: tuple[Settings, Access]) -> None:
+def test_a_first_token_that_was_revoked_does_not_come_back(start: Start, secured: tuple[Settings, Credentials]) -> None:
     settings, access = secured
     url = f"{https(settings)}/v1/tokens"
     for _ in range(2):
         node = start([*settings.flags, "--tokens"])
         node.wait_ready()
         if _ == 0:
-            wait_until(lambda: ask("GET", url, access=access).status == 200, 90, "the token")
-            [first] = ask("GET", url, access=access).json()["tokens"]
-            assert ask("DELETE", f"{url}/{first['id']}", access=access).status == 204
-        assert ask("GET", url, access=access).status == 401
+            wait_until(lambda: request("GET", url, credentials=access).status == 200, 90, "the token")
+            [first] = request("GET", url, credentials=access).json()["tokens"]
+            assert request("DELETE", f"{url}/{first['id']}", credentials=access).status == 204
+        assert request("GET", url, credentials=access).status == 401
         node.process.terminate()
         assert node.end()[0] == Exit.STOPPED

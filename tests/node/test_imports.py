@@ -21,5 +21,5 @@ def test_a_node_imports_at_its_start_only_what_most_nodes_need() -> None:
     """Each node on a machine has its own copy of all modules in memory."""
     ended = subprocess.run([sys.executable, "-P", "-c", PROGRAM], capture_output=True, text=True, check=True)
     imported = set(ended.stdout.split())
-    assert {"raftq.node.composition", "structlog.dev", "pysyncobj.encryptor"} <= imported
+    assert {"raftq.node.lifecycle", "structlog.dev", "pysyncobj.encryptor"} <= imported
     assert UNNEEDED.isdisjoint(imported)

@@ -10,7 +10,7 @@ import pytest
 import structlog
 
 from raftq.node import logs
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from tests.node.conftest import Node, Settings
 
 

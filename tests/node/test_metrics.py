@@ -10,9 +10,9 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftq.api.monitoring.metric_families import FAMILIES
-from raftq.bench import measure
-from raftq.node import probe
-from raftq.node.measures import METRICS
+from raftq.bench import system_stats
+from raftq.node import http_probe
+from raftq.node.metrics import METRICS
 from tests.node.conftest import Node, Settings
 
 ROOT = Path(__file__).parents[2]
@@ -23,8 +23,8 @@ OF_PEERS = {"raftq_raft_peer_lag_entries", "raftq_raft_peer_lag_seconds", "raftq
 def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings: Settings) -> None:
     node = start(settings.flags)
     node.wait_ready()
-    assert probe.ask("POST", f"{settings.url}/q/jobs").status == 201
-    text = probe.ask("GET", f"{settings.url}/metrics").text
+    assert http_probe.request("POST", f"{settings.url}/q/jobs").status == 201
+    text = http_probe.request("GET", f"{settings.url}/metrics").text
     families = {family.name: family for family in text_string_to_metric_families(text)}
     documented = {name for name, *_ in (*FAMILIES, *METRICS)}
     assert {name.removesuffix("_total") for name in documented - OF_PEERS} == {
@@ -33,10 +33,10 @@ def test_a_node_has_all_documented_metrics(start: Callable[..., Node], settings:
     assert "process_resident_memory_bytes" in families
     there = {sample.name for family in families.values() for sample in family.samples}
     assert _named_elsewhere() <= there | OF_PEERS
-    assert measure.metric(text, measure.COMMITS_METRIC) > 0
-    assert measure.metric(text, measure.COMMIT_SECONDS_METRIC) > 0
+    assert system_stats.metric(text, system_stats.COMMITS_METRIC) > 0
+    assert system_stats.metric(text, system_stats.COMMIT_SECONDS_METRIC) > 0
     assert 'raftq_request_stage_seconds_count{stage="replicate"} 0' not in text
-    detailed = probe.ask("GET", f"{settings.url}/metrics/detailed").text
+    detailed = http_probe.request("GET", f"{settings.url}/metrics/detailed").text
     assert 'raftq_queue_messages_ready{queue="jobs"} 1\n' in detailed
 
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from raftq.chaos.simulation.reference.environment_check import log_of
+from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.cli.main import run
 from raftq.node import identity, recovery
 from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
-from raftq.node.exits import Exit, Fatal
+from raftq.node.exit_codes import Exit, Fatal
 from raftq.queues import commands
 from raftq.queues.commands import Expire
 from raftq.replication import entries
@@ -21,12 +21,12 @@ from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.replication.raft.membership import Configuration, Member, Memberships
-from raftq.replication.raft.stored_values import CLOCKS, FENCED, MEMBERSHIP, ROSTER
+from raftq.replication.raft.metadata_keys import CLOCKS, FENCED, MEMBERSHIP, ROSTER
 from raftq.storage import log_format
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
-from tests.storage.data import save
+from tests.storage.data_folders import save
 from tests.storage.formats import views
 from tests.storage.test_formats import MADE
 
@@ -37,7 +37,7 @@ EXPIRE = commands.encode(Expire())
 def folder_of(path: Path, *entries_: tuple[int, bytes], committed: int = 1, **values: bytes) -> Path:
     """Return a folder of n1 with a log of (term, command) from index 2 on."""
     environment = Environment(path)
-    owner = identity.begin(environment, "c1", "n1")
+    owner = identity.record_start(environment, "c1", "n1")
     assert owner.boot == 1
     named = {"term": u64(3), "vote": b"n2"} | {name: values.pop(name) for name in (ROSTER, FENCED) if name in values}
     environment.log.append(Record(1, [(0, NO_OP), *entries_], named, committed))
@@ -52,7 +52,7 @@ def regular(lease_ms: int, wall_ms: int) -> bytes:
 
 def stored(path: Path) -> tuple[dict[str, bytes], list[tuple[bytes, int, int]]]:
     environment = Environment(path)
-    found = environment.log.named, log_of(environment)
+    found = environment.log.named, read_log(environment)
     environment.close()
     return found
 
@@ -68,9 +68,9 @@ def test_a_folder_is_described(tmp_path: Path) -> None:
         committed=2,
         **{MEMBERSHIP: Memberships((0, THREE)).encode()},
     )
-    found = recovery.look(folder)
+    found = recovery.inspect_folder(folder)
     assert (found.identity.node_id, found.identity.cluster_id, found.identity.boot) == ("n1", "c1", 1)
-    assert (found.term, found.place, found.committed_index) == (3, (3, 5), 2)
+    assert (found.term, found.last_log_position, found.committed_index) == (3, (3, 5), 2)
     assert (found.configuration, found.clocks, found.fenced) == (learner, Clocks(9, 10), "")
 
 
@@ -79,7 +79,7 @@ def test_a_look_at_released_data_changes_nothing(tmp_path: Path, made: Path) -> 
     folder = tmp_path / "n1"
     views.copy(made, folder)
     before = files(folder)
-    found = recovery.look(folder)
+    found = recovery.inspect_folder(folder)
     assert files(folder) == before
     environment = Environment(folder)
     log = environment.log
@@ -102,7 +102,7 @@ def test_a_look_keeps_the_torn_end_of_a_log_and_names_it(tmp_path: Path, capsys:
     os.truncate(newest, end)
     os.truncate(newest, 1 << 20)
     with pytest.raises(Fatal, match="is open in another process"):
-        recovery.look(folder)
+        recovery.inspect_folder(folder)
     environment.close()
     before = files(folder)
     assert run(["recover", "--look", str(folder)]) == 0
@@ -128,9 +128,9 @@ def test_a_damaged_folder_is_named_and_the_others_are_shown(tmp_path: Path, caps
 
 
 def test_the_folder_with_the_later_term_is_ahead_of_the_longer_one(tmp_path: Path) -> None:
-    longer = recovery.look(folder_of(tmp_path / "n1", (1, NO_OP), (1, NO_OP), (1, NO_OP)))
-    later = recovery.look(folder_of(tmp_path / "n2", (2, NO_OP)))
-    assert later.place > longer.place
+    longer = recovery.inspect_folder(folder_of(tmp_path / "n1", (1, NO_OP), (1, NO_OP), (1, NO_OP)))
+    later = recovery.inspect_folder(folder_of(tmp_path / "n2", (2, NO_OP)))
+    assert later.last_log_position > longer.last_log_position
 
 
 def test_recovery_makes_a_cluster_of_one_with_the_folders_data(tmp_path: Path) -> None:
@@ -140,12 +140,12 @@ def test_recovery_makes_a_cluster_of_one_with_the_folders_data(tmp_path: Path) -
         (2, CONFIGURATION + THREE.without("n1").encode()),
         **{ROSTER: b"known", FENCED: b"it was removed", MEMBERSHIP: Memberships((0, THREE)).encode()},
     )
-    before = recovery.look(folder).identity
+    before = recovery.inspect_folder(folder).identity
     recovery.recover(folder, "c2", "h:9", wall_ms=1000)
     named, log = stored(folder)
     assert [(index, term) for _, index, term in log[3:]] == [(4, 4), (5, 4)]
     assert log[:3] == [(NO_OP, 1, 0), (regular(7, 8), 2, 2), (CONFIGURATION + THREE.without("n1").encode(), 3, 2)]
-    after = recovery.look(folder)
+    after = recovery.inspect_folder(folder)
     assert (after.identity.cluster_id, after.identity.node_id, after.identity.boot) == ("c2", "n1", 0)
     assert after.identity.node_uuid != before.node_uuid
     assert after.configuration == Configuration({"n1": Member("h:9", uuid=after.identity.node_uuid)})
@@ -159,13 +159,13 @@ def test_recovery_makes_a_cluster_of_one_with_the_folders_data(tmp_path: Path) -
 def test_cluster_time_never_goes_back(tmp_path: Path) -> None:
     folder = folder_of(tmp_path / "n1", (2, regular(7, 8000)))
     recovery.recover(folder, "c2", "h:1", wall_ms=1000)
-    assert recovery.look(folder).clocks == Clocks(7, 8000)
+    assert recovery.inspect_folder(folder).clocks == Clocks(7, 8000)
 
 
 def test_the_peer_address_is_taken_from_the_members_or_required(tmp_path: Path) -> None:
     known = folder_of(tmp_path / "n1", (2, CONFIGURATION + THREE.encode()))
     recovery.recover(known, "c2", None, wall_ms=0)
-    found = recovery.look(known).configuration
+    found = recovery.inspect_folder(known).configuration
     assert found is not None
     assert found.members["n1"].peer_address == "h:1"
     unknown = folder_of(tmp_path / "n2", (2, NO_OP))

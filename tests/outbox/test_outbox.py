@@ -21,10 +21,10 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 from raftq import Client, NewMessage, Patience, SyncQueue, Worker, outbox
-from raftq.outbox import connections, databases, sending
+from raftq.outbox import connections, relay_thread, table_discovery
 from raftq.outbox.message_table import MessageTable
-from raftq.outbox.schema import insert
-from raftq.outbox.sending import Relay
+from raftq.outbox.relay_thread import Relay
+from raftq.outbox.schema import insert_statement
 from raftq.testing import Recorder, Server
 
 
@@ -57,7 +57,7 @@ def db(file: Path) -> Iterator[sqlite3.Connection]:
 
 @pytest.fixture
 def relay(file: Path, client: Client) -> Iterator[Relay]:
-    relay = Relay(databases.table(f"sqlite:///{file}"), client)
+    relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), client)
     yield relay
     relay._outbox.close()
 
@@ -196,8 +196,8 @@ def test_a_message_is_enqueued_once_though_its_relay_was_killed(
         raise sqlite3.OperationalError("the process was killed")
 
     with monkeypatch.context() as patched:
-        patched.setattr(MessageTable, "settle", killed)
-        with closing(databases.table(f"sqlite:///{file}")) as first:
+        patched.setattr(MessageTable, "record_outcomes", killed)
+        with closing(table_discovery.open_outbox(f"sqlite:///{file}")) as first:
             Relay(first, client).send_waiting()
     [message] = client.lease("jobs")
     client.ack("jobs", [message.receipt])
@@ -212,7 +212,7 @@ def test_a_refused_message_stays_with_the_reason_and_delays_no_other(
     for body in ("first", "x" * (2 << 20), "last"):
         outbox.enqueue(db, "jobs", body)
     for message in ('{"body": 1, "bdy": 2}', "x", '{"body": "by SQL"}'):
-        db.execute(insert("sqlite", "?", "?", "?"), (message, "jobs", message))
+        db.execute(insert_statement("sqlite", "?", "?", "?"), (message, "jobs", message))
     db.commit()
     relay.send_waiting()
     assert bodies(client) == ["first", "last", "by SQL"]
@@ -233,7 +233,7 @@ def test_a_full_queue_takes_what_fits_and_delays_no_other(
     outbox.enqueue(db, "others", 1)
     db.commit()
     with Client(raftq_server.url, patience=Patience(timeout_seconds=0, attempt_seconds=60)) as hasty:
-        relay = Relay(databases.table(f"sqlite:///{file}"), hasty)
+        relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), hasty)
         for _ in range(5):
             relay.send_waiting()
         assert (bodies(client), bodies(client, "others")) == ([0, 1], [1])
@@ -251,14 +251,14 @@ def test_messages_wait_for_a_cluster_that_does_not_answer(
     db.commit()
     patience = Patience(timeout_seconds=0.3, attempt_seconds=0.1)
     with Client(raftq_server.url, patience=patience) as hasty:
-        relay = Relay(databases.table(f"sqlite:///{file}"), hasty)
+        relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), hasty)
         with raftq_server.silent():
             relay.send_waiting()
             assert rows(db) == 2
         relay._outbox.close()
     assert len([line for line in caplog.messages if line.startswith("cannot send the messages of the outbox")]) == 1
     with Client(raftq_server.url) as patient:
-        relay = Relay(databases.table(f"sqlite:///{file}"), patient)
+        relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), patient)
         relay.send_waiting()
         relay._outbox.close()
     assert (bodies(client), bodies(client, "others"), rows(db)) == ([1], [1], 0)
@@ -277,7 +277,7 @@ def test_a_missing_table_is_named_with_the_command_that_prints_it(
         engine.dispose()
         db.execute("CREATE TABLE other (a)")
         db.commit()
-    relay = Relay(databases.table(f"sqlite:///{file}"), client)
+    relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), client)
     relay.send_waiting()
     relay.send_waiting()
     [line] = caplog.messages
@@ -297,7 +297,7 @@ def test_sqlalchemy_creates_the_same_table(client: Client, db: sqlite3.Connectio
     assert columns == [
         (name, kind.lower()) for _, name, kind, *_ in db.execute("PRAGMA table_info(raftq_outbox_messages)")
     ]
-    table = databases.table(f"sqlite:///{tmp_path / 'new.db'}")
+    table = table_discovery.open_outbox(f"sqlite:///{tmp_path / 'new.db'}")
     Relay(table, client).send_waiting()
     table.close()
     assert bodies(client) == [1]
@@ -334,7 +334,7 @@ def test_a_refused_message_is_not_refused_again_while_its_queue_is_full(
         outbox.enqueue(db, "jobs", body)
     db.commit()
     with Client(raftq_server.url, patience=Patience(timeout_seconds=0, attempt_seconds=60)) as hasty:
-        relay = Relay(databases.table(f"sqlite:///{file}"), hasty)
+        relay = Relay(table_discovery.open_outbox(f"sqlite:///{file}"), hasty)
         for _ in range(4):
             relay.send_waiting()
         relay._outbox.close()
@@ -416,7 +416,7 @@ def test_a_slow_relay_commits_its_progress_between_requests(
         return send(queue, messages, **options)
 
     monkeypatch.setattr(SyncQueue, "enqueue_many", noted)
-    monkeypatch.setattr(sending, "COMMIT_SECONDS", 0.0)
+    monkeypatch.setattr(relay_thread, "COMMIT_SECONDS", 0.0)
     for number in range(3):
         outbox.enqueue(db, "jobs", number, dedup_id=str(number), dedup_until="done")
     db.commit()

@@ -17,10 +17,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftq.chaos.simulation.reference.environment_check import verify
-from raftq.free_ports import free_first
-from raftq.node.exits import Fatal
-from raftq.node.local_cluster import PEER_PORTS, LocalCluster
+from raftq.chaos.simulation.reference.data_folder_check import verify
+from raftq.free_ports import free_port_range
+from raftq.node.exit_codes import Fatal
+from raftq.node.local_cluster import PEER_PORT_OFFSET, LocalCluster
 from raftq.node_process import last_line
 from raftq.storage.environment import Environment
 from tests.cluster.client import ask
@@ -47,7 +47,7 @@ def syncing(what: str) -> dict[str, str]:
 class Rounds:
     def __init__(self, folder: Path, mount: Mount, *, seed: int, patience_seconds: float = 60.0) -> None:
         self.mount, self._rng = mount, random.Random(seed)
-        self.cluster = LocalCluster(folder / "cluster", size=3, port=free_first(3, PEER_PORTS))
+        self.cluster = LocalCluster(folder / "cluster", size=3, port=free_port_range(3, PEER_PORT_OFFSET))
         with self.cluster.file.change() as state:
             for node in state.nodes:
                 node.data = str(mount.point / node.id)
@@ -98,7 +98,7 @@ class Rounds:
                 raise Damaged(f"{node.id} ended: {last_line(Path(node.log))}")
 
     def _check(self) -> None:
-        for ended in self.cluster.ended():
+        for ended in self.cluster.reap_exited():
             raise Damaged(f"{ended.node} ended: {ended.last_line}")
         self.load.check()
         assert self.load.failed == []

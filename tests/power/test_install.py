@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from raftq.chaos.simulation.reference.environment_check import verify
+from raftq.chaos.simulation.reference.data_folder_check import verify
 from tests.power.mount import Mount
-from tests.storage.data import SmallSegments
+from tests.storage.data_folders import SmallSegments
 
 pytestmark = [pytest.mark.power, pytest.mark.usefixtures("power")]
 
@@ -24,7 +24,7 @@ import sys
 from pathlib import Path
 from raftq.storage import snapshot
 from tests.power.test_install import NEW, OLD
-from tests.storage.data import SmallSegments
+from tests.storage.data_folders import SmallSegments
 from tests.storage.test_snapshot import CLUSTER, OWN, make
 made, folder = map(Path, sys.argv[1:])
 leader = make(made / "leader", NEW, applied=700)

@@ -10,8 +10,8 @@ import pytest
 
 from raftq.chaos.simulation.reference import table_audit
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues import packing
-from raftq.queues.commands import Ack, Command, Enqueue, Lease, Part, Slots
+from raftq.queues import message_format
+from raftq.queues.commands import Ack, Command, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Effect, Leased, Reply
 from raftq.replication.state_machine import Meta
@@ -20,7 +20,7 @@ QUEUE = "default/jobs"
 
 
 def blob(*bodies: bytes) -> bytes:
-    return packing.pack([packing.pack_message(body) for body in bodies])
+    return message_format.pack([message_format.pack_message(body) for body in bodies])
 
 
 def clear(value: Any) -> None:
@@ -73,7 +73,7 @@ class Driver:
         self.machine = Machine(self.txn)
 
     def enqueue(self, *bodies: bytes, priority: int = 0, delay_ms: int | None = None) -> Any:
-        return self.do(Enqueue(QUEUE, [Part(priority, delay_ms, blob(*bodies))]))
+        return self.do(Enqueue(QUEUE, [EnqueuePart(priority, delay_ms, blob(*bodies))]))
 
     def lease(self, count: int = 1_000, lease_ms: int | None = None, **options: Any) -> Leased:
         reply = self.do(Lease(QUEUE, count, lease_ms, **options))
@@ -85,7 +85,9 @@ class Driver:
         return list(reply.results[0])
 
     def bodies(self, leased: Leased) -> list[bytes]:
-        return [packing.unpack_message(got.data).body for got in self.machine.deliveries(leased) if got is not None]
+        return [
+            message_format.unpack_message(got.data).body for got in self.machine.deliveries(leased) if got is not None
+        ]
 
     def info(self, key: str = QUEUE) -> Any:
         return self.machine.view().queue(key)

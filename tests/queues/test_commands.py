@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from raftq.queues import packing
-from raftq.queues.commands import Enqueue, Lease, Part, decode, encode
+from raftq.queues import message_format
+from raftq.queues.commands import Enqueue, EnqueuePart, Lease, decode, encode
 from raftq.replication.commands import UnknownCommand
 
-PLAIN = Enqueue("default/jobs", [Part(0, None, packing.pack([packing.pack_message(b"1")]))])
+PLAIN = Enqueue("default/jobs", [EnqueuePart(0, None, message_format.pack([message_format.pack_message(b"1")]))])
 
 
 @pytest.mark.parametrize("nested", [False, True])

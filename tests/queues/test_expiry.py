@@ -10,14 +10,14 @@ from raftq.queues.commands import (
     DefineQueue,
     DeleteQueue,
     Enqueue,
+    EnqueuePart,
     Expire,
     Nack,
-    Part,
     QueueSettings,
     RequestKey,
     Slots,
 )
-from raftq.queues.replies import Expired, QueueReady, Range
+from raftq.queues.replies import Expired, LeasedRange, QueueReady
 from tests.queues.conftest import QUEUE, Driver, blob
 
 
@@ -31,7 +31,7 @@ def test_a_lease_is_returned_in_steps(driver: Driver) -> None:
     leased = driver.lease(lease_ms=1_000)
     driver.lease_ms += 1_000
     assert driver.do(Expire(4)) == Expired(4, 0, 0, more=True)
-    assert driver.lease(2).ranges == [Range(0, 1, 2, 2, 1)]
+    assert driver.lease(2).ranges == [LeasedRange(0, 1, 2, 2, 1)]
     assert driver.settle(leased, 3, 4) == [1, 0]
     assert driver.do(Expire(100)) == Expired(5, 0, 0, more=False)
     assert driver.info().ready == 7
@@ -50,8 +50,8 @@ def test_a_settled_lease_costs_a_step_too(driver: Driver) -> None:
 
 def test_a_large_lease_record_uses_up_more_of_a_step(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The record of such a lease names each message with a replace key."""
-    monkeypatch.setattr(expiry, "LEASE_BYTES", 50)
-    driver.do(Enqueue(QUEUE, [Part(0, 0, blob(*[b"x"] * 40), replace_keys=[f"k{at}" for at in range(40)])]))
+    monkeypatch.setattr(expiry, "LEASE_BYTES_PER_UNIT", 50)
+    driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(*[b"x"] * 40), replace_keys=[f"k{at}" for at in range(40)])]))
     for _ in range(2):
         driver.settle(driver.lease(20), *range(19))
     driver.lease_ms += 30_000
@@ -66,29 +66,31 @@ def test_delayed_messages_become_ready_in_steps(driver: Driver) -> None:
     assert (driver.info().ready, driver.info().delayed) == (2, 3)
     driver.restart()
     assert driver.do(Expire(10)) == Expired(0, 3, 0, more=False)
-    assert driver.lease().ranges == [Range(0, 1, 5, 1, 0)]
+    assert driver.lease().ranges == [LeasedRange(0, 1, 5, 1, 0)]
 
 
 def test_every_queue_with_new_messages_is_announced(driver: Driver) -> None:
     for key in ("default/b", "default/a"):
-        driver.do(Enqueue(key, [Part(0, 1_000, blob(b"x"))]))
+        driver.do(Enqueue(key, [EnqueuePart(0, 1_000, blob(b"x"))]))
     driver.wall_ms += 1_000
     driver.do(Expire())
     assert driver.effects == [QueueReady("default/b", 1), QueueReady("default/a", 1)]
 
 
 def test_dedup_ids_and_requests_are_forgotten(driver: Driver) -> None:
-    driver.do(Enqueue(QUEUE, [Part(0, 0, blob(b"x"), None, ["id"])], RequestKey("r", 400_000)))
+    driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x"), None, ["id"])], RequestKey("r", 400_000)))
     assert driver.machine.next_due() == (None, driver.wall_ms + 300_000)
     driver.wall_ms += 400_000
     assert driver.do(Expire(1)) == Expired(0, 0, 1, more=True)
     assert driver.do(Expire(1)) == Expired(0, 0, 1, more=False)
-    assert driver.keys(keys.DEDUP) == driver.keys(keys.REQUEST) == driver.keys(keys.WALL) == []
+    assert driver.keys(keys.DEDUP) == driver.keys(keys.REQUEST) == driver.keys(keys.WALL_TIMER) == []
 
 
 def test_the_remains_of_a_deleted_queue_are_removed_in_steps(driver: Driver) -> None:
     for at in range(4):
-        driver.do(Enqueue(QUEUE, [Part(0, 0, blob(b"x", b"y"), None, [f"{at}", None])], RequestKey(f"{at}", 60_000)))
+        driver.do(
+            Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x", b"y"), None, [f"{at}", None])], RequestKey(f"{at}", 60_000))
+        )
         driver.enqueue(b"late", delay_ms=1_000)
     leased = driver.lease(3)
     driver.settle(leased, 0)
@@ -119,12 +121,12 @@ def test_a_queue_deleted_in_the_entry_of_an_ack_leaves_no_bitmap(driver: Driver)
     leased = driver.lease()
     ack = Ack(QUEUE, leased.queue_number, [Slots(leased.lease_id, [0])])
     driver.together(ack, DeleteQueue(QUEUE), Expire())
-    assert driver.keys(keys.GONE) == driver.keys(keys.BATCH) == []
+    assert driver.keys(keys.REMOVED) == driver.keys(keys.BLOCK) == []
 
 
 def test_a_shorter_dedup_window_applies_to_new_messages(driver: Driver) -> None:
-    driver.do(Enqueue(QUEUE, [Part(0, 0, blob(b"x"), None, ["old"])]))
+    driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x"), None, ["old"])]))
     driver.do(DefineQueue(QUEUE, QueueSettings(dedup_window_ms=10)))
     driver.wall_ms += 20
-    assert driver.do(Expire()).forgotten == 0
-    assert driver.do(Enqueue(QUEUE, [Part(0, 0, blob(b"x"), None, ["old"])])).places == [(0, 1, True)]
+    assert driver.do(Expire()).records_removed == 0
+    assert driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(b"x"), None, ["old"])])).positions == [(0, 1, True)]

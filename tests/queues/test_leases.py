@@ -19,7 +19,7 @@ from raftq.queues.commands import (
     RequestKey,
     Slots,
 )
-from raftq.queues.replies import DONE, GONE, Leased, QueueReady, Range
+from raftq.queues.replies import DONE, GONE, Leased, LeasedRange, QueueReady
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
 
@@ -37,30 +37,30 @@ def test_priorities_then_numbers(driver: Driver) -> None:
     driver.enqueue(b"high", priority=9)
     driver.enqueue(b"low")
     leased = driver.lease(3)
-    assert leased.ranges == [Range(9, 3, 1, 1, 0), Range(0, 1, 2, 1, 0)]
+    assert leased.ranges == [LeasedRange(9, 3, 1, 1, 0), LeasedRange(0, 1, 2, 1, 0)]
     assert leased.deadline_ms == driver.wall_ms + 30_000
-    assert driver.lease().ranges == [Range(0, 4, 1, 1, 0)]
+    assert driver.lease().ranges == [LeasedRange(0, 4, 1, 1, 0)]
 
 
 def test_ranges_do_not_show_batches(driver: Driver) -> None:
     for body in BODIES:
         driver.enqueue(body)
-    assert driver.lease().ranges == [Range(0, 1, 10, 1, 0)]
+    assert driver.lease().ranges == [LeasedRange(0, 1, 10, 1, 0)]
 
 
 def test_a_lease_is_bounded_in_bytes_but_never_empty(driver: Driver) -> None:
     driver.enqueue(b"x" * 100, b"x" * 100, b"x" * 100)
     driver.enqueue(b"x" * 500)
-    assert driver.lease(max_bytes=208).ranges == [Range(0, 1, 2, 1, 0)]
-    assert driver.lease(max_bytes=1).ranges == [Range(0, 3, 1, 1, 0)]
-    assert driver.lease(max_bytes=1).ranges == [Range(0, 4, 1, 1, 0)]
+    assert driver.lease(max_bytes=208).ranges == [LeasedRange(0, 1, 2, 1, 0)]
+    assert driver.lease(max_bytes=1).ranges == [LeasedRange(0, 3, 1, 1, 0)]
+    assert driver.lease(max_bytes=1).ranges == [LeasedRange(0, 4, 1, 1, 0)]
 
 
 def test_returned_messages_are_bounded_in_bytes_too(driver: Driver) -> None:
     driver.enqueue(b"x" * 100, b"x" * 100, b"x" * 100)
     driver.settle(driver.lease(), 0, 1, 2, kind=Release)
-    assert driver.lease(max_bytes=208).ranges == [Range(0, 1, 2, 2, 0)]
-    assert driver.lease(max_bytes=208).ranges == [Range(0, 3, 1, 2, 0)]
+    assert driver.lease(max_bytes=208).ranges == [LeasedRange(0, 1, 2, 2, 0)]
+    assert driver.lease(max_bytes=208).ranges == [LeasedRange(0, 3, 1, 2, 0)]
 
 
 def test_a_paused_queue_leases_and_announces_nothing_until_it_is_resumed(driver: Driver) -> None:
@@ -78,7 +78,7 @@ def test_a_whole_batch_acked_leaves_nothing(driver: Driver) -> None:
     driver.enqueue(*BODIES)
     leased = driver.lease()
     assert driver.settle(leased, *range(10)) == [DONE] * 10
-    assert driver.keys(keys.BATCH) == driver.keys(keys.GONE) == []
+    assert driver.keys(keys.BLOCK) == driver.keys(keys.REMOVED) == []
     assert (driver.info().acked, driver.info().bytes) == (10, 0)
 
 
@@ -86,9 +86,9 @@ def test_the_last_message_of_a_batch_deletes_it(driver: Driver) -> None:
     driver.enqueue(*BODIES)
     leased = driver.lease()
     driver.settle(leased, 3, 5, 4, 0)
-    assert len(driver.keys(keys.GONE)) == 1
+    assert len(driver.keys(keys.REMOVED)) == 1
     driver.settle(leased, 1, 2, 6, 7, 8, 9)
-    assert driver.keys(keys.BATCH) == driver.keys(keys.GONE) == []
+    assert driver.keys(keys.BLOCK) == driver.keys(keys.REMOVED) == []
 
 
 def test_a_repeated_ack_is_done_until_the_deadline_and_then_gone(driver: Driver) -> None:
@@ -149,7 +149,7 @@ def test_nack_counts_a_failure_and_release_none(driver: Driver) -> None:
     leased = driver.lease()
     driver.settle(leased, 0, kind=Nack)
     driver.settle(leased, 2, kind=Release)
-    assert driver.lease().ranges == [Range(0, 1, 1, 2, 1), Range(0, 3, 1, 2, 0)]
+    assert driver.lease().ranges == [LeasedRange(0, 1, 1, 2, 1), LeasedRange(0, 3, 1, 2, 0)]
 
 
 @pytest.mark.parametrize("kind", [Nack, ReleaseLater])
@@ -171,7 +171,7 @@ def test_an_expired_lease_returns_with_a_failure_in_its_place(driver: Driver) ->
     driver.lease_ms += 1_000
     assert driver.do(Expire()).leases == 2
     assert driver.effects == [QueueReady(QUEUE, 3)]
-    assert driver.lease().ranges == [Range(0, 1, 1, 2, 1), Range(0, 3, 1, 2, 1), Range(0, 4, 1, 1, 0)]
+    assert driver.lease().ranges == [LeasedRange(0, 1, 1, 2, 1), LeasedRange(0, 3, 1, 2, 1), LeasedRange(0, 4, 1, 1, 0)]
     assert driver.info().expired == 2
 
 
@@ -258,7 +258,7 @@ def test_settle_acks_in_the_same_step_and_still_gives_the_bodies(driver: Driver)
     assert (driver.info().acked, driver.info().leased, driver.info().ready) == (3, 0, 7)
     assert driver.settle(leased, 0) == [GONE]
     assert driver.bodies(driver.lease(settle=True)) == BODIES[3:]
-    assert driver.keys(keys.BATCH) == driver.keys(keys.LEASE) == []
+    assert driver.keys(keys.BLOCK) == driver.keys(keys.LEASE) == []
 
 
 def test_a_lease_reads_each_large_message_once(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -275,7 +275,7 @@ def test_a_lease_reads_each_large_message_once(driver: Driver, monkeypatch: pyte
     monkeypatch.setattr(
         driver.txn, "scan", lambda *ends, **way: ((key, read(value)) for key, value in scan(*ends, **way))
     )
-    size = driver.machine.view().upcoming(QUEUE).size(0, 8, 1 << 30)
+    size = driver.machine.view().lookahead(QUEUE).size(0, 8, 1 << 30)
     leased, _ = driver.machine.run(driver.next_meta(), Lease(QUEUE, 8))
     assert driver.bodies(leased) == bodies
     assert sum(map(len, bodies)) <= size < sum(map(len, bodies)) + 100

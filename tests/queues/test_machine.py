@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftq.queues import keys, records
-from raftq.queues.commands import Ack, DefineQueue, Enqueue, Lease, Part, QueueSettings, Slots
+from raftq.queues.commands import Ack, DefineQueue, Enqueue, EnqueuePart, Lease, QueueSettings, Slots
 from raftq.queues.machine import InvariantBroken
 from raftq.replication.state_machine import Meta
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -49,7 +49,7 @@ def test_dropping_the_caches_does_not_change_the_tables(driver: Driver, monkeypa
         monkeypatch.setattr(f"raftq.queues.{cache}", 0)
     for each in (driver, other):
         for at in range(6):
-            each.do(Enqueue(f"default/{at % 3}", [Part(at % 2, 0, blob(b"a", b"b", b"c"))]))
+            each.do(Enqueue(f"default/{at % 3}", [EnqueuePart(at % 2, 0, blob(b"a", b"b", b"c"))]))
             leased = each.do(Lease(f"default/{at % 3}", 2))
             each.do(Ack(f"default/{at % 3}", leased.queue_number, [Slots(leased.lease_id, [0])]))
         if each is driver:

@@ -23,9 +23,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import initialize, invariant, precondition, rule
 from msgspec.structs import replace
 
-from raftq.chaos.simulation.reference import queue_model, stories, table_audit
-from raftq.chaos.simulation.reference.queue_model import with_reason, without_words
-from raftq.queues import commands, keys, packing
+from raftq.chaos.simulation.reference import message_history_audit, queue_model, table_audit
+from raftq.chaos.simulation.reference.queue_model import strip_details, strip_failure_details
+from raftq.queues import commands, keys, message_format
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
@@ -34,20 +34,22 @@ from raftq.queues.commands import (
     CancelRedrive,
     Command,
     CreateToken,
-    DefineEndingSchedule,
     DefineQueue,
+    DefineQueueWithInitialOptions,
+    DefineQueueWithMetadata,
+    DefineQueueWithOptions,
     DefineSchedule,
+    DefineScheduleWithRepeat,
     DefineTopic,
+    DefineTopicWithMetadata,
     DeleteMessage,
     DeleteQueue,
     DeleteSchedule,
     DeleteTopic,
-    Delivered,
-    DescribeNewQueue,
-    DescribeQueue,
-    DescribeTopic,
+    DeliveredMessage,
     Enqueue,
-    EnqueueWith,
+    EnqueuePart,
+    EnqueueWithOptions,
     Expire,
     Extend,
     ExtendAndReport,
@@ -61,7 +63,6 @@ from raftq.queues.commands import (
     Nack,
     NackWithReason,
     Operation,
-    Part,
     Publish,
     PublishStripped,
     PurgeQueue,
@@ -75,7 +76,6 @@ from raftq.queues.commands import (
     RevokeToken,
     Schedule,
     Scope,
-    SetUpQueue,
     Slots,
     Subscribe,
     Tick,
@@ -83,14 +83,14 @@ from raftq.queues.commands import (
     Unsubscribe,
     WorkerLease,
 )
-from raftq.queues.features.held_ids import PREFIXES
-from raftq.queues.features.options import RATE_MS
+from raftq.queues.features.message_history import Move
+from raftq.queues.features.queue_options import RATE_MS
 from raftq.queues.features.results import JobRecord
-from raftq.queues.features.stories import Move
 from raftq.queues.features.topics.topics import SubscriptionRecord, TopicRecord
-from raftq.queues.records import Place
+from raftq.queues.features.unique_jobs import PREFIXES
+from raftq.queues.records import MessagePosition
 from raftq.queues.replies import Expired, Leased, Reply
-from raftq.queues.views import View
+from raftq.queues.views.view import View
 from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.entries import Clocks
@@ -98,7 +98,11 @@ from raftq.replication.state_machine import Meta
 from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.batch_rules import BatchRules
-from tests.queues.model.drawn import (
+from tests.queues.model.fair_queue_rules import TurnRules
+from tests.queues.model.message_option_rules import OptionRules
+from tests.queues.model.pause_rules import PauseRules
+from tests.queues.model.replica import Outcome, Replica
+from tests.queues.model.strategies import (
     ATTRIBUTES,
     DURATIONS,
     FILTERS,
@@ -116,12 +120,8 @@ from tests.queues.model.drawn import (
     parts,
     small,
 )
-from tests.queues.model.option_rules import OptionRules
-from tests.queues.model.pause_rules import PauseRules
-from tests.queues.model.replica import Outcome, Replica
-from tests.queues.model.seen import earliest, held_by_workers, holders, pages, token_record
 from tests.queues.model.topic_rules import TopicRules
-from tests.queues.model.turn_rules import TurnRules
+from tests.queues.model.visible_state import earliest, held_by_workers, holders, pages, token_record
 
 EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
@@ -141,7 +141,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         #: (queue, queue number, lease id, slots) of every lease.
         self.leases: list[tuple[str, int, int, int]] = []
         #: Lease id -> the messages that it got.
-        self.delivered: dict[int, list[Delivered]] = {}
+        self.delivered: dict[int, list[DeliveredMessage]] = {}
         #: First number of a queue -> its options, and lease time and group of all messages leased since it has them.
         self.taken: dict[int, tuple[dict[str, int], list[tuple[int, str]]]] = {}
 
@@ -171,18 +171,18 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             assert isinstance(reply, Expired)
             assert (reply.leases, reply.delays, reply.dead) == (expected.leases, expected.delays, expected.dead)
         else:
-            assert without_words(reply) == expected
+            assert strip_details(reply) == expected
         assert sorted(effects, key=lambda effect: effect.queue) == expected_effects
         if isinstance(reply, Leased):
             self.same_deliveries(reply)
             self.rates_hold(command, reply, meta.lease_ms)
         self.compare_turns(command, turns)
-        if self.model.batches.left_behind or self.moves:
+        if self.model.batches.orphaned_parts or self.moves:
             self.do(Expire(1_000_000))  # the model does not know how much one step does
         return reply
 
     def same_deliveries(self, leased: Leased) -> None:
-        expected = [message and message.delivered() for message in self.model.deliveries(leased)]
+        expected = [message and message.as_delivery() for message in self.model.deliveries(leased)]
         assert self.leader.machine.deliveries(leased) == expected
 
     def rates_hold(self, command: Any, leased: Leased, now_ms: int) -> None:
@@ -190,10 +190,10 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         queue = self.model.queues.get(command.queue)
         if queue is None or not leased.ranges or leased.repeated:
             return
-        options, taken = self.taken.get(queue.ids, ({}, []))
+        options, taken = self.taken.get(queue.first_queue_number, ({}, []))
         if options != queue.options:
-            options, taken = self.taken[queue.ids] = queue.options, []
-        taken += [(now_ms, message.group) for message in self.model.taken]
+            options, taken = self.taken[queue.first_queue_number] = queue.options, []
+        taken += [(now_ms, message.group) for message in self.model.last_leased]
         recent = Counter(group for ms, group in taken if ms + options.get("rate_ms", RATE_MS) > now_ms)
         assert recent.total() <= options.get("rate", len(taken))
         del recent[""]
@@ -209,24 +209,24 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
     @property
     def sparse_ms(self) -> int | None:
         """Return when sparse batches will be rewritten. The model has no batches."""
-        for key, _ in self.leader.overlay.scan(keys.SPARSE, keys.SPARSE + b"\xff"):
-            return keys.moment_of(key)[0]
+        for key, _ in self.leader.overlay.scan(keys.COMPACTION_TIMER, keys.COMPACTION_TIMER + b"\xff"):
+            return keys.parse_timer_key(key)[0]
         return None
 
     @property
     def kept_ms(self) -> int | None:
         """Return when the next end of a message is forgotten. The model does not know how many share a record."""
-        for key, _ in self.leader.overlay.scan(keys.KEPT, keys.KEPT + b"\xff"):
-            return keys.moment_of(key)[0]
+        for key, _ in self.leader.overlay.scan(keys.CLEANUP_TIMER, keys.CLEANUP_TIMER + b"\xff"):
+            return keys.parse_timer_key(key)[0]
         return None
 
     @property
     def leftovers_are_due(self) -> bool:
         """Return whether a batch is to be forgotten. The model does not know how many records that removes."""
-        return any(batch.ended and ms <= self.clocks.wall_ms for ms, batch in self.model.batches.due())
+        return any(batch.final_state and ms <= self.clocks.wall_ms for ms, batch in self.model.batches.due())
 
     @rule(queue=QUEUES, parts=parts(), request=REQUESTS, auto_create=st.sampled_from([True, True, False]))
-    def enqueue(self, queue: str, parts: list[Part], request: RequestKey | None, auto_create: bool) -> None:
+    def enqueue(self, queue: str, parts: list[EnqueuePart], request: RequestKey | None, auto_create: bool) -> None:
         self.do(Enqueue(queue, parts, request, auto_create))
 
     @rule(queue=QUEUES, count=st.integers(1, 20), size=st.sampled_from([0, 10, 80, 80, 4_000]))
@@ -285,7 +285,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             slots = sum(taken.count for taken in reply.ranges)
             self.leases.append((queue, reply.queue_number, reply.lease_id, slots))
             self.delivered[reply.lease_id] = [
-                Delivered(taken.priority, number, taken.deliveries)
+                DeliveredMessage(taken.priority, number, taken.deliveries)
                 for taken in reply.ranges
                 for number in range(taken.first, taken.first + taken.count)
             ]
@@ -437,7 +437,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             self.time_passes(passes_ms, passes_ms, 1_000)
         messages = []
         for one in named:
-            known = self.delivered.get(one.lease_id) or [Delivered(0, 1, 1)]
+            known = self.delivered.get(one.lease_id) or [DeliveredMessage(0, 1, 1)]
             found = [known[slot % len(known)] for slot in one.slots]
             messages.append([delivered._replace(deliveries=delivered.deliveries + later) for delivered in found])
         self.do(ExtendLate(queue, number, named, lease_ms, None, messages, "late"))
@@ -455,9 +455,9 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
 
     @rule(queue=st.sampled_from(["default/a", "default/b", "default/dead", "default/p"]), ms=KEPT_MS)
     def ends_are_kept(self, queue: str, ms: int | None) -> None:
-        self.do(SetVersion(SetUpQueue.since))
+        self.do(SetVersion(DefineQueueWithOptions.since))
         self.do(DefineQueue(queue, QueueSettings(), only=[]))
-        self.do(SetUpQueue(queue, QueueSettings(), create=False, only=[], options={"result_ms": ms}))
+        self.do(DefineQueueWithOptions(queue, QueueSettings(), create=False, only=[], options={"result_ms": ms}))
 
     @rule(
         of_group=st.sampled_from([None, 1, 1, 5, 5]),
@@ -480,18 +480,20 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         limit: int,
     ) -> None:
         """Lease from a queue again and again while time passes."""
-        self.do(SetVersion(SetUpQueue.since))
+        self.do(SetVersion(DefineQueueWithOptions.since))
         self.do(PurgeQueue("default/a"))
         self.do(DefineQueue("default/a", QueueSettings(paused=False), only=["paused"]))
         given = QueueSettings(max_leased_per_group=of_group)
-        self.do(SetUpQueue("default/a", given, create=False, only=["max_leased_per_group"], options=options))
+        self.do(
+            DefineQueueWithOptions("default/a", given, create=False, only=["max_leased_per_group"], options=options)
+        )
         for group in groups:
             self.do(Enqueue("default/a", small(b"of %b" % group, 3, group)))
         for ms in steps:
             self.lease("default/a", 2, 1_000, None, 8 << 20, False, None, kind)
             self.time_passes(ms, ms, limit)
 
-    @precondition(lambda self: self.model.version >= SetUpQueue.since)
+    @precondition(lambda self: self.model.version >= DefineQueueWithOptions.since)
     @rule(
         keyed=st.booleans(),
         steps=LIVES,
@@ -502,7 +504,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         given = QueueSettings(dead_letter_queue="default/dead", paused=False)
         self.do(DefineQueue("default/a", given, True, ["dead_letter_queue", "paused"]))
         blob = small(b"lives", 4)[0].blob
-        self.do(Enqueue("default/a", [Part(9, 0, blob, None, None, ["x", "y", "w", None] if keyed else None)]))
+        self.do(Enqueue("default/a", [EnqueuePart(9, 0, blob, None, None, ["x", "y", "w", None] if keyed else None)]))
         for what, which in steps:
             held = self.held()
             if what in ("ack", "ack largely", "reject", "nack", "report") and not held:
@@ -524,12 +526,12 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
                 some = [which] if data.draw(st.booleans()) else [at for at in range(slots) if at != which]
                 self.do(LIFE[what](queue, number, [Slots(lease_id, some)]))
 
-    def held(self) -> list[tuple[str, Place]]:
+    def held(self) -> list[tuple[str, MessagePosition]]:
         """Return the queue and the place of each message that the last lease holds."""
         key, _, lease_id, _ = self.leases[-1] if self.leases else ("", 0, 0, 0)
         queue = self.model.queues.get(key)
         lease = queue.leases.get(lease_id, []) if queue else []
-        return [(key, queue.place_of(slot.message)) for slot in lease if queue and slot.state == "held"]
+        return [(key, queue.id_of(slot.message)) for slot in lease if queue and slot.state == "held"]
 
     @rule(
         queue=QUEUES,
@@ -548,7 +550,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         partitions: int | None,
         options: dict[str, int | None],
     ) -> None:
-        self.do(SetUpQueue(queue, settings, create, only, partitions, options))
+        self.do(DefineQueueWithOptions(queue, settings, create, only, partitions, options))
 
     @rule(queue=QUEUES, data=st.data(), count=st.integers(1, 3))
     def cancel_messages(self, queue: str, data: st.DataObject, count: int) -> None:
@@ -587,17 +589,17 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
     ) -> None:
         """Two notes of 40,000 bytes are too large."""
         given = {name: text and text * times for name, text in notes.items()}
-        self.do(DescribeTopic(topic, partitions, given, create))
+        self.do(DefineTopicWithMetadata(topic, partitions, given, create))
 
     @rule(topic=TOPICS, parts=parts(), request=REQUESTS)
-    def publish(self, topic: str, parts: list[Part], request: RequestKey | None) -> None:
+    def publish(self, topic: str, parts: list[EnqueuePart], request: RequestKey | None) -> None:
         self.do(Publish(topic, parts, request))
 
     @rule(
         topic=TOPICS, parts=parts(), request=REQUESTS, note=st.sampled_from("xy"), attribute=st.sampled_from(["n", "c"])
     )
     def publish_stripped(
-        self, topic: str, parts: list[Part], request: RequestKey | None, note: str, attribute: str
+        self, topic: str, parts: list[EnqueuePart], request: RequestKey | None, note: str, attribute: str
     ) -> None:
         self.do(PublishStripped(topic, parts, request, note, attribute))
 
@@ -618,7 +620,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         what: str,
         interval_ms: int,
         topic: str | None,
-        parts: list[Part],
+        parts: list[EnqueuePart],
         paused: bool,
         first_ms: int | None,
         queue: str,
@@ -627,30 +629,30 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         if what == "delete":
             self.do(DeleteSchedule(name))
             return
-        one = packing.pack(packing.unpack(parts[0].blob)[:1])
+        one = message_format.pack(message_format.unpack(parts[0].blob)[:1])
         replace_keys = parts[0].replace_keys and parts[0].replace_keys[:1]
-        overlaps = replace_keys or not parts[0].dedup_ids or self.model.version < EnqueueWith.since
+        overlaps = replace_keys or not parts[0].dedup_ids or self.model.version < EnqueueWithOptions.since
         held = None if overlaps else [PREFIXES["done"] + name]
-        part = Part(parts[0].priority, parts[0].delay_ms, one, None, held, replace_keys)
+        part = EnqueuePart(parts[0].priority, parts[0].delay_ms, one, None, held, replace_keys)
         given = Schedule(None, "UTC", interval_ms, queue if topic is None else None, topic, part, "one", paused)
         next_ms = None if first_ms is None else self.clocks.wall_ms + first_ms
         if repeat is None:
             self.do(DefineSchedule(name, given, next_ms))
         else:
-            self.do(DefineEndingSchedule(name, given, next_ms, repeat))
+            self.do(DefineScheduleWithRepeat(name, given, next_ms, repeat))
 
     @rule(parts=parts(), repeat=st.sampled_from([1, 2]), again=st.sampled_from([None, 1, 2]), ticks=st.integers(0, 3))
-    def end_schedule(self, parts: list[Part], repeat: int, again: int | None, ticks: int) -> None:
+    def end_schedule(self, parts: list[EnqueuePart], repeat: int, again: int | None, ticks: int) -> None:
         """A schedule ends after its ticks, and goes on only if it is defined with another number."""
-        self.do(SetVersion(DefineEndingSchedule.since))
-        name, part = "default/e", Part(0, None, packing.pack(packing.unpack(parts[0].blob)[:1]))
+        self.do(SetVersion(DefineScheduleWithRepeat.since))
+        name, part = "default/e", EnqueuePart(0, None, message_format.pack(message_format.unpack(parts[0].blob)[:1]))
         given = Schedule(None, "UTC", 100, "default/b", None, part)
         for number in (repeat, again):
             now_ms = self.clocks.wall_ms
             if number is None:
                 self.do(DefineSchedule(name, given, now_ms))
             else:
-                self.do(DefineEndingSchedule(name, given, now_ms, number))
+                self.do(DefineScheduleWithRepeat(name, given, now_ms, number))
             for _ in range(ticks):
                 due_ms = self.model.schedules[name][1].next_ms or 1
                 self.do(Tick(name, due_ms, due_ms + 100, due_ms))
@@ -690,7 +692,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         if kind is Enqueue or not held:
             queue, given, auto_create = data.draw(QUEUES), data.draw(parts()), data.draw(st.booleans())
             if data.draw(st.booleans()):
-                return EnqueueWith(queue, given, None, auto_create, self.chosen(given, data))
+                return EnqueueWithOptions(queue, given, None, auto_create, self.chosen(given, data))
             return Enqueue(queue, given, auto_create=auto_create)
         if data.draw(st.sampled_from([False] * 7 + [True])):
             return kind(*self.receipts(data))
@@ -746,7 +748,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         """Two notes of 40,000 bytes are too large."""
         given = {name: text and text * times for name, text in notes.items()}
         given_all = (queue, settings, True, only, None, given, only_new)
-        self.do(DescribeNewQueue(*given_all, {"fair": 1}) if fair else DescribeQueue(*given_all))
+        self.do(DefineQueueWithInitialOptions(*given_all, {"fair": 1}) if fair else DefineQueueWithMetadata(*given_all))
 
     @rule(
         queue=st.sampled_from(["default/p"] * 4 + ["default/p.1", "default/a"]),
@@ -763,7 +765,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             self.do(DefineQueue("default/p", settings, partitions=count))
 
     @rule(parts=parts(), count=st.integers(1, 5), what=st.sampled_from([Ack, Nack, Release, Reject]))
-    def partitions_are_worked(self, parts: list[Part], count: int, what: Any) -> None:
+    def partitions_are_worked(self, parts: list[EnqueuePart], count: int, what: Any) -> None:
         self.do(Enqueue("default/p", parts))
         for _ in range(3):
             self.lease("default/p", count, None, None, 8 << 20, False)
@@ -801,15 +803,17 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         """Replaced messages are removed when their leases return them."""
         for _ in range(2):
             blob = small(b"keyed", len(keys_))[0].blob
-            self.do(Enqueue("default/a", [Part(9, delay_ms, blob, None, None, list(keys_))]))
+            self.do(Enqueue("default/a", [EnqueuePart(9, delay_ms, blob, None, None, list(keys_))]))
             self.lease("default/a", count, None, None, 8 << 20, False)
 
     @rule(count=st.integers(1, 9), kept=st.integers(0, 9), accepts=FILTERS, attributes=ATTRIBUTES)
     def letters_are_redriven(self, count: int, kept: int, accepts: bytes, attributes: Any) -> None:
         given = QueueSettings(dead_letter_queue="default/dead", paused=False)
         self.do(DefineQueue("default/a", given, True, ["dead_letter_queue", "paused"]))
-        blob = packing.pack([packing.pack_message(b"letter", attributes=next(attributes)) for _ in range(count)])
-        self.do(Enqueue("default/a", [Part(9, 0, blob)]))
+        blob = message_format.pack(
+            [message_format.pack_message(b"letter", attributes=next(attributes)) for _ in range(count)]
+        )
+        self.do(Enqueue("default/a", [EnqueuePart(9, 0, blob)]))
         self.lease("default/a", count, None, None, 8 << 20, False)
         queue, number, lease_id, slots = self.leases[-1]
         self.do(Reject(queue, number, [Slots(lease_id, [slot for slot in range(slots) if slot != kept])]))
@@ -949,16 +953,16 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             assert view.ready(queue.key) == queue.ready_now()
             if queue.settings.max_leased_per_group is not None:
                 assert view.ready(queue.key, ["a", "c", "a"]) == queue.ready_now(["a", "c"])
-            assert pages(view, queue.key, "ready") == [m.shown() for m in queue.of("ready")]
-            assert pages(view, queue.key, "delayed") == [m.shown() for m in queue.of("delayed")]
+            assert pages(view, queue.key, "ready") == [m.peek_fields() for m in queue.in_state("ready")]
+            assert pages(view, queue.key, "delayed") == [m.peek_fields() for m in queue.in_state("delayed")]
             assert pages(view, queue.key, "leased") == [
-                slot.message.shown(slot.deadline_ms + wall_ms - lease_ms, queue.workers.get(lease_id))
+                slot.message.peek_fields(slot.deadline_ms + wall_ms - lease_ms, queue.workers.get(lease_id))
                 for lease_id, lease in queue.leases.items()
                 for slot in lease
                 if slot.state == "held"
             ]
             assert holders(view, queue.key) == held_by_workers(queue, wall_ms - lease_ms)
-            last = [] if queue.redrive is None else [queue.redrive.shown()]
+            last = [] if queue.redrive is None else [queue.redrive.info()]
             assert [redrive for redrive, _ in view.redrives(queue.key)] == last + queue.redrives
             alive = sorted(queue.messages, key=lambda m: m.number)
             listed, cursor = view.peek(queue.key, "any", len(alive) + 1)
@@ -970,7 +974,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             for message in queue.messages[-3:]:
                 found = view.message(queue.key, message.priority, message.number)
                 assert found is not None
-                assert found[:7] == message.shown()[:7]
+                assert found[:7] == message.peek_fields()[:7]
         self.same_ends(view, wall_ms)
         self.same_batches(view)
         for key, name in self.model.partitioned.items():
@@ -983,9 +987,9 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
                 name.created_index,
             )
             assert shown_name.options == name.options
-            assert shown_name.ready == sum(len(queue.of("ready")) for queue in of_name)
+            assert shown_name.ready == sum(len(queue.in_state("ready")) for queue in of_name)
             enqueued = sum(queue.counts["enqueued"] for queue in of_name)
-            assert shown_name.enqueued == view.counted(key)["enqueued"] == enqueued
+            assert shown_name.enqueued == view.counter_values(key)["enqueued"] == enqueued
             assert view.ready(key) == sum(view.ready(one) for one in name.keys)
             of_each = [holder for queue in of_name for holder in held_by_workers(queue, wall_ms - lease_ms)]
             assert holders(view, key) == sorted(of_each, key=lambda holder: holder.lease_id)
@@ -993,7 +997,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             assert [info.key for info in view.queues(namespace)[0]] == list(names)
         assert view.version == self.model.version
         for key in ["default/a", "default/b", "default/p", "default/p.1"]:
-            assert view.notes(key) == self.model.notes.get(key, {})
+            assert view.metadata(key) == self.model.metadata.get(key, {})
         assert view.tokens() == ([token_record(*self.model.tokens[token]) for token in sorted(self.model.tokens)], None)
         for token in ("000000000001", "f00000000000"):
             known = self.model.tokens.get(token)
@@ -1001,47 +1005,47 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
         for key, topic in self.model.topics.items():
             counted = topic.number, topic.created_index, topic.published, topic.partitions
             assert view.topic(key) == TopicRecord(key, *counted)
-            assert view.topic_notes(key) == topic.notes
+            assert view.topic_metadata(key) == topic.metadata
             assert view.subscriptions(key) == [
                 (queue, SubscriptionRecord(accepts.text, index))
                 for queue, (accepts, index) in sorted(topic.subscriptions.items())
             ]
             for queue in topic.subscriptions:
-                assert view.subscription_notes(key, queue) == topic.lasting.get(queue, {})
+                assert view.subscription_metadata(key, queue) == topic.durable.get(queue, {})
         for key, (given, state) in self.model.schedules.items():
             schedule = view.schedule(key)
             assert schedule is not None
-            assert (schedule.given, with_reason(schedule.state)) == (given, state)
-            runs = view.schedule_runs(key)
-            assert (runs and (runs.repeat, runs.last - state.ticks)) == self.model.runs.get(key)
+            assert (schedule.definition, strip_failure_details(schedule.state)) == (given, state)
+            runs = view.schedule_repeat_limit(key)
+            assert (runs and (runs.repeat, runs.last - state.ticks)) == self.model.repeat_limits.get(key)
         assert [one.key for one in view.schedules("default")[0]] == sorted(self.model.schedules)
         for namespace, names in groupby(sorted(self.model.topics), key=lambda key: key.partition("/")[0]):
             assert [topic.key for topic in view.topics(namespace)[0]] == list(names)
 
     def same_ends(self, view: View, wall_ms: int) -> None:
         """Compare how messages ended, and what is known of those that live."""
-        queues, ends = self.model.queues.values(), self.model.ends
-        live = {queue.place_of(message): (queue.key, message) for queue in queues for message in queue.messages}
+        queues, ends = self.model.queues.values(), self.model.outcomes
+        live = {queue.id_of(message): (queue.key, message) for queue in queues for message in queue.messages}
         for place, (_, message) in live.items():
             job = view.job(place) or JobRecord()
             assert (job.progress, job.cancelled) == (message.progress, message.cancelled)
-            story = stories.shown(message.story)
-            assert view.story(place) == story
+            story = message_history_audit.visible_history(message.history)
+            assert view.history(place) == story
             for move in (one for one in story.entries if isinstance(one, Move)):
-                old = move.left.queue_number, move.left.priority, move.left.number
+                old = move.origin.queue_number, move.origin.priority, move.origin.number
                 assert view.key_of(old[0]) is None or view.moved_to(old) == (live[place][0], place)
-        for place in ends.known:
-            end = ends.shown(place, wall_ms, live) if place[0] in {queue.number for queue in queues} else None
-            found = view.end(place)
+        for place in ends.by_id:
+            end = ends.visible(place, wall_ms, live) if place[0] in {queue.number for queue in queues} else None
+            found = view.outcome(place)
             if end is None or found is None:
                 assert end is found
                 continue
             assert found.state == end.state
-            assert found.place == (None if end.place is None else (live[end.place][0], *end.place[1:]))
+            assert found.position == (None if end.moved_to is None else (live[end.moved_to][0], *end.moved_to[1:]))
             if end.state != "moved":
                 assert found[1:5] == (end.ended_ms, end.result, end.reason, end.nack_reason)
-                told = view.told(place)
-                assert (told and replace(told, count=1)) == end.told
+                told = view.finished_history(place)
+                assert (told and replace(told, count=1)) == end.history
 
     @invariant()
     def what_is_due_is_known(self) -> None:
@@ -1059,24 +1063,24 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
 
 @pytest.mark.timeout(600 + EXAMPLES)
 def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftq.queues.batches.SPARSE_MS", 500)
+    monkeypatch.setattr("raftq.queues.blocks.COMPACTION_DELAY_MS", 500)
     monkeypatch.setattr("raftq.queues.retries.MOVED_BYTES_MAX", 1_500)
     # The model has no batches, and the size of a lease record depends on them.
-    monkeypatch.setattr("raftq.queues.expiry.LEASE_BYTES", 1 << 30)
-    monkeypatch.setattr("raftq.queues.features.limits.rounds.GROUPS_MAX", 2)
-    monkeypatch.setattr("raftq.queues.features.limits.rounds.NUMBERS_MAX", 6)
-    monkeypatch.setattr("raftq.queues.features.limits.rounds.LOADED", 2)
+    monkeypatch.setattr("raftq.queues.expiry.LEASE_BYTES_PER_UNIT", 1 << 30)
+    monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.GROUPS_MAX", 2)
+    monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.NUMBERS_MAX", 6)
+    monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.PREFETCH_COUNT", 2)
     monkeypatch.setattr("raftq.queues.features.topics.publishing.COPIES_MAX", 60)
     monkeypatch.setattr("raftq.queues.features.tokens.TOKENS_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.tokens.FIRST_TOKENS_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.tokens.EXPIRED_KEPT_MS", 700)
-    monkeypatch.setattr("raftq.queues.features.held_ids.LOOK_MS", 700)
-    monkeypatch.setattr("raftq.queues.features.redrives.LOOKED_MAX", 5)
-    monkeypatch.setattr("raftq.queues.features.stories.ATTEMPTS_MAX", 2)
-    monkeypatch.setattr("raftq.queues.features.stories.MOVES_MAX", 2)
-    monkeypatch.setattr("raftq.queues.features.redrives.LOOKED_BYTES_MAX", 6_000)
-    monkeypatch.setattr("raftq.queues.features.batches.backlog.SENT_MAX", 1)
-    monkeypatch.setattr("raftq.queues.features.batches.batches.KEPT_MS", 5_000)
+    monkeypatch.setattr("raftq.queues.features.unique_jobs.CHECK_DELAY_MS", 700)
+    monkeypatch.setattr("raftq.queues.features.redrives.SCANNED_MAX", 5)
+    monkeypatch.setattr("raftq.queues.features.message_history.ATTEMPTS_MAX", 2)
+    monkeypatch.setattr("raftq.queues.features.message_history.MOVES_MAX", 2)
+    monkeypatch.setattr("raftq.queues.features.redrives.SCANNED_BYTES_MAX", 6_000)
+    monkeypatch.setattr("raftq.queues.features.batches.follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr("raftq.queues.features.batches.batches.BATCH_RETENTION_MS", 5_000)
     monkeypatch.setattr("raftq.queues.features.batches.commands.CHAIN_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.batches.commands.RUNNING_MAX", 5)
     monkeypatch.setattr("raftq.queues.features.batches.commands.PARTS_MAX", 20)

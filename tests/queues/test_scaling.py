@@ -12,40 +12,40 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.queues import packing, records
+from raftq.queues import message_format, records
 from raftq.queues.commands import (
     VERSION_MAX,
     Ack,
-    Chosen,
+    AppliedOption,
     Command,
+    DefineQueueWithOptions,
     Enqueue,
-    EnqueueWith,
+    EnqueuePart,
+    EnqueueWithOptions,
     Expire,
     Extend,
     ExtendAndReport,
+    FollowUp,
     InBatch,
-    Later,
     Lease,
     LeaseGroups,
     ManageMessages,
     MessageOption,
     Nack,
-    NackBehind,
-    Part,
+    NackToTail,
     QueueSettings,
     Reject,
-    SetUpQueue,
     Slots,
     Transact,
 )
-from raftq.queues.features.expirations import Expires
-from raftq.queues.features.held_ids import PREFIXES
+from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.replies import Refused
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver, blob
 
 OTHER = "default/other"
-CHAIN = InBatch(None, [Later(OTHER, Part(0, None, blob(b"1")))])
+CHAIN = InBatch(None, [FollowUp(OTHER, EnqueuePart(0, None, blob(b"1")))])
 #: Kind of queue -> `max_leased_per_group`, options, and whether all messages have the same group key.
 KINDS: dict[str, tuple[int | None, dict[str, int | None], bool]] = {
     "plain": (None, {"result_ms": 60_000}, False),
@@ -66,9 +66,9 @@ class Scene(Driver):
 
     def start(self) -> Scene:
         self.do(SetVersion(VERSION_MAX))
-        self.do(SetUpQueue(OTHER, QueueSettings()))
+        self.do(DefineQueueWithOptions(OTHER, QueueSettings()))
         settings = QueueSettings(max_leased_per_group=self.limit, dead_letter_queue=OTHER)
-        self.do(SetUpQueue(QUEUE, settings, options=self.options))
+        self.do(DefineQueueWithOptions(QUEUE, settings, options=self.options))
         return self
 
     def do(self, command: Command) -> Any:
@@ -78,22 +78,24 @@ class Scene(Driver):
         assert not isinstance(reply, Refused), reply
         return reply
 
-    def part(self, **fields: Any) -> Part:
+    def part(self, **fields: Any) -> EnqueuePart:
         groups = [b"g" if self.one_group else b"g%d" % at for at in range(self.size)]
-        return Part(0, None, packing.pack([packing.pack_message(b"1", group=group) for group in groups]), **fields)
+        return EnqueuePart(
+            0, None, message_format.pack([message_format.pack_message(b"1", group=group) for group in groups]), **fields
+        )
 
     def names(self, prefix: str = "") -> list[str]:
         return [f"{prefix}{at}" for at in range(self.size)]
 
-    def fill(self, options: list[Chosen] | None = None, **fields: Any) -> list[tuple[int, int, int]]:
+    def fill(self, options: list[AppliedOption] | None = None, **fields: Any) -> list[tuple[int, int, int]]:
         """Enqueue messages, and lease one, so that a fair queue arranges them. Return the places of the others."""
-        reply = self.do(EnqueueWith(QUEUE, [self.part(**fields)], options=options or []))
+        reply = self.do(EnqueueWithOptions(QUEUE, [self.part(**fields)], options=options or []))
         self.lease(1, 3_600_000)
         return [message[:3] for message in reply.messages()][1:]
 
-    def leased(self, options: list[Chosen] | None = None) -> tuple[str, int, list[Slots]]:
+    def leased(self, options: list[AppliedOption] | None = None) -> tuple[str, int, list[Slots]]:
         """Enqueue messages and lease them. Return the arguments of a command that settles all."""
-        self.do(EnqueueWith(QUEUE, [self.part()], options=options or []))
+        self.do(EnqueueWithOptions(QUEUE, [self.part()], options=options or []))
         leased = self.do(LeaseGroups(QUEUE, self.size, 1_000))
         return QUEUE, leased.queue_number, [Slots(leased.lease_id, list(range(self.size)))]
 
@@ -103,8 +105,8 @@ class Scene(Driver):
         return Expire(100 * self.size)
 
 
-def chosen(option: MessageOption, positions: list[int] | None = None) -> Chosen:
-    return Chosen(msgspec.Raw(records.encode(option)), positions)
+def chosen(option: MessageOption, positions: list[int] | None = None) -> AppliedOption:
+    return AppliedOption(msgspec.Raw(records.encode(option)), positions)
 
 
 def again(scene: Scene, **fields: Any) -> Command:
@@ -124,7 +126,7 @@ def one_by_one(scene: Scene) -> Command:
 
 
 def returned(scene: Scene) -> Command:
-    scene.do(NackBehind(*scene.leased(), delay_ms=0))
+    scene.do(NackToTail(*scene.leased(), delay_ms=0))
     return LeaseGroups(QUEUE, scene.size)
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from raftq.free_ports import free_first
-from raftq.node.exits import Exit
-from raftq.node.local_cluster import PEER_PORTS
+from raftq.free_ports import free_port_range
+from raftq.node.exit_codes import Exit
+from raftq.node.local_cluster import PEER_PORT_OFFSET
 from tests.cluster.up import READY, Up
 from tests.release.build import Environment, build, installed, missing, sources, use
 from tests.release.lock import ROOT
@@ -48,7 +48,9 @@ def test_raftq_up_starts_after_an_install_from_a_git_url(tmp_path: Path) -> None
     environment = Environment(tmp_path / "environment")
     environment.install(sources(tmp_path)[1].replace("raftq", "raftq[server]", 1))
     command = (environment.python, environment.folder / "bin/raftq")
-    running = Up(tmp_path / "data", f"--port={free_first(3, PEER_PORTS)}", raftq=command, environ={"PYTHONPATH": ""})
+    running = Up(
+        tmp_path / "data", f"--port={free_port_range(3, PEER_PORT_OFFSET)}", raftq=command, environ={"PYTHONPATH": ""}
+    )
     running.wait_for(READY)
     assert running.interrupt() == Exit.STOPPED
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.exits import Exit, needs_a_person
+from raftq.node.exit_codes import Exit, needs_operator
 from tests.release.lock import ROOT
 
 #: Exit codes of `raftq node`.
@@ -47,7 +47,7 @@ def test_a_container_stays_down_when_only_a_person_can_fix_the_fault(tmp_path: P
     with started(tmp_path, f"exit {int(code)}", STAY_DOWN="true") as entrypoint:
         assert entrypoint.stderr is not None
         line = entrypoint.stderr.readline()
-        assert (f"stays down with exit code {int(code)}" in line) == needs_a_person(code)
+        assert (f"stays down with exit code {int(code)}" in line) == needs_operator(code)
         entrypoint.terminate()
     assert entrypoint.returncode == code
 

@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 import yaml
 
-from raftq.api.request.routing import Need
+from raftq.api.request.routing import Permission
 from raftq.api.route_table import ROUTES
-from raftq.free_ports import free_first
-from raftq.node import config_sources, probe
-from raftq.node.probe import Access
-from raftq.node.waiting import wait_until
+from raftq.free_ports import free_port_range
+from raftq.node import config_sources, http_probe
+from raftq.node.http_probe import Credentials
+from raftq.node.polling import wait_until
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.docs.blocks import ROOT, of
 
@@ -86,7 +86,7 @@ def answer_of(method, url, body, access):
 
     def done():
         with suppress(OSError):
-            answer = probe.ask(method, url, body, access=access)
+            answer = http_probe.request(method, url, body, credentials=access)
             return answer if answer.status in (200, 201) else None
 
     return wait_until(done, 60, f"{method} {url} to succeed")
@@ -132,8 +132,8 @@ def test_ports_and_probes_are_those_of_a_node(objects, container):
     for name in ("startupProbe", "livenessProbe", "readinessProbe"):
         asked = container[name]["httpGet"]
         route = routes[asked["path"]]
-        assert (asked["port"], route.always) == ("api", True)
-        assert route.needs in (Need.NOTHING, Need.HEALTH), "a probe has no token"
+        assert (asked["port"], route.always_served) == ("api", True)
+        assert route.needs in (Permission.NOTHING, Permission.HEALTH), "a probe has no token"
 
 
 def test_a_majority_stays_and_each_node_may_stop_in_peace(objects, container):
@@ -202,8 +202,8 @@ def test_three_nodes_with_these_settings_serve_any_client_at_any_node(container,
         run(tmp_path, CERTIFICATES)
         ca = tmp_path / "tls" / "ca.crt"
         assert not (tmp_path / "cluster" / "ca.key").exists()
-    access = Access(token, ca)
-    first = free_first(3, 1000)
+    access = Credentials(token, ca)
+    first = free_port_range(3, 1000)
     nodes = {}
     with ExitStack() as stack:
         for number in range(3):

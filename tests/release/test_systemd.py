@@ -5,7 +5,7 @@ from configparser import ConfigParser
 import pytest
 
 from raftq.node import config_sources
-from raftq.node.exits import Exit, needs_a_person
+from raftq.node.exit_codes import Exit, needs_operator
 from tests.docs.blocks import ROOT, of
 
 #: Exit codes of commands only: a node never ends with them.
@@ -32,7 +32,7 @@ def test_a_node_is_restarted_however_often_it_fails(unit):
 
 def test_a_node_that_needs_a_person_is_not_restarted(unit):
     codes = {int(code) for code in unit["Service"]["RestartPreventExitStatus"].split()}
-    assert codes == {int(code) for code in Exit if needs_a_person(code) and code not in COMMANDS_ONLY}
+    assert codes == {int(code) for code in Exit if needs_operator(code) and code not in COMMANDS_ONLY}
 
 
 def test_a_node_has_time_to_stop(unit):

@@ -12,7 +12,7 @@ import yaml
 
 from raftq import units
 from raftq.cli.worker import worker
-from raftq.client.worker.processes.processes import CLOSE_SECONDS
+from raftq.client.worker.processes.pool import CLOSE_SECONDS
 from tests.docs.blocks import ROOT
 
 UNIT = (ROOT / "deploy" / "workers" / "worker.service").read_text()

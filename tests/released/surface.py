@@ -15,7 +15,7 @@ import msgspec
 
 from raftq.cli.commands import raftq
 from raftq.node.config import Config
-from raftq.node.exits import Exit
+from raftq.node.exit_codes import Exit
 from raftq.testing import Server
 from tests.storage.formats.real_node import Request, ask
 

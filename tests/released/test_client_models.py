@@ -7,25 +7,25 @@ from typing import Any
 
 import pytest
 
-from raftq.api.http import answer_schemas as shown
-from raftq.api.monitoring import producers, restarts, workers
+from raftq.api.http import response_schemas as shown
+from raftq.api.monitoring import producers, restart_safety, workers
 from tests.client.test_models_match_api import PAIRS
 from tests.released.client_models import kinds
 
 LINES = [line.split() for line in (Path(__file__).parent / "client_models.txt").read_text().splitlines()]
 #: Name of a released model -> the response that it decodes.
 RESPONSES: dict[str, Any] = {model.__name__: response for model, response, _ in PAIRS} | {
-    "AllManaged": shown.Managed,
-    "Cancelled": shown.MessageCancelled,
-    "Changed": shown.NodeRemoved,
+    "AllManaged": shown.BulkActionResponse,
+    "Cancelled": shown.CancelResponse,
+    "Changed": shown.RemoveNodeResponse,
     "Job": shown.MessageStatus,
     "Jobs": shown.JobList,
-    "Leased": shown.Leased,
-    "Led": shown.Transferred,
-    "Managed": shown.ManagedOne,
+    "Leased": shown.LeaseResponse,
+    "Led": shown.TransferResponse,
+    "Managed": shown.BulkActionResult,
     "Producers": producers.ProducerList,
     "QueueConsumers": workers.ConsumerList,
-    "Restarts": restarts.Restarts,
+    "Restarts": restart_safety.Restarts,
     "TokenPage": shown.TokenPage,
 }
 #: Models of requests, one that the client fills itself, and those that are checked as parts of others.

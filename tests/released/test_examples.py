@@ -18,10 +18,10 @@ import pytest
 import requests
 
 from raftq import Client
-from raftq.bench import postgres
+from raftq.bench import temporary_postgres
 from raftq.free_ports import free_port
-from raftq.node import probe
-from raftq.node.waiting import wait_until
+from raftq.node import http_probe
+from raftq.node.polling import wait_until
 from raftq.testing import Server
 from tests.cluster.client import ask
 
@@ -61,7 +61,7 @@ def serves(process: subprocess.Popen[str], url: str) -> None:
     def answers() -> bool:
         assert process.poll() is None
         try:
-            return probe.ask("GET", url, seconds=5).status < 500
+            return http_probe.request("GET", url, seconds=5).status < 500
         except OSError:
             return False
 
@@ -147,9 +147,9 @@ def test_celery_application(start: Start) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(postgres.missing() is not None, reason="needs PostgreSQL")
+@pytest.mark.skipif(temporary_postgres.why_unavailable() is not None, reason="needs PostgreSQL")
 def test_outbox(start: Start) -> None:
-    with postgres.running() as (url, *_), psycopg.connect(url, autocommit=True) as database:
+    with temporary_postgres.running() as (url, *_), psycopg.connect(url, autocommit=True) as database:
         done(start("examples.outbox", "prepare", DATABASE_URL=url))
         done(start("examples.outbox", "pay", "account", "700", DATABASE_URL=url))
         start("examples.outbox", "relay", DATABASE_URL=url)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from raftq import Client
-from raftq.node.waiting import wait_until
+from raftq.node.polling import wait_until
 from raftq.testing import Server
 
 pytestmark = pytest.mark.cluster

@@ -21,8 +21,8 @@ import pytest
 
 from raftq import Client
 from raftq.free_ports import free_port
-from raftq.node.exits import Exit
-from raftq.node.waiting import wait_until
+from raftq.node.exit_codes import Exit
+from raftq.node.polling import wait_until
 from raftq.node_process import spawn_node, wait_until_ready
 from tests.cluster.client import ask
 

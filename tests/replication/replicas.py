@@ -12,17 +12,17 @@ from typing import Any
 
 import msgspec
 
-from raftq.chaos.simulation.checkers.originals import CheckedReplica
+from raftq.chaos.simulation.checkers.command_encoding import CheckedReplica
 from raftq.free_ports import free_port
-from raftq.queues import packing
-from raftq.queues.commands import VERSION_MAX, Ack, Enqueue, Lease, Part, Slots
-from raftq.queues.replicated import QueueMachine
+from raftq.queues import message_format
+from raftq.queues.commands import VERSION_MAX, Ack, Enqueue, EnqueuePart, Lease, Slots
+from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.dependencies import Dependencies
 from raftq.replication.raft.progress import Timing
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NothingReady
 from raftq.replication.replica_config import ReplicaConfig
-from tests.storage.data import SmallSegments
+from tests.storage.data_folders import SmallSegments
 
 QUEUE = "default/jobs"
 #: A slow machine must not depose a leader. When one is killed, its closed connections start an election at once.
@@ -118,7 +118,7 @@ class Replicas:
             lambda: all(replica._peers.reachable(other) for other in self.voters for replica in self._others(other))
         )
         replica = self.running[name]
-        replica._raft._canvass()
+        replica._raft._start_prevote()
         replica._schedule()
 
     def _others(self, name: str) -> list[RaftReplica]:
@@ -167,7 +167,9 @@ async def replicas(folder: Path, size: int = 3, **settings: Any) -> AsyncIterato
 
 
 def enqueue(*bodies: bytes) -> Enqueue:
-    return Enqueue(QUEUE, [Part(0, None, packing.pack([packing.pack_message(body) for body in bodies]))])
+    return Enqueue(
+        QUEUE, [EnqueuePart(0, None, message_format.pack([message_format.pack_message(body) for body in bodies]))]
+    )
 
 
 def lease(maximum: int = 1000) -> Lease:
@@ -188,7 +190,7 @@ async def drain(replica: RaftReplica) -> list[bytes]:
             return bodies
         if not leased.details:
             return bodies
-        bodies += [packing.unpack_message(message.data).body for message in leased.details]
+        bodies += [message_format.unpack_message(message.data).body for message in leased.details]
         settled = await replica.propose(
             ack(leased.reply.queue_number, leased.reply.lease_id, list(range(len(leased.details))))
         )

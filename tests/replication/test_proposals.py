@@ -9,16 +9,16 @@ from typing import Any
 import pytest
 
 from raftq.queues import commands
-from raftq.replication.proposals import Asked, Original, Proposals
+from raftq.replication.proposals import ForwardedProposal, LocalProposal, Proposals
 from raftq.replication.replica import NothingReady, Overloaded, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
-from raftq.replication.stages import Stages
+from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import NextEntry
 
 #: A command of the replica itself.
-OWN = Original(None, None)
+OWN = LocalProposal(None, None)
 #: One of a follower's client.
-ASKED = Asked("n2", 1, lambda *_: None)
+ASKED = ForwardedProposal("n2", 1, lambda *_: None)
 
 
 def proposals(
@@ -40,11 +40,11 @@ def proposals(
 
 
 def command(name: str, size: int = 0) -> bytes:
-    return commands.encode(commands.Enqueue(name, [commands.Part(0, None, bytes(size))], None, True))
+    return commands.encode(commands.Enqueue(name, [commands.EnqueuePart(0, None, bytes(size))], None, True))
 
 
 def enter(pending: Proposals, index: int) -> list[bytes]:
-    return pending.enter(NextEntry(1, index, 0))
+    return pending.build_entry(NextEntry(1, index, 0))
 
 
 def names(batch: list[bytes]) -> list[str]:
@@ -68,7 +68,7 @@ def answered() -> tuple[Proposals, asyncio.Event]:
     pending.add(command("a"), 1, OWN)
     pending.add(command("b"), 1, OWN)
     enter(pending, 1)
-    pending.committed(1)
+    pending.on_committed(1)
     return pending, due
 
 
@@ -76,7 +76,7 @@ async def test_commands_that_come_one_after_the_other_share_an_entry(answered: t
     pending, due = answered
     for name in "abc":
         pending.add(command(name), 1, ASKED)
-        assert not pending.gathered
+        assert not pending.is_entry_due
         await asyncio.sleep(0)
     await due.wait()
     assert names(enter(pending, 2)) == ["a", "b", "c"]
@@ -89,12 +89,12 @@ async def test_a_command_that_has_waited_for_others_does_not_wait_again(
     pending.add(command("a"), 1, ASKED)
     await due.wait()
     pending.add(command("b"), 1, ASKED)
-    assert pending.gathered
+    assert pending.is_entry_due
 
 
 def test_a_lone_command_waits_for_no_other() -> None:
     asked: list[bool] = []
-    pending = proposals(schedule=lambda: asked.append(pending.gathered))
+    pending = proposals(schedule=lambda: asked.append(pending.is_entry_due))
     pending.add(command("a"), 1, OWN)
     enter(pending, 1)
     pending.add(command("a"), 1, ASKED)
@@ -111,7 +111,7 @@ def test_a_stopping_node_does_not_wait_for_commands_of_its_own() -> None:
     assert not pending.idle
     enter(pending, 2)
     assert not pending.idle
-    pending.applied(2, 1)
+    pending.on_applied(2, 1)
     assert pending.idle
 
 
@@ -137,7 +137,7 @@ def test_a_small_command_waits_for_one_large_one_at_most() -> None:
     assert enter(pending, 2) == []  # until the first is committed
     pending.add(command("small"), 1, OWN, "quiet")
     assert names(enter(pending, 2)) == ["small"]
-    pending.committed(2)
+    pending.on_committed(2)
     assert names(enter(pending, 3)) == ["large1"]
 
 
@@ -152,7 +152,7 @@ def test_a_large_command_enters_although_small_ones_never_end() -> None:
         pending.add(command("small"), 1, OWN, f"c{index}")
         if "large" in names(enter(pending, index)):
             return
-        pending.committed(index - 1)
+        pending.on_committed(index - 1)
     pytest.fail("the large command never entered")
 
 
@@ -173,10 +173,10 @@ def test_a_command_that_is_refused_at_its_turn_ends_and_others_go_on() -> None:
         raise NothingReady
 
     for number in range(2):
-        asked = Asked("n2", number, lambda *told: refused.append(told))
+        asked = ForwardedProposal("n2", number, lambda *told: refused.append(told))
         pending.add(command(f"a{number}"), 1, asked, "a", refuse if number == 0 else None)
     assert names(enter(pending, 1)) == ["a1"]
     assert [(node, number, type(error)) for node, number, error in refused] == [("n2", 0, NothingReady)]
     assert pending.waiting_bytes == len(command("a1"))
-    pending.committed(1)
+    pending.on_committed(1)
     assert pending.waiting_bytes == 0

@@ -12,7 +12,7 @@ import pytest
 
 from raftq.node import identity
 from raftq.replication.network import addresses
-from raftq.replication.raft import membership, stored_values
+from raftq.replication.raft import membership, metadata_keys
 from raftq.storage.environment import Environment
 from tests.replication.replicas import Replicas, drain
 from tests.storage.formats import views
@@ -29,9 +29,9 @@ async def test_a_cluster_continues_on_the_folders_of_released_nodes(
     for name, address in cluster.voters.items():
         views.copy_killed(members / name, tmp_path / name)
         environment = Environment(tmp_path / name)
-        _, known = membership.base_of(environment.value(stored_values.MEMBERSHIP) or b"")
+        _, known = membership.decode_base(environment.value(metadata_keys.MEMBERSHIP) or b"")
         moved[known.addresses()[name]] = address
-        begun = identity.begin(environment, "c1", name)
+        begun = identity.record_start(environment, "c1", name)
         starts[name] = {
             "cluster_id": begun.cluster_id,
             "node_uuid": begun.node_uuid,

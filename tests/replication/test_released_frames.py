@@ -14,20 +14,20 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftq.api.http.answer_schemas import Action
-from raftq.api.monitoring.between_nodes import NodeShown
-from raftq.api.monitoring.causes.asked import Remembered
-from raftq.api.monitoring.causes.cause import Cause, Found
-from raftq.api.monitoring.causes.summary import Place
-from raftq.api.monitoring.restarts import Restart
+from raftq.api.http.response_schemas import Action
+from raftq.api.monitoring.causes.cause_types import Cause, Finding
+from raftq.api.monitoring.causes.consumer_activity import NodeActivity
+from raftq.api.monitoring.causes.metrics_summary import CauseLabels
+from raftq.api.monitoring.peer_handlers import NodeInfo
+from raftq.api.monitoring.restart_safety import Restart
 from raftq.api.state.consumer_records import Consumer
 from raftq.api.state.producer_records import Producer
 from raftq.queues import commands, replies
-from raftq.queues.views import Delivery
+from raftq.queues.views.view import Delivery
 from raftq.replication import entries
-from raftq.replication.followers import refusals
+from raftq.replication.forwarding import error_codec
 from raftq.replication.network import wire
-from raftq.replication.network.channel import Channel
+from raftq.replication.network.secure_channel import Channel
 from raftq.replication.network.security import PeerSecurity
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
@@ -99,18 +99,18 @@ def test_outcomes_for_followers_have_the_released_format() -> None:
         assert msgspec.msgpack.encode(msgspec.msgpack.decode(messages, type=list[Delivery] | None)) == messages
     [(_, kind, text)] = said("cd1f3f7/outcomes-refused")["refused"]
     for error in ((kind, text), tuple(said("cd1f3f7/result-add")["error"])):
-        assert refusals.told(refusals.heard(*error)) == error
+        assert error_codec.encode_error(error_codec.decode_error(*error)) == error
 
 
 ANSWERS = {
-    "cd1f3f7/result-node": NodeShown,
+    "cd1f3f7/result-node": NodeInfo,
     "cd1f3f7/result-consumers": list[Consumer],
     "5a19e73e/result-activity": list[Action],
     "5a19e73e/result-all-consumers": dict[str, list[Consumer]],
-    "5a19e73e/result-asked": Remembered,
-    "5a19e73e/result-cause-places": list[Place],
-    "5a19e73e/result-causes": list[Found],
-    "5a19e73e/result-node": NodeShown,
+    "5a19e73e/result-asked": NodeActivity,
+    "5a19e73e/result-cause-places": list[CauseLabels],
+    "5a19e73e/result-causes": list[Finding],
+    "5a19e73e/result-node": NodeInfo,
     "5a19e73e/result-pauses": dict[str, Action],
     "5049dd95/result-producers": list[tuple[Producer, int]],
     "5049dd95/result-restarts": list[Restart],

@@ -12,22 +12,22 @@ from typing import Any
 import pytest
 import structlog.testing
 
-from raftq.queues import commands, packing
-from raftq.queues.commands import VERSION_MAX, Enqueue, Part
-from raftq.replication import health
+from raftq.queues import commands, message_format
+from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
+from raftq.replication import health_checks
 from raftq.replication.commands import UnknownCommand
-from raftq.replication.members.roster import Roster
-from raftq.replication.raft import gathering, slow_commits
+from raftq.replication.members.peer_roster import Roster
+from raftq.replication.raft import proposal_batching, slow_disk_detector
 from raftq.replication.raft.progress import Timing
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeRefused, DiskReserve, NotLeader, OutcomeUnknown, Overloaded, Stopping
 from raftq.storage import digest, snapshot
-from raftq.storage.failures import StorageFailed
+from raftq.storage.errors import StorageFailed
 from raftq.storage.log_format import Record
-from raftq.storage.overlay import Overlay
 from raftq.storage.snapshot import SnapshotError
-from raftq.storage.writer import Done
+from raftq.storage.write_overlay import Overlay
+from raftq.storage.writer_thread import Done
 from tests.replication.replicas import QUEUE, Replicas, drain, enqueue, lease, replicas, steady, until, wall_time
 
 
@@ -58,7 +58,7 @@ async def test_a_new_leader_is_ready_when_it_has_the_newest_rules(tmp_path: Path
 async def test_the_cluster_has_the_newest_rules_as_soon_as_the_last_node_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health, "_LOOK_SECONDS", 3600)
+    monkeypatch.setattr(health_checks, "_CHECK_SECONDS", 3600)
     cluster = Replicas(tmp_path)
     try:
         for name in ("n1", "n2"):
@@ -86,7 +86,7 @@ async def test_a_leader_deposed_at_once_proposes_the_newest_rules_when_it_leads_
                 raft.step = step  # type: ignore[method-assign]
                 later = {"type": "vote_answer", "term": raft.term + 1, "asked": raft.term, "granted": False}
                 replica._inbox += [("n3", {"type": "connected"}), ("n3", later)]
-                replica._take_inbox()
+                replica._drain_inbox()
 
         raft.step = lose  # type: ignore[method-assign]
         await until(lambda: raft.step is step and not raft.is_leader)
@@ -265,7 +265,7 @@ async def test_an_error_in_the_state_machine_ends_the_node(tmp_path: Path, monke
 async def test_an_entry_of_an_unknown_kind_ends_the_node_at_each_start(tmp_path: Path) -> None:
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()
-        await until(lambda: leader._committing is None)
+        await until(lambda: leader._write_started_at is None)
         leader._raft.propose(b"\x63")
         pending = leader.propose(enqueue(b"1"))
         with pytest.raises(OutcomeUnknown):
@@ -324,9 +324,9 @@ async def test_small_commands_share_an_entry_and_expensive_ones_do_not(tmp_path:
     """All are proposed in one pass of the event loop."""
 
     def dear(number: int) -> commands.Enqueue:
-        blob = packing.pack([packing.pack_message(b"1")] * 1_000)
+        blob = message_format.pack([message_format.pack_message(b"1")] * 1_000)
         keys = [f"{number}-{at}" for at in range(1_000)]
-        return commands.Enqueue(QUEUE, [commands.Part(0, None, blob, replace_keys=list(keys))])
+        return commands.Enqueue(QUEUE, [commands.EnqueuePart(0, None, blob, replace_keys=list(keys))])
 
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()
@@ -388,30 +388,30 @@ async def test_a_delay_ends_after_twice_its_time_while_corrected_clocks_catch_up
         replica = await cluster.leader()
         await replica.propose(enqueue(b"now"))
         ahead = 0.0
-        part = Part(0, 1_000_000, packing.pack([packing.pack_message(b"later")]))
+        part = EnqueuePart(0, 1_000_000, message_format.pack([message_format.pack_message(b"later")]))
         await replica.propose(Enqueue("default/delayed", [part]))
-        look = replica._applier.agenda.look
+        look = replica._applier.leader_tasks.poll
 
         def counted(*arguments: Any) -> None:
             nonlocal looks
             looks += 1
             look(*arguments)
 
-        replica._applier.agenda.look = counted  # type: ignore[method-assign]
+        replica._applier.leader_tasks.poll = counted  # type: ignore[method-assign]
         # Time that passes during a commit would end the leadership, and not count.
-        await until(lambda: replica._committing is None)
+        await until(lambda: replica._write_started_at is None)
         with structlog.testing.capture_logs() as logged:
             passed = 1900.0
             await until(lambda: any("half speed" in line["event"] for line in logged))
         assert 2600_000 < replica.ahead_ms() <= 2650_000
         assert replica.stale().ready("default/delayed") == 0
         index = replica.status().last_index
-        await until(lambda: replica._committing is None)
+        await until(lambda: replica._write_started_at is None)
         passed = 2000.0
         await until(lambda: replica.stale().ready("default/delayed") == 1)
         assert replica.status().last_index == index + 1, "it takes one `Expire`"
         assert looks < 20
-        await until(lambda: replica._committing is None)
+        await until(lambda: replica._write_started_at is None)
         passed = 7200.0
         await until(lambda: replica.ahead_ms() == 0)
         committed = await replica.propose(enqueue(b"on time"))
@@ -425,14 +425,14 @@ class LongCommit:
         self._replica, self._clocks = replica, clocks
         self._command = b"" if command is None else commands.encode(command)
         self._done: list[Callable[[], None]] = []
-        self._commit = replica.writer.commit
-        replica.writer.commit = self._hold  # type: ignore[method-assign]
+        self._commit = replica.writer.submit
+        replica.writer.submit = self._hold  # type: ignore[method-assign]
 
     def _hold(self, batch: Record, done: Done) -> None:
         if self._command and not any(self._command in entry for _, entry in batch.entries):
             self._commit(batch, done)
             return
-        self._replica.writer.commit = self._commit  # type: ignore[method-assign]
+        self._replica.writer.submit = self._commit  # type: ignore[method-assign]
         self._commit(batch, lambda error: self._done.append(lambda: done(error)))
 
     async def takes(self, seconds: float) -> None:
@@ -460,7 +460,7 @@ async def test_a_leader_keeps_leading_through_a_commit_of_one_second(tmp_path: P
 
 async def test_a_leader_hands_over_to_nodes_that_are_faster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """No follower campaigns by itself in this test."""
-    monkeypatch.setattr(slow_commits, "_MEMORY_SECONDS", 0.0)
+    monkeypatch.setattr(slow_disk_detector, "_MEMORY_SECONDS", 0.0)
     clocks: dict[str, float] = {}
     settings = {"timing": Timing(election_min=300.0, election_max=600.0)}
     async with replicas(tmp_path, monotonic=lambda name: steady() + clocks.get(name, 0.0), **settings) as cluster:
@@ -469,7 +469,7 @@ async def test_a_leader_hands_over_to_nodes_that_are_faster(tmp_path: Path, monk
         commit = LongCommit(leader, clocks, enqueue(b"2"))
         pending = leader.propose(enqueue(b"2"))
         await commit.takes(0.0)
-        await until(lambda: len(leader._slow_commits._having(leader._inbox)) == 2)
+        await until(lambda: len(leader._slow_disk._caught_up_voters(leader._inbox)) == 2)
         await commit.takes(0.7 * leader.config.slow_commit)
         with pytest.raises(OutcomeUnknown):
             await pending
@@ -477,7 +477,7 @@ async def test_a_leader_hands_over_to_nodes_that_are_faster(tmp_path: Path, monk
         await until(lambda: any(replica.status().role == "leader" for replica in others))
         assert not leader.status().ready
         [other] = [replica for replica in others if replica.status().role == "leader"]
-        await until(other.takes_commands)
+        await until(other.accepts_commands)
         await other.propose(enqueue(b"3"))
         commit.land()
         await until(lambda: leader.status().role == "follower")
@@ -533,14 +533,14 @@ async def test_leases_expire_after_a_slow_commit_without_an_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader gives up, and leads again since no follower has taken over."""
-    monkeypatch.setattr(slow_commits.SlowCommits, "_successor", lambda *_: None)
+    monkeypatch.setattr(slow_disk_detector.SlowDiskDetector, "_successor", lambda *_: None)
     clocks: dict[str, float] = {}
     settings = {"timing": Timing(election_min=5.0, election_max=10.0), "slow_commit": 4.0}
     async with replicas(tmp_path, monotonic=lambda name: steady() + clocks.get(name, 0.0), **settings) as cluster:
         leader = await cluster.leader()
         await leader.propose(enqueue(b"1"))
-        commit, withheld = leader.writer.commit, list[tuple[Record, Done]]()
-        leader.writer.commit = lambda record, done: (
+        commit, withheld = leader.writer.submit, list[tuple[Record, Done]]()
+        leader.writer.submit = lambda record, done: (
             commit(record, done) if record.entries else withheld.append((record, done))
         )  # type: ignore[method-assign]
         await cluster.kill("n2")
@@ -549,7 +549,7 @@ async def test_leases_expire_after_a_slow_commit_without_an_entry(
         await until(lambda: bool(withheld))
         clocks[leader.config.node_id] = 4.5
         await until(lambda: leader._applier.leading_term is None)
-        leader.writer.commit = commit  # type: ignore[method-assign]
+        leader.writer.submit = commit  # type: ignore[method-assign]
         for one in withheld:
             commit(*one)
         await until(lambda: leader.stale().ready(QUEUE) == 1)
@@ -650,14 +650,14 @@ async def test_a_read_uses_the_round_of_an_entry_in_the_same_cycle(tmp_path: Pat
     async with replicas(tmp_path) as cluster:
         leader = await cluster.leader()
         await leader.propose(enqueue(b"1"))
-        await until(lambda: leader._committing is None)  # both followers can be faster than the leader's disk
+        await until(lambda: leader._write_started_at is None)  # both followers can be faster than the leader's disk
         leader._raft.broadcast()  # no heartbeat is due now
         rounds = leader._raft.round
         alone = leader.read()
         leader._run()
         assert leader._raft.round == rounds + 1
         await alone
-        await until(lambda: leader._committing is None)
+        await until(lambda: leader._write_started_at is None)
         leader._raft.broadcast()
         rounds = leader._raft.round
         read, written = leader.read(), leader.propose(enqueue(b"2"))
@@ -673,7 +673,7 @@ async def test_the_acknowledged_index_of_a_node_is_known_after_a_restart(tmp_pat
         name = leader.config.node_id
 
         def kept(other: str) -> int:
-            known = Roster(leader.environment.log.named.get("roster")).of(other)
+            known = Roster(leader.environment.log.named.get("roster")).get(other)
             return 0 if known is None else known.match
 
         for number in range(10):
@@ -681,23 +681,23 @@ async def test_the_acknowledged_index_of_a_node_is_known_after_a_restart(tmp_pat
         last = leader.status().last_index
         async with asyncio.timeout(20):
             while not all(kept(other) >= last for other in cluster.voters if other != name):
-                leader._keep_roster = True  # as once a second
+                leader._save_roster = True  # as once a second
                 await leader.propose(enqueue(b"more"))
 
 
 async def test_close_waits_for_a_running_digest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A thread that reads a closed memory map would end the process."""
     begun, ended = threading.Event(), threading.Event()
-    hashing = digest.State.digest
+    hashing = digest.TablesState.digest
 
-    def slowly(state: digest.State) -> str:
+    def slowly(state: digest.TablesState) -> str:
         begun.set()
         time.sleep(0.05)
         found = hashing(state)
         ended.set()
         return found
 
-    monkeypatch.setattr(digest.State, "digest", slowly)
+    monkeypatch.setattr(digest.TablesState, "digest", slowly)
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()
         asked = asyncio.create_task(leader.digest(within=0.0))
@@ -713,17 +713,17 @@ async def test_the_acknowledged_index_is_known_before_the_client_is_answered(tmp
         leader = await cluster.leader()
         for _ in range(20):
             committed = await leader.propose(enqueue(b"1"))
-            known = [leader._roster.of(node).match for node in cluster.voters if node != leader.config.node_id]
+            known = [leader._roster.get(node).match for node in cluster.voters if node != leader.config.node_id]
             assert max(known) >= committed.index
 
 
 async def test_clients_that_were_answered_together_share_the_next_entry_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gathering, "_SECONDS_MAX", 60)
+    monkeypatch.setattr(proposal_batching, "_SECONDS_MAX", 60)
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()
-        leader._applier.proposals._together, leader._applier.proposals._took = 4, 120
+        leader._applier.proposals._last_entry_commands, leader._applier.proposals._last_latency = 4, 120
         proposed = []
         for _ in range(4):
             proposed.append(leader.propose(enqueue(b"1")))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftq.chaos.simulation.reference.environment_check import log_of
+from raftq.chaos.simulation.reference.data_folder_check import read_log
 from raftq.queues import commands
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Reply
@@ -16,7 +16,7 @@ from raftq.storage.environment import Environment
 
 def entries_of(environment: Environment) -> list[bytes]:
     """Return the log entries. Those without commands are empty."""
-    return [b"" if command[:1] != REGULAR else command for command, _, _ in log_of(environment)]
+    return [b"" if command[:1] != REGULAR else command for command, _, _ in read_log(environment)]
 
 
 def replay(environment: Environment, machine: Machine) -> Iterator[tuple[Meta, Reply]]:

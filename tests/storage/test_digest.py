@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from raftq.storage.database import Database
-from raftq.storage.digest import State, digest
-from raftq.storage.failures import EnvironmentDamaged
-from tests.storage.data import save
+from raftq.storage.digest import TablesState, digest
+from raftq.storage.errors import EnvironmentDamaged
+from tests.storage.data_folders import save
 
 Items = list[tuple[bytes, bytes | None]]
 
@@ -56,7 +56,7 @@ def test_a_digest_ignores_later_commits(tmp_path: Path) -> None:
     """Later commits do not change the digest, although it is computed after them."""
     database = Database(tmp_path)
     save(database, [(b"a", b"1")], applied=2)
-    before, taken = digest(database), State(database)
+    before, taken = digest(database), TablesState(database)
     save(database, [(b"a", b"2")], applied=3)
     assert (taken.applied, taken.digest()) == before
     assert digest(database)[0] == 3

@@ -16,13 +16,13 @@ import lmdb
 import pytest
 from xxhash import xxh3_64_digest
 
-from raftq.chaos.simulation.reference.environment_check import log_of, verify
+from raftq.chaos.simulation.reference.data_folder_check import read_log, verify
 from raftq.storage.address_space import largest_map_bytes
-from raftq.storage.checksums import seal, unseal
+from raftq.storage.checksums import add_checksum, verify_checksum
 from raftq.storage.database import u64
 from raftq.storage.environment import Environment
-from raftq.storage.failures import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, open_failure
-from tests.storage.data import append, save
+from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, open_failure
+from tests.storage.data_folders import append, save
 
 TABLES = [(b"key%03d" % i, b"value %d " % i * 9) for i in range(300)]
 ENTRIES = [(i, 1 + i // 20, b"command %d " % i * (60 if i % 2 else 900)) for i in range(1, 60)]
@@ -54,7 +54,7 @@ def in_a_child(code: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 def test_returns_committed_data(environment: Environment) -> None:
     assert environment.log.named == {"term": u64(3)}
     assert (environment.applied(), environment.value("clocks")) == (7, None)
-    assert log_of(environment) == [(command, i, term) for i, term, command in ENTRIES]
+    assert read_log(environment) == [(command, i, term) for i, term, command in ENTRIES]
     reader = environment.tables_reader()
     assert list(reader.scan(b"", b"z")) == TABLES
     assert list(reader.scan(b"key010", b"key020", reverse=True)) == TABLES[19:9:-1]
@@ -65,7 +65,7 @@ def test_returns_committed_data(environment: Environment) -> None:
 
 def test_an_empty_environment_has_no_log(tmp_path: Path) -> None:
     environment = Environment(tmp_path)
-    assert log_of(environment) == []
+    assert read_log(environment) == []
     assert environment.applied() == 1
     environment.close()
 
@@ -138,7 +138,7 @@ def write_raw(folder: Path, table: bytes | None, key: bytes, value: bytes) -> No
 
 
 def test_a_newer_format_is_refused(folder: Path) -> None:
-    write_raw(folder, b"meta", b"format", seal(b"format", u64(5)))
+    write_raw(folder, b"meta", b"format", add_checksum(b"format", u64(5)))
     with pytest.raises(EnvironmentDamaged, match="has format 5, but this raftq supports only 4"):
         Environment(folder)
 
@@ -262,15 +262,15 @@ def test_the_environment_check_counts_all_values(environment: Environment) -> No
 @pytest.mark.parametrize("size", [0, 100, 8191, 8192, 1_000_000])
 def test_values_of_all_sizes_have_the_same_checksum(size: int) -> None:
     value = random.Random(size).randbytes(size)
-    stored = seal(b"key", value)
+    stored = add_checksum(b"key", value)
     assert stored == value + xxh3_64_digest(b"key" + value)
-    assert unseal("tables", b"key", stored) == value
+    assert verify_checksum("tables", b"key", stored) == value
     with pytest.raises(EnvironmentDamaged, match="does not match its checksum"):
-        unseal("tables", b"kez", stored)
+        verify_checksum("tables", b"kez", stored)
 
 
 def test_a_damaged_named_value_is_named(folder: Path) -> None:
-    flip(folder, seal(b"applied", u64(7)), at=7)
+    flip(folder, add_checksum(b"applied", u64(7)), at=7)
     with pytest.raises(EnvironmentDamaged, match=f"table 'meta' .* key {b'applied'.hex()} "):
         Environment(folder)
 
@@ -280,8 +280,8 @@ READING = """
 import hashlib, sys
 from pathlib import Path
 from raftq.storage.environment import Environment
-from raftq.storage.failures import EnvironmentDamaged
-from raftq.chaos.simulation.reference.environment_check import log_of, verify
+from raftq.storage.errors import EnvironmentDamaged
+from raftq.chaos.simulation.reference.data_folder_check import log_of, verify
 for folder in sys.argv[1:]:
     try:
         environment = Environment(Path(folder))

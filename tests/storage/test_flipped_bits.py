@@ -10,13 +10,13 @@ from pathlib import Path
 import pytest
 
 from raftq.storage import digest
-from raftq.storage.checksums import seal
+from raftq.storage.checksums import add_checksum
+from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.database import DATA, Database, u64
-from raftq.storage.failures import EnvironmentDamaged
-from raftq.storage.folder_reader import FolderReader
-from raftq.storage.reader import TablesReader
+from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.records import Records
-from tests.storage.data import save
+from raftq.storage.tables_reader import TablesReader
+from tests.storage.data_folders import save
 
 PAGE_BYTES = 4096
 #: Consecutive keys, so that many flips turn a key into another one that exists. Some adjacent values are divided.
@@ -82,7 +82,7 @@ def test_no_flipped_bit_of_a_key_hides_a_record(folder: Path) -> None:
 
 
 def test_a_miss_does_not_read_large_neighbours(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(Records, "joined")
+    monkeypatch.delattr(Records, "join_parts")
     with closing(Database(folder)) as database, closing(database.tables_reader()) as reader:
         assert reader.get(KEYS[1] + b"\0") is None
         assert reader.first(KEYS[0] + b"\0", b"z") == KEYS[1]
@@ -122,8 +122,8 @@ def test_a_digest_or_snapshot_misses_no_record_that_its_page_has_lost(folder: Pa
 def test_a_log_of_format_1_does_not_end_early_at_a_damaged_key(tmp_path: Path) -> None:
     with closing(Database(tmp_path)) as database, database.begin_write() as txn:
         for index in (1, 2, 3):
-            txn.put(u64(index), seal(u64(index), u64(1) + b"entry %d" % index), db=database.old_log)
-        txn.put(b"format", seal(b"format", u64(1)), db=database.named)
+            txn.put(u64(index), add_checksum(u64(index), u64(1) + b"entry %d" % index), db=database.old_log)
+        txn.put(b"format", add_checksum(b"format", u64(1)), db=database.meta_table)
     [offset] = offsets(tmp_path, u64(3) + u64(1) + b"entry 3")
     with flipped(tmp_path, offset + 7, 0), pytest.raises(EnvironmentDamaged, match="table 'log' is damaged"):
         FolderReader(tmp_path)

@@ -12,21 +12,21 @@ import msgspec
 import pytest
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.chaos.simulation.reference.environment_check import verify
+from raftq.chaos.simulation.reference.data_folder_check import verify
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
-from raftq.queues.commands import VERSION_MAX, Ack, Command, Enqueue, Expire, Lease, Part, Redrive, Reject, Slots
+from raftq.queues.commands import VERSION_MAX, Ack, Command, Enqueue, EnqueuePart, Expire, Lease, Redrive, Reject, Slots
 from raftq.queues.features import message_options
 from raftq.queues.machine import Machine
-from raftq.queues.replies import DONE, Leased, Redriving
+from raftq.queues.replies import DONE, Leased, RedriveProgress
 from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion
 from raftq.replication.state_machine import Meta
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
-from raftq.storage.overlay import Overlay
+from raftq.storage.write_overlay import Overlay
 from tests.queues.conftest import blob
-from tests.storage.data import content
+from tests.storage.data_folders import content
 from tests.storage.formats import views
 from tests.storage.replay import entries_of, replay
 
@@ -127,7 +127,7 @@ def test_the_state_machine_continues_with_released_data(old: Old) -> None:
     going.do(SetVersion(VERSION_MAX))
     known = old.expected["views"]["queues"]
     for key in (*known, *old.expected["views"].get("partitions", ())):
-        going.do(Enqueue(key, [Part(9, 0, blob(b'"new"'))]))
+        going.do(Enqueue(key, [EnqueuePart(9, 0, blob(b'"new"'))]))
         leasable = going.machine.view().ready(key)
         assert leasable or known[key]["settings"]["paused"]
         leased = going.do(Lease(key, 1_000))
@@ -142,7 +142,7 @@ def test_the_state_machine_continues_with_released_data(old: Old) -> None:
             assert {*rejected.results[0], *acked.results[0]} <= {DONE}
         table_audit.check(overlay)
     redriven = going.do(Redrive("default/dead"))
-    assert isinstance(redriven, Redriving)
+    assert isinstance(redriven, RedriveProgress)
     going.do(Incarnate())
     going.pass_time(400 * 24 * 3_600_000)
     table_audit.check(overlay)

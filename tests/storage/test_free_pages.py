@@ -11,10 +11,10 @@ from random import Random
 
 import pytest
 
-from raftq.storage import holes
+from raftq.storage import hole_punching
 from raftq.storage.checkpoint import Checkpoint, write
 from raftq.storage.database import Database, u64
-from tests.storage.data import content
+from tests.storage.data_folders import content
 
 #: Less than this is always free, so free pages are given back.
 EVERYTHING = 1 << 60
@@ -91,7 +91,9 @@ def test_pages_that_a_reader_needs_do_not_count_and_stay(database: Database) -> 
         empty(database)
         commit(database, {}, EVERYTHING)
         assert database.reusable_bytes < MIB
-        assert {key: database.records.joined(txn, key)[:-8] for key in txn.cursor().iternext(values=False)} == tables
+        assert {
+            key: database.records.join_parts(txn, key)[:-8] for key in txn.cursor().iternext(values=False)
+        } == tables
     commit(database, {b"key": b"value"})
     assert database.reusable_bytes > 15 * MIB
 
@@ -102,7 +104,7 @@ def test_free_pages_are_given_back_while_little_disk_is_free(database: Database)
     empty(database)
     assert database.used_bytes() >= size
     commit(database, {b"key": b"other"}, EVERYTHING)
-    while database.untidy_bytes(EVERYTHING):
+    while database.bytes_to_reclaim(EVERYTHING):
         commit(database, {}, EVERYTHING)
     assert database.used_bytes() < MIB
     assert database.reusable_bytes < MIB
@@ -110,11 +112,13 @@ def test_free_pages_are_given_back_while_little_disk_is_free(database: Database)
 
 
 def test_no_record_is_lost_when_pages_are_given_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftq.storage.free_pages._LEAST_BYTES", 0)
+    monkeypatch.setattr("raftq.storage.free_pages._RECLAIM_BYTES_MIN", 0)
     monkeypatch.setattr("raftq.storage.free_pages._RUN_PAGES", 1)
     random, expected = Random(2), Tables()
-    given_back, punch = [], holes.punch
-    monkeypatch.setattr(holes, "punch", lambda file, offset, size: (given_back.append(size), punch(file, offset, size)))
+    given_back, punch = [], hole_punching.punch
+    monkeypatch.setattr(
+        hole_punching, "punch", lambda file, offset, size: (given_back.append(size), punch(file, offset, size))
+    )
     database = Database(tmp_path / "tables")
     for step in range(60):
         changes: Tables = {random.randbytes(4): random.randbytes(8) * random.choice([5, 300, 5_000]) for _ in range(40)}
@@ -135,7 +139,7 @@ def test_the_commit_before_the_last_is_whole_after_a_power_cut(
     database: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the newest page that names a commit is lost, LMDB continues from the other one."""
-    monkeypatch.setattr("raftq.storage.free_pages._LEAST_BYTES", 0)
+    monkeypatch.setattr("raftq.storage.free_pages._RECLAIM_BYTES_MIN", 0)
     monkeypatch.setattr("raftq.storage.free_pages._RUN_PAGES", 1)
     for keep in range(10, 0, -1):
         fill(database, 10)
@@ -167,9 +171,9 @@ def test_free_pages_stay_where_the_file_system_has_no_holes(
     def refuse(_file: int, _offset: int, _size: int) -> None:
         raise OSError(errno.EOPNOTSUPP, "not supported")
 
-    monkeypatch.setattr(holes, "punch", refuse)
+    monkeypatch.setattr(hole_punching, "punch", refuse)
     fill(database)
     empty(database)
     commit(database, {b"key": b"value"}, EVERYTHING)
-    assert not database.untidy_bytes(EVERYTHING)
+    assert not database.bytes_to_reclaim(EVERYTHING)
     assert database.reusable_bytes > 15 * MIB

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from raftq.storage import log_format
-from raftq.storage.failures import EnvironmentDamaged
+from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.log import Log
 from raftq.storage.log_format import SECTOR, Record, aligned
 from raftq.storage.log_reader import LogReader
@@ -28,7 +28,7 @@ SEED = 7
 
 def opened(folder: Path, segment_bytes: int = 4096) -> Log:
     log = Log(folder, SEED, segment_bytes=segment_bytes)
-    log.begin()
+    log.recover()
     return log
 
 
@@ -86,7 +86,7 @@ def test_named_values_and_the_commit_index_survive_the_deletion_of_old_segments(
     log.append(Record(2, [(1, b"x")], {"vote": b"n2"}, committed=2))
     for index in range(3, 150):
         add(log, index)
-    log_format.delete(log.cut(140))
+    log_format.delete(log.compact(140))
     log.close()
     again = opened(log.folder)
     assert again.named == {"term": b"1", "vote": b"n2"}
@@ -97,9 +97,9 @@ def test_named_values_and_the_commit_index_survive_the_deletion_of_old_segments(
 def test_a_cut_keeps_the_entries_from_its_index_on(log: Log) -> None:
     for index in range(1, 150):
         add(log, index)
-    assert log.cut(5) == []
+    assert log.compact(5) == []
     for kept in (60, 100, 149, 200):
-        log_format.delete(log.cut(kept))
+        log_format.delete(log.compact(kept))
         assert log.first <= kept
         assert everything(log) == [entry(index) for index in range(log.first, 150)]
 
@@ -115,7 +115,7 @@ def test_newer_entries_replace_older_ones(log: Log) -> None:
     log.close()
     again = opened(log.folder)
     assert everything(again) == expected
-    log_format.delete(again.cut(40))
+    log_format.delete(again.compact(40))
     assert everything(again) == expected[39:]
 
 
@@ -138,7 +138,7 @@ def test_what_is_read_at_the_start_is_synced_before_it_counts(log: Log) -> None:
     add(log, 1)
     log.write(Record(2, [(1, b"x")]))
     synced: list[int] = []
-    Log(log.folder, SEED, sync=lambda file: synced.append(os.fstat(file).st_ino)).begin()
+    Log(log.folder, SEED, sync=lambda file: synced.append(os.fstat(file).st_ino)).recover()
     assert synced == [log_format.segments(log.folder)[0].stat().st_ino]
 
 
@@ -380,7 +380,7 @@ class LogIsAList(RuleBasedStateMachine):
     @rule(data=st.data())
     def cut(self, data: Any) -> None:
         first = data.draw(st.integers(self.expected[0][1], self.expected[-1][1]))
-        log_format.delete(self.log.cut(first))
+        log_format.delete(self.log.compact(first))
         assert self.log.first <= first
         self.expected = [each for each in self.expected if each[1] >= self.log.first]
 

@@ -8,11 +8,11 @@ from random import Random
 
 import pytest
 
-from raftq.storage.checksums import seal
+from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database, u64
 from raftq.storage.digest import digest
-from raftq.storage.failures import EnvironmentDamaged
-from tests.storage.data import content, save
+from raftq.storage.errors import EnvironmentDamaged
+from tests.storage.data_folders import content, save
 
 #: Sizes at which a value gets one more page or part.
 SIZES = [0, 1, 2_030, 2_040, 4_071, 4_072, 4_073, 4_080, 4_081, 8_151, 8_152, 8_153, 100_000]
@@ -69,7 +69,7 @@ def test_a_large_value_of_an_older_format_is_read_and_replaced(database: Databas
     divided = digest(database)
     save(database, [(b"key", None)])
     with database.begin_write() as txn:
-        txn.put(b"key", seal(b"key", old), db=database.tables)
+        txn.put(b"key", add_checksum(b"key", old), db=database.tables)
     assert content(database) == {b"key": old}
     assert digest(database) == divided
     save(database, [(b"key", new)])

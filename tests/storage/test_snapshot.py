@@ -21,20 +21,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh3_64_intdigest
 
-from raftq.chaos.simulation.reference.environment_check import log_of, verify
-from raftq.queues import packing
-from raftq.queues.commands import Ack, Command, Enqueue, Lease, Part, Slots
+from raftq.chaos.simulation.reference.data_folder_check import read_log, verify
+from raftq.queues import message_format
+from raftq.queues.commands import Ack, Command, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.machine import Machine
 from raftq.replication.state_machine import Meta
 from raftq.storage import snapshot
-from raftq.storage.checksums import seal
+from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database, u64
 from raftq.storage.digest import digest
 from raftq.storage.environment import BOUNDARY, Environment
-from raftq.storage.failures import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, StorageFailed, StorageFull
-from raftq.storage.overlay import Overlay
+from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, StorageFailed, StorageFull
 from raftq.storage.snapshot import SnapshotDamaged, SnapshotForeign, SnapshotHead
-from tests.storage.data import append, content, save
+from raftq.storage.write_overlay import Overlay
+from tests.storage.data_folders import append, content, save
 
 Items = list[tuple[bytes, bytes]]
 
@@ -104,7 +104,7 @@ def test_a_large_snapshot_is_loaded_in_several_transactions(tmp_path: Path, monk
     monkeypatch.setattr(snapshot, "_SYNC_BYTES", 300_000)
     environment = make(tmp_path / "data", LARGE)
     chunks: list[None] = []
-    head = snapshot.write(environment, tmp_path / "file", CLUSTER, between=lambda: chunks.append(None))
+    head = snapshot.write(environment, tmp_path / "file", CLUSTER, on_chunk=lambda: chunks.append(None))
     assert len(chunks) == 5
     assert snapshot.load(tmp_path / "file", tmp_path / "loaded") == head
     loaded = Database(tmp_path / "loaded")
@@ -122,7 +122,7 @@ def test_the_loaded_part_of_a_file_makes_room_for_the_rest(tmp_path: Path, monke
     snapshot.write(environment, file, CLUSTER)
     sizes: list[int] = []
     head = snapshot.load(
-        file, tmp_path / "loaded", between=lambda: sizes.append(file.stat().st_blocks * 512), spend=True
+        file, tmp_path / "loaded", on_chunk=lambda: sizes.append(file.stat().st_blocks * 512), consume=True
     )
     assert sizes == sorted(sizes, reverse=True)
     assert sizes[-1] < sizes[0] / 2
@@ -140,12 +140,14 @@ def test_a_loaded_snapshot_continues_like_the_original(tmp_path: Path) -> None:
             meta = Meta(index, 0, 1, 1_000 + index, 1_700_000_000_000 + index)
             machine.run(meta, command)
             machine.end_entry(meta)
-        save(database, overlay.take().items(), applied=first + len(commands) - 1, applied_term=u64(1))
+        save(database, overlay.begin_flush().items(), applied=first + len(commands) - 1, applied_term=u64(1))
         overlay.close()
 
-    blob = packing.pack([packing.pack_message(b"body %d" % i) for i in range(100)])
-    before: list[Command] = [Enqueue("a/b", [Part(i % 10, None, blob)]) for i in range(20)] + [Lease("a/b", 150, 5_000)]
-    after: list[Command] = [Ack("a/b", 1, [Slots(22, list(range(40)))]), Enqueue("a/c", [Part(0, 500, blob)])]
+    blob = message_format.pack([message_format.pack_message(b"body %d" % i) for i in range(100)])
+    before: list[Command] = [Enqueue("a/b", [EnqueuePart(i % 10, None, blob)]) for i in range(20)] + [
+        Lease("a/b", 150, 5_000)
+    ]
+    after: list[Command] = [Ack("a/b", 1, [Slots(22, list(range(40)))]), Enqueue("a/c", [EnqueuePart(0, 500, blob)])]
     environment = Database(tmp_path / "data")
     run(environment, 2, before)
     head = snapshot.write(environment, tmp_path / "file", CLUSTER)
@@ -172,7 +174,7 @@ def test_a_snapshot_has_one_state_while_the_node_continues(tmp_path: Path) -> No
         changed = [(b"key%05d" % (10 * applied), None), (b"key%05d" % (10 * applied + 1), b"changed")]
         save(environment, changed, applied=applied, applied_term=u64(4), clocks=b"later")
 
-    head = snapshot.write(environment, tmp_path / "file", CLUSTER, between=commit)
+    head = snapshot.write(environment, tmp_path / "file", CLUSTER, on_chunk=commit)
     assert applied > expected[0] + 4
     assert (head.index, head.digest) == expected
     assert (head.term, head.clocks) == (3, bytes(range(16)))
@@ -336,14 +338,14 @@ def test_a_write_that_fails_leaves_what_was_there(path: Path, environment: Envir
     whole = path.read_bytes()
     before = set(path.parent.iterdir())
     with pytest.raises(Failure):
-        snapshot.write(environment, path, CLUSTER, between=fail)
+        snapshot.write(environment, path, CLUSTER, on_chunk=fail)
     assert path.read_bytes() == whole
     assert set(path.parent.iterdir()) == before
 
 
 def test_damaged_tables_are_not_written(environment: Environment, tmp_path: Path) -> None:
     with environment.begin_write() as txn:
-        txn.put(b"key007", seal(b"key008", b"of another key"), db=environment.tables)
+        txn.put(b"key007", add_checksum(b"key008", b"of another key"), db=environment.tables)
     with pytest.raises(EnvironmentDamaged, match=f"key {b'key007'.hex()} does not match"):
         snapshot.write(environment, tmp_path / "file", CLUSTER)
     assert [entry.name for entry in tmp_path.iterdir()] == ["data"]
@@ -351,7 +353,7 @@ def test_damaged_tables_are_not_written(environment: Environment, tmp_path: Path
 
 def test_a_load_that_fails_leaves_nothing(path: Path) -> None:
     with pytest.raises(Failure):
-        snapshot.load(path, path.with_name("loaded"), between=fail)
+        snapshot.load(path, path.with_name("loaded"), on_chunk=fail)
     assert not path.with_name("loaded").exists()
 
 
@@ -424,7 +426,7 @@ def assert_old(environment: Environment) -> None:
 
 def assert_new(environment: Environment, head: SnapshotHead) -> None:
     assert digest(environment) == (700, head.digest)
-    assert log_of(environment) == [(BOUNDARY, 700, 3)]
+    assert read_log(environment) == [(BOUNDARY, 700, 3)]
     assert environment.log.named == OWN
     assert (environment.value("clocks"), environment.value("membership")) == (bytes(range(16)), b"all")
     values = ["format", "log", "seed", "applied", "applied_term", "clocks", "membership"]
@@ -442,7 +444,7 @@ def test_the_environment_object_stays_usable_after_an_install(tmp_path: Path) ->
     save(environment, [(b"z", b"new")], applied=701)
     environment.close()
     again = Environment(environment.folder)
-    assert log_of(again) == [(BOUNDARY, 700, 3), (b"next", 701, 13)]
+    assert read_log(again) == [(BOUNDARY, 700, 3), (b"next", 701, 13)]
     assert tables(again) == [*LARGE[:-1], (b"z", b"new")]
     again.close()
 
@@ -626,7 +628,7 @@ def test_a_data_folder_is_made_from_a_snapshot(path: Path, tmp_path: Path) -> No
     head = snapshot.restore(path, folder, named={"identity": b"another"}, values=values)
     environment = Environment(folder)
     assert tables(environment) == ITEMS
-    assert log_of(environment) == [(BOUNDARY, 7, 3)]
+    assert read_log(environment) == [(BOUNDARY, 7, 3)]
     assert environment.log.named == {"identity": b"another", "term": u64(3), "vote": b""}
     assert (environment.applied(), environment.value("clocks")) == (7, head.clocks)
     assert environment.value("membership") == b"of the new cluster"
@@ -636,7 +638,7 @@ def test_a_data_folder_is_made_from_a_snapshot(path: Path, tmp_path: Path) -> No
 def test_one_more_entry_of_the_next_term_may_follow(path: Path, tmp_path: Path) -> None:
     snapshot.restore(path, tmp_path / "new", named={}, values={}, command=b"\x00 a new incarnation")
     environment = Environment(tmp_path / "new")
-    assert log_of(environment) == [(BOUNDARY, 7, 3), (b"\x00 a new incarnation", 8, 4)]
+    assert read_log(environment) == [(BOUNDARY, 7, 3), (b"\x00 a new incarnation", 8, 4)]
     assert (environment.applied(), environment.log.named["term"]) == (7, u64(4))
     environment.close()
 

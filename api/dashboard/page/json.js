@@ -51,7 +51,7 @@ export const parse = (text) =>
 /** Return the members of an object, with each number as it is written. */
 export const membersOf = ({ text }) => Object.entries(JSON.parse(text, (_, value, context) => (typeof value === "number" ? (context?.source ?? value) : value)) ?? {});
 
-/** Decode an answer with messages. What users gave is `Json`. */
+/** Decode an answer with messages. What users gave is `JsonFormat`. */
 export const parseMessages = (text) => {
   let made = "";
   let copied = 0;
@@ -78,7 +78,7 @@ export const parseMessages = (text) => {
   return JSON.parse(made + text.slice(copied), (key, value) => (GIVEN.has(key) && typeof value === "string" ? new Json(value) : value));
 };
 
-/** Encode a value that may have `Json` in it. */
+/** Encode a value that may have `JsonFormat` in it. */
 export const encode = (value) => {
   const texts = [];
   const made = JSON.stringify(value, (_, one) => (one instanceof Json ? `${MARK}${texts.push(compact(one)) - 1}` : one));

@@ -8,28 +8,28 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftq.api.http import names
+from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import MessageGiven
+from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.request import grants
-from raftq.api.request.call import Call
-from raftq.api.request.reads import current
-from raftq.queues.views import View
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import up_to_date_view
+from raftq.queues.views.view import View
 
 
-async def authorize(call: Call, messages: Iterable[MessageGiven]) -> None:
+async def authorize(ctx: RequestContext, messages: Iterable[MessageRequest]) -> None:
     """Raises Problem 403, and like `current`: a follower may not know the batch or its parts yet."""
-    if batches := _without_grant(call, messages):
-        _require_worker(call, await current(call), batches)
+    if batches := _without_grant(ctx, messages):
+        _require_worker(ctx, await up_to_date_view(ctx), batches)
 
 
-def authorize_now(call: Call, messages: Iterable[MessageGiven]) -> None:
+def authorize_locally(ctx: RequestContext, messages: Iterable[MessageRequest]) -> None:
     """Like `authorize`, by this node's own tables. Only for streams, which catch up before (`stream_grants`)."""
-    if batches := _without_grant(call, messages):
-        _require_worker(call, call.node.replica.stale(), batches)
+    if batches := _without_grant(ctx, messages):
+        _require_worker(ctx, ctx.node.replica.stale(), batches)
 
 
-def _without_grant(call: Call, messages: Iterable[MessageGiven]) -> list[str]:
+def _without_grant(ctx: RequestContext, messages: Iterable[MessageRequest]) -> list[str]:
     """Return the batches of the messages and of all their `then` on which the token lacks `produce`. Invalid names are
     left out: the handler refuses them."""
     batches, pending = set[str](), list(messages)
@@ -38,25 +38,27 @@ def _without_grant(call: Call, messages: Iterable[MessageGiven]) -> list[str]:
             batches.add(message.batch)
         if message.then:
             pending += message.then
-    token = call.token
+    token = ctx.token
     assert token is not None
     return sorted(
         name
         for name in batches
-        if names.is_name(name) and not grants.may(call.node, token, "produce", names.namespace(), name)
+        if identifiers.is_name(name) and not grants.allows(ctx.node, token, "produce", identifiers.namespace(), name)
     )
 
 
-def _require_worker(call: Call, view: View, batches: list[str]) -> None:
-    token, namespace = call.token, names.namespace()
+def _require_worker(ctx: RequestContext, view: View, batches: list[str]) -> None:
+    token, namespace = ctx.token, identifiers.namespace()
     assert token is not None
     refused = set[str]()
     for batch in batches:
-        queues = view.part_queues(names.queue_key(batch))
+        queues = view.part_queues(identifiers.queue_key(batch))
         if queues is None:
             continue  # created before the upgrade, when every producer could add parts: its workers must keep working
         for queue in queues:
-            if queue not in refused and grants.may(call.node, token, "consume", namespace, names.queue_name(queue)):
+            if queue not in refused and grants.allows(
+                ctx.node, token, "consume", namespace, identifiers.queue_name(queue)
+            ):
                 break
             refused.add(queue)
         else:

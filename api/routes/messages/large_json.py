@@ -15,17 +15,17 @@ from typing import Any
 import msgspec
 
 from raftq import encoding
-from raftq.api.http.answers import JSON
-from raftq.api.routes.messages.given_values import DEPTH_MAX
-from raftq.api.routes.messages.message_content import in_text
-from raftq.api.state.pace import Steps, in_steps
-from raftq.queues import packing
+from raftq.api.http.responses import JSON
+from raftq.api.routes.messages.message_content import body_as_json_text
+from raftq.api.routes.messages.value_conversion import DEPTH_MAX
+from raftq.api.state.loop_throttle import Steps, run_in_steps
+from raftq.queues import message_format
 
 #: Size of the text that one step converts. It takes 10 ms at worst.
 STEP_BYTES = 128 * 1024
 
 #: Dicts for the keys of a large object, and the number of keys that one may free without a pause.
-_DICTS, _MANY = 64, 1000
+_SHARDS, _KEYS_PER_STEP = 64, 1000
 
 #: Part of a text in quotes, without its end.
 _CHARACTERS = rb'(?:[^"\\]++|\\.)*+'
@@ -46,69 +46,69 @@ def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
     return re.compile(child, re.DOTALL), re.compile(rb"(?:%b,)*+" % child, re.DOTALL)
 
 
-class Bodies:
+class BodyConverter:
     """Converts the bodies of an answer. Between them, the event loop runs other tasks."""
 
-    def __init__(self, answer_type: str) -> None:
-        self._answer_type = answer_type
+    def __init__(self, response_type: str) -> None:
+        self._response_type = response_type
         #: Size of the messages since the last pause.
         self._bytes = 0
 
-    async def next(self, data: bytes) -> dict[str, Any] | None:
+    async def convert(self, data: bytes) -> dict[str, Any] | None:
         """Return the body of a packed message for `message_content.content`, which converts small ones itself."""
         self._bytes += len(data)
         if self._bytes <= STEP_BYTES:
             return None
         self._bytes = 0
         await asyncio.sleep(0)
-        return None if self._answer_type is JSON or len(data) <= STEP_BYTES else await shown_body(data)
+        return None if self._response_type is JSON or len(data) <= STEP_BYTES else await msgpack_body_fields(data)
 
 
-async def shown_body(data: bytes) -> dict[str, Any] | None:
+async def msgpack_body_fields(data: bytes) -> dict[str, Any] | None:
     """Return the fields `body` and `encoding` of a packed message for an answer in msgpack. None for a binary one."""
-    message = packing.unpack_message(data)
-    if message.kind == packing.BINARY:
+    message = message_format.unpack_message(data)
+    if message.kind == message_format.BINARY:
         return None
     try:
-        return {"body": msgspec.Raw(await in_steps(convert(message.body)))}
+        return {"body": msgspec.Raw(await run_in_steps(convert(message.body)))}
     except (msgspec.MsgspecError, OverflowError):
-        return in_text(message.body)
+        return body_as_json_text(message.body)
 
 
-class _Keys:
+class _DuplicateKeyTracker:
     """The keys of a large object. Of a key that comes several times, the last value counts, as in decoders of JSON."""
 
     def __init__(self) -> None:
         #: Key -> its place in the result. One dict of a million keys would take too long to grow.
-        self._places: list[dict[str, int]] = [{} for _ in range(_DICTS)]
+        self._index_by_key: list[dict[str, int]] = [{} for _ in range(_SHARDS)]
         #: Place -> number of keys there, and the place behind their values.
-        self._parts: dict[int, tuple[int, int]] = {}
+        self._chunks: dict[int, tuple[int, int]] = {}
         #: Place -> keys there that come again.
-        self._again: dict[int, set[str]] = {}
+        self._overwritten: dict[int, set[str]] = {}
 
-    def add(self, keys: Collection[str], place: int, end: int) -> None:
+    def add(self, keys: Collection[str], index: int, end: int) -> None:
         """The result has the keys and their values from `place` to `end`."""
-        self._parts[place] = len(keys), end
+        self._chunks[index] = len(keys), end
         for key in keys:
-            places = self._places[hash(key) % _DICTS]
-            if (before := places.get(key)) is not None:
-                self._again.setdefault(before, set()).add(key)
-            places[key] = place
+            shard = self._index_by_key[hash(key) % _SHARDS]
+            if (before := shard.get(key)) is not None:
+                self._overwritten.setdefault(before, set()).add(key)
+            shard[key] = index
 
-    def leave_last(self, found: list[bytes]) -> Steps[int]:
+    def drop_overwritten(self, output: list[bytes]) -> Steps[int]:
         """Remove the earlier values from the result. Return how many there were."""
-        while self._places:
-            if len(self._places.pop()) > _MANY:
+        while self._index_by_key:
+            if len(self._index_by_key.pop()) > _KEYS_PER_STEP:
                 yield
-        for place, keys in self._again.items():
-            count, end = self._parts[place]
+        for index, keys in self._overwritten.items():
+            count, end = self._chunks[index]
             if count == len(keys):
-                found[place:end] = [b""] * (end - place)
+                output[index:end] = [b""] * (end - index)
             else:
-                value = msgspec.msgpack.decode(_header(count, is_object=True) + found[place])
-                found[place] = _without_header({key: one for key, one in value.items() if key not in keys})
+                value = msgspec.msgpack.decode(_header(count, is_object=True) + output[index])
+                output[index] = _without_header({key: item for key, item in value.items() if key not in keys})
             yield
-        return sum(map(len, self._again.values()))
+        return sum(map(len, self._overwritten.values()))
 
 
 def convert(text: bytes) -> Steps[bytes]:
@@ -118,40 +118,40 @@ def convert(text: bytes) -> Steps[bytes]:
     opening = _OPENING.match(text)
     if opening is None or len(text) <= STEP_BYTES:
         return encoding.as_msgpack(msgspec.json.decode(text))
-    found: list[bytes] = []
-    yield from _convert(text, opening.end(), found)
-    return b"".join(found)
+    output: list[bytes] = []
+    yield from _convert(text, opening.end(), output)
+    return b"".join(output)
 
 
-def _convert(text: bytes, at: int, found: list[bytes]) -> Steps[int]:
+def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
     """Add an array or object to the result. `at` is the place behind its first bracket. Return that behind its last."""
-    keys = _Keys() if text[at - 1] == ord("{") else None
-    header, count = len(found), 0
-    found.append(b"")
-    mark = b","
-    while mark not in b"]}":
-        end = yield from _next_cut(text, at)
-        some, mark, at = text[at:end], text[end : end + 1], end + 1
-        place, value = len(found), None
-        if mark in b"[{":
+    keys = _DuplicateKeyTracker() if text[offset - 1] == ord("{") else None
+    header, count = len(output), 0
+    output.append(b"")
+    delimiter = b","
+    while delimiter not in b"]}":
+        end = yield from _next_split(text, offset)
+        chunk, delimiter, offset = text[offset:end], text[end : end + 1], end + 1
+        index, value = len(output), None
+        if delimiter in b"[{":
             if keys is not None:
-                value = [msgspec.json.decode(some[: some.rindex(b":")])]
-                found.append(encoding.as_msgpack(value[0]))
+                value = [msgspec.json.decode(chunk[: chunk.rindex(b":")])]
+                output.append(encoding.as_msgpack(value[0]))
             yield
-            at = yield from _convert(text, at, found)
-            at = _end(_AFTER, text, at)
+            offset = yield from _convert(text, offset, output)
+            offset = _match_end(_AFTER, text, offset)
             count += 1
-        elif some and not some.isspace():
-            value = msgspec.json.decode(b"[%b]" % some if keys is None else b"{%b}" % some)
-            found.append(_without_header(value))
+        elif chunk and not chunk.isspace():
+            value = msgspec.json.decode(b"[%b]" % chunk if keys is None else b"{%b}" % chunk)
+            output.append(_without_header(value))
             count += len(value)
         if keys is not None and value is not None:
-            keys.add(value, place, len(found))
+            keys.add(value, index, len(output))
         yield
     if keys is not None:
-        count -= yield from keys.leave_last(found)
-    found[header] = _header(count, is_object=keys is not None)
-    return at
+        count -= yield from keys.drop_overwritten(output)
+    output[header] = _header(count, is_object=keys is not None)
+    return offset
 
 
 def _header(count: int, *, is_object: bool) -> bytes:
@@ -170,29 +170,32 @@ def _without_header(value: Collection[Any]) -> bytes:
     return encoding.as_msgpack(value)[1 if count < 16 else 3 if count < 1 << 16 else 5 :]
 
 
-def _end(pattern: re.Pattern[bytes], text: bytes, at: int) -> int:
+def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
     """Return where the match ends within a step. All patterns here also match nothing."""
-    found = pattern.match(text, at, at + STEP_BYTES)
-    assert found is not None
-    return found.end()
+    match = pattern.match(text, offset, offset + STEP_BYTES)
+    assert match is not None
+    return match.end()
 
 
-def _next_cut(text: bytes, at: int) -> Steps[int]:
+def _next_split(text: bytes, offset: int) -> Steps[int]:
     """Return the place of the last comma between children that a step reaches. Without one, return the place of the
     bracket that ends them, or that opens a child which is larger than a step."""
-    if _NESTED.search(text, at, at + STEP_BYTES) is None and (comma := text.rfind(b",", at, at + STEP_BYTES)) >= 0:
+    if (
+        _NESTED.search(text, offset, offset + STEP_BYTES) is None
+        and (comma := text.rfind(b",", offset, offset + STEP_BYTES)) >= 0
+    ):
         return comma  # numbers: this is faster
     child, children = _patterns()
-    end = _end(children, text, at)
-    if end > at:
+    end = _match_end(children, text, offset)
+    if end > offset:
         return end - 1
     while True:
-        at = _end(child, text, at)
-        if text[at] in b"[]{},":
-            return at
-        if text[at] == ord('"'):
-            at += 1
-            while text[at] != ord('"'):
-                at = _end(_IN_TEXT, text, at)
+        offset = _match_end(child, text, offset)
+        if text[offset] in b"[]{},":
+            return offset
+        if text[offset] == ord('"'):
+            offset += 1
+            while text[offset] != ord('"'):
+                offset = _match_end(_IN_TEXT, text, offset)
                 yield
-            at += 1
+            offset += 1

@@ -14,15 +14,15 @@ import msgspec
 from msgspec import UNSET
 
 from raftq import encoding
-from raftq.api.http import explanations, names, problems
-from raftq.api.http.answer_schemas import DeadLetter
-from raftq.api.http.answers import JSON
+from raftq.api.http import decode_errors, identifiers, problems
 from raftq.api.http.problems import Problem
-from raftq.api.http.schemas import Attributes, MessageGiven
-from raftq.api.ports import Limits
-from raftq.api.routes.messages import given_values
-from raftq.api.routes.messages.given_values import DEPTH_MAX
-from raftq.queues import packing
+from raftq.api.http.request_schemas import Attributes, MessageRequest
+from raftq.api.http.response_schemas import DeadLetter
+from raftq.api.http.responses import JSON
+from raftq.api.interfaces import Limits
+from raftq.api.routes.messages import value_conversion
+from raftq.api.routes.messages.value_conversion import DEPTH_MAX
+from raftq.queues import message_format
 
 ATTRIBUTES_MAX = 64
 #: Maximum size of the attributes as compact JSON.
@@ -32,18 +32,18 @@ ATTRIBUTES_BYTES_MAX = 8 * 1024
 ATTRIBUTES_RAW_BYTES_MAX = 8 * ATTRIBUTES_BYTES_MAX
 
 #: Bytes before the body of a message that has only a JSON body.
-_PLAIN_HEAD_BYTES = len(packing.PLAIN_JSON)
+_PLAIN_HEAD_BYTES = len(message_format.PLAIN_JSON)
 
 
-def packed(given: MessageGiven, content_type: str, field: str, limits: Limits) -> bytes:
+def pack(message: MessageRequest, content_type: str, field: str, limits: Limits) -> bytes:
     """Return the packed message. Raises Problem 413 or 422.
 
     field: where the message is in the request, such as `messages[3].`, for the problem."""
-    body, kind = given_values.body(given, content_type, field)
+    body, kind = value_conversion.convert_body(message, content_type, field)
     check_size(body, f"{field}body", limits)
-    attributes = b"" if given.attributes is UNSET else _attributes(bytes(given.attributes), content_type, field)
-    group = b"" if given.group is None else names.checked_id(f"{field}group", given.group).encode()
-    return packing.pack_message(body, kind=kind, attributes=attributes, group=group)
+    attributes = b"" if message.attributes is UNSET else _attributes(bytes(message.attributes), content_type, field)
+    group = b"" if message.group is None else identifiers.checked_id(f"{field}group", message.group).encode()
+    return message_format.pack_message(body, kind=kind, attributes=attributes, group=group)
 
 
 def check_size(body: bytes, field: str, limits: Limits) -> None:
@@ -57,64 +57,66 @@ def check_size(body: bytes, field: str, limits: Limits) -> None:
 _SCALAR_BEGINS = b'"-0123456789tfn'
 
 
-def plain(given: Sequence[MessageGiven], request: bytes, content_type: str, limits: Limits) -> list[bytes] | None:
+def pack_plain(
+    messages: Sequence[MessageRequest], request: bytes, content_type: str, limits: Limits
+) -> list[bytes] | None:
     """Return the packed messages of a JSON request if all are valid and have only a body, as nearly all do. Otherwise
     return None: `packed` takes them one by one, which takes four times as long."""
     if content_type is not JSON:
         return None
     packed = [
-        packing.PLAIN_JSON + one.body
-        for one in given
-        if one.attributes is UNSET and one.encoding is None and one.group is None
+        message_format.PLAIN_JSON + message.body
+        for message in messages
+        if message.attributes is UNSET and message.encoding is None and message.group is None
     ]
-    if len(packed) < len(given) or min(map(len, packed)) <= _PLAIN_HEAD_BYTES:
+    if len(packed) < len(messages) or min(map(len, packed)) <= _PLAIN_HEAD_BYTES:
         return None
     if len(request) > limits.body_bytes and max(map(len, packed)) > limits.body_bytes + _PLAIN_HEAD_BYTES:
         return None
-    if not bytes([one[_PLAIN_HEAD_BYTES] for one in packed]).translate(None, _SCALAR_BEGINS):
+    if not bytes([message[_PLAIN_HEAD_BYTES] for message in packed]).translate(None, _SCALAR_BEGINS):
         return packed
     # Each message has one bracket of its own. If DEPTH_MAX more are left, no body can be too deep.
-    if request.count(b"[") + request.count(b"{") <= len(given) + DEPTH_MAX:
+    if request.count(b"[") + request.count(b"{") <= len(messages) + DEPTH_MAX:
         return packed
-    return None if any(one.count(b"[") + one.count(b"{") > DEPTH_MAX for one in packed) else packed
+    return None if any(message.count(b"[") + message.count(b"{") > DEPTH_MAX for message in packed) else packed
 
 
-def content(data: bytes, answer_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+def content_fields(data: bytes, response_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
     """Return the fields of `MessageContent`, and `dead_letter`, in their order.
 
     body: from `large_json.Bodies`, if the message is large."""
-    message = packing.unpack_message(data)
+    message = message_format.unpack_message(data)
     attributes = message.attributes or b"{}"
     return {
-        **(body or _shown_body(message, answer_type)),
-        "attributes": msgspec.Raw(attributes) if answer_type is JSON else msgspec.json.decode(attributes),
+        **(body or _body_fields(message, response_type)),
+        "attributes": msgspec.Raw(attributes) if response_type is JSON else msgspec.json.decode(attributes),
         "group": message.group or None,
         "dead_letter": message.extension.dead and _dead_letter(message.extension.dead, message.extension.redriven),
     }
 
 
-def _shown_body(message: packing.Content, answer_type: str) -> dict[str, Any]:
-    if message.kind == packing.BINARY:
+def _body_fields(message: message_format.UnpackedMessage, response_type: str) -> dict[str, Any]:
+    if message.kind == message_format.BINARY:
         # msgspec writes bytes as base64 in JSON.
-        return {"body": message.body, "encoding": "base64"} if answer_type is JSON else {"body": message.body}
-    if answer_type is JSON:
+        return {"body": message.body, "encoding": "base64"} if response_type is JSON else {"body": message.body}
+    if response_type is JSON:
         return {"body": msgspec.Raw(message.body)}
     try:
         return {"body": msgspec.Raw(encoding.as_msgpack(msgspec.json.decode(message.body)))}
     except (msgspec.MsgspecError, OverflowError):
-        return in_text(message.body)
+        return body_as_json_text(message.body)
 
 
-def in_text(body: bytes) -> dict[str, Any]:
+def body_as_json_text(body: bytes) -> dict[str, Any]:
     """Return the fields of a JSON body that msgpack cannot hold, since it has a number of more than 64 bits."""
     return {"body": body.decode(), "encoding": "json"}
 
 
-def shown_value(text: bytes, answer_type: str) -> msgspec.Raw:
+def response_value(text: bytes, response_type: str) -> msgspec.Raw:
     """Return a value that `value` has read, for the answer.
 
     In msgpack, one with a number of more than 64 bits is its JSON text."""
-    if answer_type is JSON:
+    if response_type is JSON:
         return msgspec.Raw(text or b"null")
     try:
         return msgspec.Raw(encoding.as_msgpack(msgspec.json.decode(text or b"null")))
@@ -122,10 +124,10 @@ def shown_value(text: bytes, answer_type: str) -> msgspec.Raw:
         return msgspec.Raw(encoding.as_msgpack(text.decode()))
 
 
-def _dead_letter(dead: packing.DeadLetter, redriven: int) -> DeadLetter:
+def _dead_letter(dead: message_format.DeadLetter, redriven: int) -> DeadLetter:
     return DeadLetter(
-        names.queue_name(dead.queue),
-        names.message_id(dead.queue_number, dead.priority, dead.number),
+        identifiers.queue_name(dead.queue),
+        identifiers.message_id(dead.queue_number, dead.priority, dead.number),
         dead.reason,
         dead.failures,
         dead.deliveries,
@@ -138,14 +140,14 @@ def _dead_letter(dead: packing.DeadLetter, redriven: int) -> DeadLetter:
 def _attributes(raw: bytes, content_type: str, field: str) -> bytes:
     """Return the JSON text of the attributes, or b"" if there are none."""
     if len(raw) > ATTRIBUTES_RAW_BYTES_MAX:
-        raise _too_many(field)
-    given = _decoded(raw, content_type, field)
-    if not given:
+        raise _attributes_too_large(field)
+    attributes = _decode_attributes(raw, content_type, field)
+    if not attributes:
         return b""
-    text = msgspec.json.encode(given)
-    if len(given) > ATTRIBUTES_MAX or len(text) > ATTRIBUTES_BYTES_MAX:
-        raise _too_many(field)
-    for key, value in given.items():
+    text = msgspec.json.encode(attributes)
+    if len(attributes) > ATTRIBUTES_MAX or len(text) > ATTRIBUTES_BYTES_MAX:
+        raise _attributes_too_large(field)
+    for key, value in attributes.items():
         if isinstance(value, float) and not math.isfinite(value):
             raise problems.invalid(f"{field}attributes", f"{key[:40]!r} is not a finite number")
         if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
@@ -153,7 +155,7 @@ def _attributes(raw: bytes, content_type: str, field: str) -> bytes:
     return text
 
 
-def _too_many(field: str) -> Problem:
+def _attributes_too_large(field: str) -> Problem:
     detail = f"Attributes have at most {ATTRIBUTES_MAX} keys and {ATTRIBUTES_BYTES_MAX:,} bytes as JSON."
     return problems.too_large(f"{field}attributes", detail)
 
@@ -162,10 +164,10 @@ _json_attributes = msgspec.json.Decoder(Attributes | None)
 _msgpack_attributes = msgspec.msgpack.Decoder(Attributes | None)
 
 
-def _decoded(raw: bytes, content_type: str, field: str) -> Attributes | None:
+def _decode_attributes(raw: bytes, content_type: str, field: str) -> Attributes | None:
     try:
-        given: Attributes | None = (_json_attributes if content_type is JSON else _msgpack_attributes).decode(raw)
+        attributes: Attributes | None = (_json_attributes if content_type is JSON else _msgpack_attributes).decode(raw)
     except (msgspec.MsgspecError, UnicodeError) as error:
         data = raw if content_type is JSON else None
-        raise explanations.undecodable(error, data, Attributes, f"{field}attributes") from error
-    return given
+        raise decode_errors.decode_problem(error, data, Attributes, f"{field}attributes") from error
+    return attributes

@@ -11,100 +11,100 @@ from hashlib import sha256
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from raftq.api.http import names
-from raftq.api.sqs import naming
-from raftq.api.sqs.asked import Asked
+from raftq.api.http import identifiers
+from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter
-from raftq.queues.commands import DEAD_LETTERS, QueueKey, Scope, SubscribeLasting, TopicKey
-from raftq.queues.views import View
+from raftq.api.sqs.request import SqsRequest
+from raftq.queues.commands import DEAD_LETTERS, QueueKey, Scope, SubscribeDurable, TopicKey
+from raftq.queues.views.view import View
 
 _TOPIC: Final = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,256}")
 #: Maximum length of namespace, topic and queue together: keys of the tables have at most 511 bytes.
-_TOGETHER_MAX: Final = 500
+_COMBINED_LENGTH_MAX: Final = 500
 
 
-class Pair(NamedTuple):
+class SubscriptionKey(NamedTuple):
     """A subscription."""
 
     topic: TopicKey
     queue: QueueKey
 
 
-def is_topic(name: str) -> bool:
+def is_topic_name(name: str) -> bool:
     return _TOPIC.fullmatch(name) is not None
 
 
-def _parts(parameter: str, arn: str | None) -> list[str]:
+def _split_arn(parameter: str, arn: str | None) -> list[str]:
     """Return the parts of the ARN of a topic, and of what follows it. Raises SqsError."""
     if arn is None:
         raise invalid_parameter(f"{parameter} Reason: no value for required parameter")
     parts = arn.split(":")
     if len(parts) < 6:
         raise invalid_parameter(f"{parameter} Reason: An ARN must have at least 6 elements, not {len(parts)}")
-    if parts[0] != "arn" or parts[2] != "sns" or not is_topic(parts[5]):
+    if parts[0] != "arn" or parts[2] != "sns" or not is_topic_name(parts[5]):
         raise invalid_parameter(parameter)
     return parts
 
 
-def topic_of(asked: Asked, arn: str | None, scope: Scope | None, parameter: str = "TopicArn") -> TopicKey:
+def resolve_topic(request: SqsRequest, arn: str | None, scope: Scope | None, parameter: str = "TopicArn") -> TopicKey:
     """Return the key of the topic. Enter its namespace, and check the token's scope there. Raises SqsError and
     Problem."""
-    parts = _parts(parameter, arn)
+    parts = _split_arn(parameter, arn)
     if len(parts) > 6:
         raise invalid_parameter(parameter)
-    return _entered(asked, parts, scope)
+    return _authorize_topic(request, parts, scope)
 
 
-def _entered(asked: Asked, parts: list[str], scope: Scope | None) -> TopicKey:
+def _authorize_topic(request: SqsRequest, parts: list[str], scope: Scope | None) -> TopicKey:
     *_, account, name = parts[:6]
-    asked.enter(naming.namespace_of(account))
-    asked.call.parameters = [name]
-    asked.require(scope, name)
+    request.enter_namespace(aws_identifiers.namespace_of(account))
+    request.call.parameters = [name]
+    request.require(scope, name)
     return topic_key(name)
 
 
 def topic_key(name: str) -> TopicKey:
-    return f"{names.namespace()}/{name}"
+    return f"{identifiers.namespace()}/{name}"
 
 
-def check_fits(topic: TopicKey, queue: str) -> None:
+def check_combined_length(topic: TopicKey, queue: str) -> None:
     """Raises SqsError for a queue that cannot be subscribed because their names are too long together."""
-    if len(topic) + len(queue) > _TOGETHER_MAX:
-        detail = f"The names of namespace, topic and queue have more than {_TOGETHER_MAX} characters together"
+    if len(topic) + len(queue) > _COMBINED_LENGTH_MAX:
+        detail = f"The names of namespace, topic and queue have more than {_COMBINED_LENGTH_MAX} characters together"
         raise invalid_parameter(f"Endpoint Reason: {detail}")
 
 
 def subscription_arn(region: str, view: View, topic: TopicKey, queue: QueueKey) -> str:
     """Return the ARN of the subscription through which the queue gets messages, if need be as its dead-letter queue."""
-    found, name = view.subscription(topic, queue), names.queue_name(queue)
-    if found is None:
-        for other, one in view.subscriptions(topic):
-            if view.subscription_notes(topic, other).get(DEAD_LETTERS) == queue:
-                queue, found = other, one
+    subscription, name = view.subscription(topic, queue), identifiers.queue_name(queue)
+    if subscription is None:
+        for other, candidate in view.subscriptions(topic):
+            if view.subscription_metadata(topic, other).get(DEAD_LETTERS) == queue:
+                queue, subscription = other, candidate
                 break
-    if found is not None and view.version >= SubscribeLasting.since:
-        name = _id(topic, queue, found.created_index)
-    return f"{naming.topic_arn(region, names.queue_name(topic))}:{name}"
+    if subscription is not None and view.version >= SubscribeDurable.since:
+        name = _subscription_id(topic, queue, subscription.created_index)
+    return f"{aws_identifiers.topic_arn(region, identifiers.queue_name(topic))}:{name}"
 
 
-def _id(topic: TopicKey, queue: QueueKey, created_index: int) -> str:
+def _subscription_id(topic: TopicKey, queue: QueueKey, created_index: int) -> str:
     seed = f"{topic} {queue} {created_index}"
     return str(UUID(bytes=sha256(seed.encode()).digest()[:16], version=4))
 
 
-async def subscription_of(
-    asked: Asked, arn: str | None, scope: Scope | None = "admin"
+async def resolve_subscription(
+    request: SqsRequest, arn: str | None, scope: Scope | None = "admin"
 ) -> tuple[View, TopicKey, QueueKey | None]:
     """Return the newest view, the topic, and the subscribed queue, or None if the subscription does not exist. Raises
     SqsError and Problem."""
-    parts = _parts("SubscriptionArn", arn)
-    if len(parts) != 7 or not names.is_name(parts[6]):
+    parts = _split_arn("SubscriptionArn", arn)
+    if len(parts) != 7 or not identifiers.is_name(parts[6]):
         raise invalid_parameter("SubscriptionId")
-    topic, name = _entered(asked, parts, scope), parts[6]
-    view, queue = await asked.newest(), names.queue_key(name)
+    topic, name = _authorize_topic(request, parts, scope), parts[6]
+    view, queue = await request.linearizable_view(), identifiers.queue_key(name)
     if view.subscription(topic, queue) is not None:
         return view, topic, queue
-    for queue, found in view.subscriptions(topic):
-        if _id(topic, queue, found.created_index) == name:
+    for queue, subscription in view.subscriptions(topic):
+        if _subscription_id(topic, queue, subscription.created_index) == name:
             return view, topic, queue
     return view, topic, None

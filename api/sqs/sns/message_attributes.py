@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.api.sqs import stored
+from raftq.api.sqs import message_codec
 from raftq.api.sqs.errors import SqsError
 from raftq.api.sqs.shapes import Given, MessageAttributeValue
 
@@ -19,39 +19,39 @@ _TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
 _ARRAY: Final = "String.Array"
 
 
-class AttributeGiven(Given):
+class AttributeInput(Given):
     DataType: str | None = None
     StringValue: str | None = None
     BinaryValue: bytes | None = None
 
 
-def checked(given: Mapping[str, AttributeGiven] | None, where: str) -> Mapping[str, MessageAttributeValue]:
+def validate(attributes: Mapping[str, AttributeInput] | None, path: str) -> Mapping[str, MessageAttributeValue]:
     """Return the attributes of a message. Raises SqsError.
 
     where: the place of the attributes in the request."""
-    found = {}
-    for name, one in (given or {}).items():
-        if one.DataType is None:
-            place = f"{where}.{name:.256}.member.dataType"
-            detail = f"1 validation error detected: Value null at '{place}' failed to satisfy constraint: "
+    result = {}
+    for name, attribute in (attributes or {}).items():
+        if attribute.DataType is None:
+            field_path = f"{path}.{name:.256}.member.dataType"
+            detail = f"1 validation error detected: Value null at '{field_path}' failed to satisfy constraint: "
             raise SqsError("ValidationException", f"{detail}Member must not be null")
-        value = MessageAttributeValue(one.DataType, one.StringValue, one.BinaryValue)
-        reason = _wrong_name(name) or _wrong_value(name, value)
+        value = MessageAttributeValue(attribute.DataType, attribute.StringValue, attribute.BinaryValue)
+        reason = _name_error(name) or _value_error(name, value)
         if reason:
             raise SqsError("InvalidParameterValueException", reason)
-        found[name] = value
-    return stored.checked(found)
+        result[name] = value
+    return message_codec.validate_attributes(result)
 
 
-def unchecked(given: Mapping[str, AttributeGiven] | None) -> Mapping[str, MessageAttributeValue]:
+def convert_unvalidated(attributes: Mapping[str, AttributeInput] | None) -> Mapping[str, MessageAttributeValue]:
     """Return the attributes of a message, valid or not, to measure them."""
     return {
-        name: MessageAttributeValue(one.DataType or "", one.StringValue, one.BinaryValue)
-        for name, one in (given or {}).items()
+        name: MessageAttributeValue(attribute.DataType or "", attribute.StringValue, attribute.BinaryValue)
+        for name, attribute in (attributes or {}).items()
     }
 
 
-def _wrong_name(name: str) -> str | None:
+def _name_error(name: str) -> str | None:
     if len(name.encode()) > _NAME_BYTES_MAX:
         return f"Length of message attribute name must be less than {_NAME_BYTES_MAX} bytes."
     other = _NOT_IN_NAMES.search(name)
@@ -67,33 +67,33 @@ def _wrong_name(name: str) -> str | None:
     return "Message attribute name can not have successive '.' character." if ".." in name else None
 
 
-def _wrong_value(name: str, value: MessageAttributeValue) -> str | None:
-    found = _TYPE.fullmatch(value.DataType)
-    if found is None:
+def _value_error(name: str, value: MessageAttributeValue) -> str | None:
+    match = _TYPE.fullmatch(value.DataType)
+    if match is None:
         rule = "the set of supported type prefixes is Binary, Number, and String."
         return f"The message attribute '{name}' has an invalid message attribute type, {rule}"
-    field = "Binary" if found[1] == "Binary" else "String"
-    right, other = value.StringValue, value.BinaryValue
+    field = "Binary" if match[1] == "Binary" else "String"
+    expected, other = value.StringValue, value.BinaryValue
     if field == "Binary":
-        right, other = other, right  # type: ignore[assignment]
+        expected, other = other, expected  # type: ignore[assignment]
     if other:
         return f"The message attribute '{name}' with type '{value.DataType}' must use field '{field}'."
-    if not right:
+    if not expected:
         rule = f"must contain non-empty message attribute value for message attribute type '{value.DataType}'."
         return f"The message attribute '{name}' {rule}"
     return None
 
 
-def seen(attributes: Mapping[str, MessageAttributeValue], own: stored.Own) -> bytes:
+def filter_values(attributes: Mapping[str, MessageAttributeValue], extras: message_codec.SqsExtras) -> bytes:
     """Return the attributes that are stored as texts, and that filters see as arrays and numbers, or b""."""
-    found: dict[str, Any] = {}
-    for name, kind in own.types.items():
+    result: dict[str, Any] = {}
+    for name, kind in extras.types.items():
         text = attributes[name].StringValue or ""
         if kind == "Number" and isfinite(number := float(text)):
-            found[name] = number
+            result[name] = number
         elif kind == _ARRAY:
             try:
-                found[name] = msgspec.json.decode(text, type=list[str | int | float | bool | None])
+                result[name] = msgspec.json.decode(text, type=list[str | int | float | bool | None])
             except msgspec.MsgspecError:
                 continue
-    return msgspec.json.encode(found) if found else b""
+    return msgspec.json.encode(result) if result else b""

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftq.api.request.audit import Does
+from raftq.api.request.audit import RouteActivity
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.sns import permissions, publishing, subscriptions, tags, topics
 
 #: Version of the API, which each request names. Some operations have the same names as those of SQS.
 VERSION: Final = "2010-03-31"
 
-_CHANGED: Final = Does("changed", "topic")
+_CHANGED: Final = RouteActivity("changed", "topic")
 
-TOPICS: Final = {
+SNS_OPERATIONS: Final = {
     "AddPermission": Operation(permissions.AddPermissionInput, permissions.add_permission, _CHANGED),
     "ConfirmSubscription": Operation(subscriptions.ConfirmSubscriptionInput, subscriptions.confirm),
-    "CreateTopic": Operation(topics.CreateTopicInput, topics.create_topic, Does("created", "topic")),
-    "DeleteTopic": Operation(topics.TopicInput, topics.delete_topic, Does("deleted", "topic")),
+    "CreateTopic": Operation(topics.CreateTopicInput, topics.create_topic, RouteActivity("created", "topic")),
+    "DeleteTopic": Operation(topics.TopicInput, topics.delete_topic, RouteActivity("deleted", "topic")),
     "GetSubscriptionAttributes": Operation(subscriptions.SubscriptionInput, subscriptions.get_attributes),
     "GetTopicAttributes": Operation(topics.TopicInput, topics.get_topic_attributes),
     "ListSubscriptions": Operation(subscriptions.ListSubscriptionsInput, subscriptions.list_all),
@@ -30,11 +30,13 @@ TOPICS: Final = {
     "SetSubscriptionAttributes": Operation(
         subscriptions.SetSubscriptionAttributesInput,
         subscriptions.set_attributes,
-        Does("subscription changed", "topic"),
+        RouteActivity("subscription changed", "topic"),
     ),
     "SetTopicAttributes": Operation(topics.SetTopicAttributesInput, topics.set_topic_attributes, _CHANGED),
-    "Subscribe": Operation(subscriptions.SubscribeInput, subscriptions.subscribe, Does("subscribed", "topic")),
+    "Subscribe": Operation(subscriptions.SubscribeInput, subscriptions.subscribe, RouteActivity("subscribed", "topic")),
     "TagResource": Operation(tags.TagResourceInput, tags.tag_resource, _CHANGED),
-    "Unsubscribe": Operation(subscriptions.SubscriptionInput, subscriptions.unsubscribe, Does("unsubscribed", "topic")),
+    "Unsubscribe": Operation(
+        subscriptions.SubscriptionInput, subscriptions.unsubscribe, RouteActivity("unsubscribed", "topic")
+    ),
     "UntagResource": Operation(tags.UntagResourceInput, tags.untag_resource, _CHANGED),
 }

@@ -11,38 +11,45 @@ from typing import Any, Final
 
 import msgspec
 
-from raftq.api.http import names
+from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.request.proposals import check_version, propose
-from raftq.api.routes.topics import filter_text, subscription_done
-from raftq.api.sqs import naming
-from raftq.api.sqs.asked import Asked
-from raftq.api.sqs.attributes import FIFO
-from raftq.api.sqs.errors import invalid_parameter, unknown
+from raftq.api.routes.topics import filter_text, subscription_activity
+from raftq.api.sqs import aws_identifiers
+from raftq.api.sqs.errors import invalid_parameter, not_found
+from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
+from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.shapes import Given, Output
-from raftq.api.sqs.sns import policies
+from raftq.api.sqs.sns import filter_policies
 from raftq.api.sqs.sns.arns import (
-    Pair,
-    check_fits,
+    SubscriptionKey,
+    check_combined_length,
+    resolve_subscription,
+    resolve_topic,
     subscription_arn,
-    subscription_of,
-    topic_of,
 )
 from raftq.api.sqs.sns.topics import AttributesResponse
 from raftq.queues import commands, replies
-from raftq.queues.commands import DEAD_LETTERS, DescribeQueue, QueueKey, QueueSettings, SubscribeLasting, TopicKey
-from raftq.queues.views import View
+from raftq.queues.commands import (
+    DEAD_LETTERS,
+    DefineQueueWithMetadata,
+    QueueKey,
+    QueueSettings,
+    SubscribeDurable,
+    TopicKey,
+)
+from raftq.queues.views.view import View
 
-_PAGE: Final = 100
+_PAGE_SIZE: Final = 100
 _RAW: Final = "RawMessageDelivery"
 _FILTER: Final = "FilterPolicy"
 _SCOPE: Final = "FilterPolicyScope"
 _REDRIVE: Final = "RedrivePolicy"
 #: How often SNS tries again. raftq delivers with the publish, or refuses that.
 _DELIVERY: Final = "DeliveryPolicy"
-_NAMES: Final = (_RAW, _FILTER, _SCOPE, _REDRIVE, _DELIVERY)
+_ATTRIBUTE_NAMES: Final = (_RAW, _FILTER, _SCOPE, _REDRIVE, _DELIVERY)
 #: Protocols of SNS that raftq does not have.
-_OTHERS: Final = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
+_UNSUPPORTED_PROTOCOLS: Final = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
 
 
 class SubscribeInput(Given):
@@ -93,225 +100,257 @@ class ConfirmSubscriptionInput(Given):
     Token: str
 
 
-async def subscribe(asked: Asked, given: SubscribeInput) -> SubscribeResponse:
-    topic, wanted = topic_of(asked, given.TopicArn, "admin"), given.Attributes or {}
-    view, where = await asked.newest(), "Attributes Reason: "
+async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeResponse:
+    topic, wanted = resolve_topic(request, params.TopicArn, "admin"), params.Attributes or {}
+    view, error_prefix = await request.linearizable_view(), "Attributes Reason: "
     if view.topic(topic) is None:
-        raise unknown("topic")
-    _filter(asked, wanted, {}, where)
-    if given.Protocol in _OTHERS:
-        raise invalid_parameter(f"Protocol {given.Protocol}: raftq delivers to queues alone, with the protocol sqs")
-    if given.Protocol != "sqs":
-        raise invalid_parameter(f"Amazon SNS does not support this protocol string: {given.Protocol:.100}")
-    name = _queue_of(given.Endpoint)
-    asked.require("produce", name)
-    check_fits(topic, name)
-    queue = names.queue_key(name)
+        raise not_found("topic")
+    _validate_and_build_filter(request, wanted, {}, error_prefix)
+    if params.Protocol in _UNSUPPORTED_PROTOCOLS:
+        raise invalid_parameter(f"Protocol {params.Protocol}: raftq delivers to queues alone, with the protocol sqs")
+    if params.Protocol != "sqs":
+        raise invalid_parameter(f"Amazon SNS does not support this protocol string: {params.Protocol:.100}")
+    name = _parse_endpoint(params.Endpoint)
+    request.require("produce", name)
+    check_combined_length(topic, name)
+    queue = identifiers.queue_key(name)
     if view.subscription(topic, queue) is None:
-        if view.version < SubscribeLasting.since:
-            await asked.info(name)
-        await _put(asked, view, Pair(topic, queue), wanted, where)
-        asked.call.done = subscription_done(queue, "subscribed")
+        if view.version < SubscribeDurable.since:
+            await request.read_queue(name)
+        await _put_subscription(request, view, SubscriptionKey(topic, queue), wanted, error_prefix)
+        request.call.activity = subscription_activity(queue, "subscribed")
     else:
-        known, lasts = _attributes(view, topic, queue), bool(view.subscription_notes(topic, queue))
+        current, is_durable = _read_attributes(view, topic, queue), bool(view.subscription_metadata(topic, queue))
         # Before machine version 10, these attributes were forgotten.
-        forgotten = {one: text for one, text in wanted.items() if not lasts and one in (_REDRIVE, _DELIVERY)}
-        if any(_meaning(text) != _meaning(known.get(one, "")) for one, text in wanted.items() if one not in forgotten):
-            raise invalid_parameter(f"{where}Subscription already exists with different attributes")
-        if any(map(_meaning, forgotten.values())):
-            await _put(asked, view, Pair(topic, queue), forgotten, where)
-    return SubscribeResponse(subscription_arn(asked.region, await asked.newest(), topic, queue))
+        not_stored = {
+            attribute: text
+            for attribute, text in wanted.items()
+            if not is_durable and attribute in (_REDRIVE, _DELIVERY)
+        }
+        if any(
+            _normalize(text) != _normalize(current.get(attribute, ""))
+            for attribute, text in wanted.items()
+            if attribute not in not_stored
+        ):
+            raise invalid_parameter(f"{error_prefix}Subscription already exists with different attributes")
+        if any(map(_normalize, not_stored.values())):
+            await _put_subscription(request, view, SubscriptionKey(topic, queue), not_stored, error_prefix)
+    return SubscribeResponse(subscription_arn(request.region, await request.linearizable_view(), topic, queue))
 
 
-def _queue_of(endpoint: str) -> str:
+def _parse_endpoint(endpoint: str) -> str:
     """Return the name of the queue. Raises SqsError."""
     if endpoint.count(":") != 5:
         raise invalid_parameter("SQS endpoint ARN")
-    return naming.parse_arn("Endpoint", endpoint)
+    return aws_identifiers.parse_arn("Endpoint", endpoint)
 
 
-def _meaning(text: str) -> Any:
+def _normalize(text: str) -> Any:
     """Return what to compare of an attribute."""
     try:
         return msgspec.json.decode(text.lower() if text.lower() in ("true", "false") else text) or None
     except (msgspec.DecodeError, RecursionError):
-        return None if text in ("", policies.ATTRIBUTES) else text
+        return None if text in ("", filter_policies.ATTRIBUTES_SCOPE) else text
 
 
-def raw_note(topic: str) -> str:
+def raw_delivery_key(topic: str) -> str:
     """Return the name of the note of subscriptions, or of their queues, that get raw notifications of this topic.
 
     topic: its key or its name."""
     return f"sns.{topic.rpartition('/')[2]}"
 
 
-def _attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, str]:
+def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, str]:
     """Return the attributes that a client can set."""
-    notes, found = view.subscription_notes(topic, queue), view.subscription(topic, queue)
-    shown = {one: notes[one] for one in _NAMES if one in notes}
-    shown[_RAW] = str(raw_note(topic) in notes or raw_note(topic) in view.notes(queue)).lower()
-    if found is None or found.filter == b"{}":
-        shown.pop(_FILTER, None)
+    metadata, subscription = view.subscription_metadata(topic, queue), view.subscription(topic, queue)
+    attributes = {attribute: metadata[attribute] for attribute in _ATTRIBUTE_NAMES if attribute in metadata}
+    attributes[_RAW] = str(
+        raw_delivery_key(topic) in metadata or raw_delivery_key(topic) in view.metadata(queue)
+    ).lower()
+    if subscription is None or subscription.filter == b"{}":
+        attributes.pop(_FILTER, None)
     else:
-        policy, scope = policies.policy_of(found.filter)
+        policy, scope = filter_policies.to_policy(subscription.filter)
         # Clients of raftq's own API may have changed the filter since.
-        if not policies.is_stored(shown.get(_FILTER, ""), scope, found.filter):
-            shown[_FILTER] = policy
-        shown[_SCOPE] = scope
-    return shown
+        if not filter_policies.equals_filter(attributes.get(_FILTER, ""), scope, subscription.filter):
+            attributes[_FILTER] = policy
+        attributes[_SCOPE] = scope
+    return attributes
 
 
-def _filter(asked: Asked, wanted: Mapping[str, str], known: Mapping[str, str], where: str) -> bytes | None:
+def _validate_and_build_filter(
+    request: SqsRequest, wanted: Mapping[str, str], current: Mapping[str, str], error_prefix: str
+) -> bytes | None:
     """Check the attributes. Return the filter, or None if it does not change. Raises SqsError and Problem."""
-    for one, text in wanted.items():
-        if one == _RAW and text.lower() not in ("true", "false"):
-            raise invalid_parameter(f"{where}{_RAW}: Invalid value [{text:.100}]. Must be true or false.")
-        if one == _SCOPE and text not in (policies.BODY, policies.ATTRIBUTES):
-            rule = f"Please use either {policies.BODY} or {policies.ATTRIBUTES}"
-            raise invalid_parameter(f"{where}{_SCOPE}: Invalid value [{text:.100}]. {rule}")
-        if one not in _NAMES:
-            raise invalid_parameter(f"{where}AttributeName")
+    for attribute, text in wanted.items():
+        if attribute == _RAW and text.lower() not in ("true", "false"):
+            raise invalid_parameter(f"{error_prefix}{_RAW}: Invalid value [{text:.100}]. Must be true or false.")
+        if attribute == _SCOPE and text not in (filter_policies.BODY_SCOPE, filter_policies.ATTRIBUTES_SCOPE):
+            rule = f"Please use either {filter_policies.BODY_SCOPE} or {filter_policies.ATTRIBUTES_SCOPE}"
+            raise invalid_parameter(f"{error_prefix}{_SCOPE}: Invalid value [{text:.100}]. {rule}")
+        if attribute not in _ATTRIBUTE_NAMES:
+            raise invalid_parameter(f"{error_prefix}AttributeName")
     if _FILTER not in wanted and _SCOPE not in wanted:
         return None
-    merged = {_SCOPE: policies.ATTRIBUTES} | dict(known) | dict(wanted)
-    return filter_text(asked.call, policies.filter_of(merged.get(_FILTER, ""), merged[_SCOPE], where))
+    merged = {_SCOPE: filter_policies.ATTRIBUTES_SCOPE} | dict(current) | dict(wanted)
+    return filter_text(request.call, filter_policies.to_filter(merged.get(_FILTER, ""), merged[_SCOPE], error_prefix))
 
 
-async def _put(asked: Asked, view: View, pair: Pair, wanted: Mapping[str, str], where: str = "") -> None:
+async def _put_subscription(
+    request: SqsRequest, view: View, key: SubscriptionKey, wanted: Mapping[str, str], error_prefix: str = ""
+) -> None:
     """Subscribe the queue with these attributes, or change them. Raises SqsError and Problem."""
-    topic, queue = pair
+    topic, queue = key
     is_new = view.subscription(topic, queue) is None
-    accepts = _filter(asked, wanted, {} if is_new else _attributes(view, topic, queue), where)
-    changes: dict[str, str | None] = {one: text or None for one, text in wanted.items() if one != _RAW}
+    new_filter = _validate_and_build_filter(
+        request, wanted, {} if is_new else _read_attributes(view, topic, queue), error_prefix
+    )
+    changes: dict[str, str | None] = {
+        attribute: text or None for attribute, text in wanted.items() if attribute != _RAW
+    }
     if _REDRIVE in wanted:
-        changes |= {DEAD_LETTERS: await _dead_letters(asked, pair, wanted[_REDRIVE], where)}
+        changes |= {DEAD_LETTERS: await _resolve_dead_letter_queue(request, key, wanted[_REDRIVE], error_prefix)}
     # The queue may still have the note of an earlier subscription.
     raw = wanted.get(_RAW, "").lower() == "true" if is_new or _RAW in wanted else None
-    if view.version < SubscribeLasting.since and not changes.get(DEAD_LETTERS):
+    if view.version < SubscribeDurable.since and not changes.get(DEAD_LETTERS):
         if raw is not None:
-            await _note_raw(asked, pair, raw)
-        if is_new or accepts is not None:
-            await propose(asked.call, commands.Subscribe(topic, queue, accepts or b"{}"), replies.TopicDefined, topic)
+            await _set_legacy_raw_delivery(request, key, raw)
+        if is_new or new_filter is not None:
+            await propose(
+                request.call, commands.Subscribe(topic, queue, new_filter or b"{}"), replies.TopicDefined, topic
+            )
         return
     if raw is not None:
-        changes[raw_note(topic)] = "raw" if raw else None
-    if raw is False and raw_note(topic) in view.notes(queue):
-        await _note_raw(asked, pair, raw)
-    command = SubscribeLasting(
-        topic, queue, accepts or b"{}", {"Protocol": "sqs", **changes}, create=is_new, filters=accepts is not None
+        changes[raw_delivery_key(topic)] = "raw" if raw else None
+    if raw is False and raw_delivery_key(topic) in view.metadata(queue):
+        await _set_legacy_raw_delivery(request, key, raw)
+    command = SubscribeDurable(
+        topic,
+        queue,
+        new_filter or b"{}",
+        {"Protocol": "sqs", **changes},
+        create=is_new,
+        replaces_filter=new_filter is not None,
     )
-    await propose(asked.call, command, replies.TopicDefined, topic)
+    await propose(request.call, command, replies.TopicDefined, topic)
 
 
-async def _note_raw(asked: Asked, pair: Pair, raw: bool) -> None:
+async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, raw: bool) -> None:
     """Say in a note of the queue whether it gets raw notifications, as before machine version 10."""
-    check_version(asked.call, DescribeQueue.since, "Subscriptions of SNS")
-    notes = {raw_note(pair.topic): "raw" if raw else None}
-    command = DescribeQueue(pair.queue, QueueSettings(), create=False, only=[], notes=notes)
-    await propose(asked.call, command, replies.QueueDescribed, command.queue)
+    check_version(request.call, DefineQueueWithMetadata.since, "Subscriptions of SNS")
+    metadata = {raw_delivery_key(key.topic): "raw" if raw else None}
+    command = DefineQueueWithMetadata(key.queue, QueueSettings(), create=False, only=[], metadata=metadata)
+    await propose(request.call, command, replies.QueueDefinedWithMetadata, command.queue)
 
 
-async def _dead_letters(asked: Asked, pair: Pair, policy: str, where: str) -> QueueKey | None:
+async def _resolve_dead_letter_queue(
+    request: SqsRequest, key: SubscriptionKey, policy: str, error_prefix: str
+) -> QueueKey | None:
     """Return the queue that a redrive policy names. Raises SqsError and Problem."""
-    where += f"{_REDRIVE}: "
+    error_prefix += f"{_REDRIVE}: "
     try:
-        given = msgspec.json.decode(policy or "{}", type=dict[str, Any])
+        fields = msgspec.json.decode(policy or "{}", type=dict[str, Any])
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise invalid_parameter(f"{where}failed to parse JSON. {error}") from None
-    if not given:
+        raise invalid_parameter(f"{error_prefix}failed to parse JSON. {error}") from None
+    if not fields:
         return None
-    arn = given.get("deadLetterTargetArn")
+    arn = fields.get("deadLetterTargetArn")
     if not isinstance(arn, str) or arn.count(":") != 5:
-        raise invalid_parameter(f"{where}deadLetterTargetArn is an invalid arn")
-    name = naming.parse_arn(_REDRIVE, arn)
-    if pair.topic.endswith(FIFO) and pair.queue.endswith(FIFO) and not name.endswith(FIFO):
-        raise invalid_parameter(f"{where}must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
-    asked.require("produce", name)
-    await asked.info(name)
-    return names.queue_key(name)
+        raise invalid_parameter(f"{error_prefix}deadLetterTargetArn is an invalid arn")
+    name = aws_identifiers.parse_arn(_REDRIVE, arn)
+    if key.topic.endswith(FIFO_SUFFIX) and key.queue.endswith(FIFO_SUFFIX) and not name.endswith(FIFO_SUFFIX):
+        raise invalid_parameter(f"{error_prefix}must use a FIFO queue as DLQ for a FIFO Subscription to a FIFO Topic.")
+    request.require("produce", name)
+    await request.read_queue(name)
+    return identifiers.queue_key(name)
 
 
-async def unsubscribe(asked: Asked, given: SubscriptionInput) -> None:
-    _, topic, queue = await subscription_of(asked, given.SubscriptionArn)
+async def unsubscribe(request: SqsRequest, params: SubscriptionInput) -> None:
+    _, topic, queue = await resolve_subscription(request, params.SubscriptionArn)
     if queue is None:
         return
     try:
-        await propose(asked.call, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
-        asked.call.done = subscription_done(queue, "unsubscribed")
+        await propose(request.call, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
+        request.call.activity = subscription_activity(queue, "unsubscribed")
     except Problem as problem:
         if problem.kind not in ("unknown-topic", "unknown-subscription"):
             raise
 
 
-def _listed(asked: Asked, view: View, topic: TopicKey) -> list[Subscription]:
-    owner, topic_arn = naming.account_of(names.namespace()), naming.topic_arn(asked.region, names.queue_name(topic))
+def _describe_subscriptions(request: SqsRequest, view: View, topic: TopicKey) -> list[Subscription]:
+    owner, topic_arn = (
+        aws_identifiers.account_of(identifiers.namespace()),
+        aws_identifiers.topic_arn(request.region, identifiers.queue_name(topic)),
+    )
     return [
         Subscription(
-            subscription_arn(asked.region, view, topic, queue),
+            subscription_arn(request.region, view, topic, queue),
             owner,
             "sqs",
-            naming.arn(asked.region, names.queue_name(queue)),
+            aws_identifiers.queue_arn(request.region, identifiers.queue_name(queue)),
             topic_arn,
         )
         for queue, _ in view.subscriptions(topic)
     ]
 
 
-async def list_by_topic(asked: Asked, given: ListByTopicInput) -> ListSubscriptionsResponse:
+async def list_by_topic(request: SqsRequest, params: ListByTopicInput) -> ListSubscriptionsResponse:
     """All subscriptions of a topic fit one page."""
-    topic = topic_of(asked, given.TopicArn, None)
-    view = await asked.newest()
+    topic = resolve_topic(request, params.TopicArn, None)
+    view = await request.linearizable_view()
     if view.topic(topic) is None:
-        raise unknown("topic")
-    return ListSubscriptionsResponse(_listed(asked, view, topic))
+        raise not_found("topic")
+    return ListSubscriptionsResponse(_describe_subscriptions(request, view, topic))
 
 
-async def list_all(asked: Asked, given: ListSubscriptionsInput) -> ListSubscriptionsResponse:
+async def list_all(request: SqsRequest, params: ListSubscriptionsInput) -> ListSubscriptionsResponse:
     """A page ends with the subscriptions of one topic."""
-    replica = asked.call.node.replica
+    replica = request.call.node.replica
 
     def read(_count: int, cursor: str | None) -> tuple[list[Subscription], str | None]:
         view = replica.stale()
-        found, cursor = view.topics(names.namespace(), "", 1, cursor)
-        shown = [topic.key for topic in found if asked.covers(names.queue_name(topic.key))]
-        return [one for topic in shown for one in _listed(asked, view, topic)], cursor
+        page, cursor = view.topics(identifiers.namespace(), "", 1, cursor)
+        visible = [topic.key for topic in page if request.may_see(identifiers.queue_name(topic.key))]
+        return [
+            subscription for topic in visible for subscription in _describe_subscriptions(request, view, topic)
+        ], cursor
 
-    await asked.newest()
-    found = await asked.call.shared.walks.page(asked.call, _PAGE, given.NextToken, read)
-    return ListSubscriptionsResponse(*found)
+    await request.linearizable_view()
+    page = await request.call.shared.scanner.page(request.call, _PAGE_SIZE, params.NextToken, read)
+    return ListSubscriptionsResponse(*page)
 
 
-async def set_attributes(asked: Asked, given: SetSubscriptionAttributesInput) -> None:
-    view, topic, queue = await subscription_of(asked, given.SubscriptionArn)
+async def set_attributes(request: SqsRequest, params: SetSubscriptionAttributesInput) -> None:
+    view, topic, queue = await resolve_subscription(request, params.SubscriptionArn)
     if queue is None:
-        raise unknown("subscription")
-    await _put(asked, view, Pair(topic, queue), {given.AttributeName: given.AttributeValue})
+        raise not_found("subscription")
+    await _put_subscription(request, view, SubscriptionKey(topic, queue), {params.AttributeName: params.AttributeValue})
 
 
-async def get_attributes(asked: Asked, given: SubscriptionInput) -> AttributesResponse:
-    view, topic, queue = await subscription_of(asked, given.SubscriptionArn, None)
+async def get_attributes(request: SqsRequest, params: SubscriptionInput) -> AttributesResponse:
+    view, topic, queue = await resolve_subscription(request, params.SubscriptionArn, None)
     if queue is None:
-        raise unknown("subscription")
-    shown = _attributes(view, topic, queue)
-    if _FILTER not in shown:
-        shown.pop(_SCOPE, None)
-    owner = naming.account_of(names.namespace())
+        raise not_found("subscription")
+    attributes = _read_attributes(view, topic, queue)
+    if _FILTER not in attributes:
+        attributes.pop(_SCOPE, None)
+    owner = aws_identifiers.account_of(identifiers.namespace())
     return AttributesResponse(
         {
-            "SubscriptionArn": given.SubscriptionArn or "",
-            "TopicArn": naming.topic_arn(asked.region, names.queue_name(topic)),
+            "SubscriptionArn": params.SubscriptionArn or "",
+            "TopicArn": aws_identifiers.topic_arn(request.region, identifiers.queue_name(topic)),
             "Protocol": "sqs",
-            "Endpoint": naming.arn(asked.region, names.queue_name(queue)),
+            "Endpoint": aws_identifiers.queue_arn(request.region, identifiers.queue_name(queue)),
             "Owner": owner,
             "SubscriptionPrincipal": f"arn:aws:iam::{owner}:user/raftq",
             "ConfirmationWasAuthenticated": "true",
             "PendingConfirmation": "false",
         }
-        | shown
+        | attributes
     )
 
 
-async def confirm(asked: Asked, given: ConfirmSubscriptionInput) -> None:
+async def confirm(request: SqsRequest, params: ConfirmSubscriptionInput) -> None:
     """Queues are subscribed without a confirmation, so there is no valid token."""
-    topic_of(asked, given.TopicArn, "admin")
+    resolve_topic(request, params.TopicArn, "admin")
     raise invalid_parameter("Token")

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from raftq.api.sqs.asked import Asked
-from raftq.api.sqs.attributes import TAG
 from raftq.api.sqs.errors import invalid_parameter
+from raftq.api.sqs.queue_attributes import TAG_PREFIX
+from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.shapes import Given, Output
-from raftq.api.sqs.sns import notes
-from raftq.api.sqs.sns.arns import topic_of
+from raftq.api.sqs.sns import topic_metadata
+from raftq.api.sqs.sns.arns import resolve_topic
 
 #: Note of topics that keep their tags. An older version may have created the others with tags, and forgotten them.
-KEEPS_TAGS: Final = "tags"
+TAGS_STORED_KEY: Final = "tags"
 _TAGS_MAX: Final = 50
 
 
@@ -44,32 +44,36 @@ class TagsChanged(Output):
     """An answer without fields."""
 
 
-def notes_of(given: list[Tag], known: Mapping[str, str]) -> dict[str, str]:
+def tag_metadata(tags: list[Tag], metadata: Mapping[str, str]) -> dict[str, str]:
     """Return the notes for new tags. Raises SqsError."""
-    found = {TAG + tag.Key: tag.Value for tag in given}
-    if len(found) < len(given):
+    entries = {TAG_PREFIX + tag.Key: tag.Value for tag in tags}
+    if len(entries) < len(tags):
         raise invalid_parameter("Duplicated keys are not allowed.")
-    if not all(0 < len(tag.Key) <= 128 and len(tag.Value) <= 256 for tag in given):
+    if not all(0 < len(tag.Key) <= 128 and len(tag.Value) <= 256 for tag in tags):
         raise invalid_parameter("A tag has a key of 1 to 128 characters, and a value of 256")
-    if len(found.keys() | {name for name in known if name.startswith(TAG)}) > _TAGS_MAX:
+    if len(entries.keys() | {name for name in metadata if name.startswith(TAG_PREFIX)}) > _TAGS_MAX:
         raise invalid_parameter(f"A topic has at most {_TAGS_MAX} tags")
-    return found
+    return entries
 
 
-async def tag_resource(asked: Asked, given: TagResourceInput) -> TagsChanged:
-    key = topic_of(asked, given.ResourceArn, "admin", "ResourceArn")
-    await notes.change(asked, key, {KEEPS_TAGS: "", **notes_of(given.Tags, await notes.read(asked, key))})
+async def tag_resource(request: SqsRequest, params: TagResourceInput) -> TagsChanged:
+    key = resolve_topic(request, params.ResourceArn, "admin", "ResourceArn")
+    await topic_metadata.change(
+        request, key, {TAGS_STORED_KEY: "", **tag_metadata(params.Tags, await topic_metadata.read(request, key))}
+    )
     return TagsChanged()
 
 
-async def untag_resource(asked: Asked, given: UntagResourceInput) -> TagsChanged:
-    key = topic_of(asked, given.ResourceArn, "admin", "ResourceArn")
-    await notes.read(asked, key)
-    await notes.change(asked, key, {KEEPS_TAGS: ""} | dict.fromkeys([TAG + one for one in given.TagKeys]))
+async def untag_resource(request: SqsRequest, params: UntagResourceInput) -> TagsChanged:
+    key = resolve_topic(request, params.ResourceArn, "admin", "ResourceArn")
+    await topic_metadata.read(request, key)
+    await topic_metadata.change(
+        request, key, {TAGS_STORED_KEY: ""} | dict.fromkeys([TAG_PREFIX + tag_key for tag_key in params.TagKeys])
+    )
     return TagsChanged()
 
 
-async def list_tags_for_resource(asked: Asked, given: ListTagsForResourceInput) -> ListTagsForResourceResponse:
-    known = await notes.read(asked, topic_of(asked, given.ResourceArn, None, "ResourceArn"))
-    tags = [Tag(name.removeprefix(TAG), text) for name, text in known.items() if name.startswith(TAG)]
+async def list_tags_for_resource(request: SqsRequest, params: ListTagsForResourceInput) -> ListTagsForResourceResponse:
+    metadata = await topic_metadata.read(request, resolve_topic(request, params.ResourceArn, None, "ResourceArn"))
+    tags = [Tag(name.removeprefix(TAG_PREFIX), text) for name, text in metadata.items() if name.startswith(TAG_PREFIX)]
     return ListTagsForResourceResponse(tags)

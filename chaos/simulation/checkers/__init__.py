@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from raftq.chaos.simulation import batches
-from raftq.chaos.simulation.checkers import queue
-from raftq.chaos.simulation.checkers.linearizable import Linearizable
-from raftq.chaos.simulation.checkers.liveness import Liveness, Steadiness, converged, described
-from raftq.chaos.simulation.checkers.majority import Majorities
-from raftq.chaos.simulation.checkers.members import Members
-from raftq.chaos.simulation.checkers.raft import Raft
+from raftq.chaos.simulation import batch_workload
+from raftq.chaos.simulation.checkers import table_digests
+from raftq.chaos.simulation.checkers.linearizable import LinearizabilityChecker
+from raftq.chaos.simulation.checkers.liveness import RecoveryChecker, StabilityChecker, converged, describe_node
+from raftq.chaos.simulation.checkers.majority import MajorityChecker
+from raftq.chaos.simulation.checkers.members import MembershipChecker
+from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
-__all__ = ["Checkers", "Liveness", "Steadiness", "Violation"]
+__all__ = ["Checkers", "RecoveryChecker", "StabilityChecker", "Violation"]
 
 #: Entries between two digests of a node.
 _DIGEST_EVERY: Final = 128
@@ -30,13 +30,13 @@ class Checkers:
     def __init__(self, history: History | None = None) -> None:
         self.history = history or History()
         #: Set when the faults are over, or only one stays.
-        self.liveness: Liveness | Steadiness | None = None
-        self._raft = Raft(self.history)
-        self._majorities = Majorities(self._raft, self.history)
-        self._members = Members(self._raft, self.history)
-        self._linearizable = Linearizable(self.history)
-        self._digests = queue.Digests()
-        self._digested: dict[str, int] = {}
+        self.liveness: RecoveryChecker | StabilityChecker | None = None
+        self._raft = RaftChecker(self.history)
+        self._majorities = MajorityChecker(self._raft, self.history)
+        self._members = MembershipChecker(self._raft, self.history)
+        self._linearizable = LinearizabilityChecker(self.history)
+        self._digests = table_digests.Digests()
+        self._last_digest_interval: dict[str, int] = {}
 
     def started(self, node: NodeView) -> None:
         self._raft.started(node)
@@ -49,10 +49,10 @@ class Checkers:
         self._majorities.stepped(node)
         self._members.stepped(node)
         if self.history.known != known:
-            self._linearizable.follow()
-        if self._digested.get(node.id) != node.applied_index // _DIGEST_EVERY:
-            self._digested[node.id] = node.applied_index // _DIGEST_EVERY
-            self._digests.told(node.id, *node.digest())
+            self._linearizable.advance()
+        if self._last_digest_interval.get(node.id) != node.applied_index // _DIGEST_EVERY:
+            self._last_digest_interval[node.id] = node.applied_index // _DIGEST_EVERY
+            self._digests.record(node.id, *node.digest())
 
     def sent(self, node: str, target: str, message: dict[str, Any]) -> None:
         """A node sends a message."""
@@ -74,9 +74,9 @@ class Checkers:
 
     def at_rest(self, nodes: list[NodeView]) -> None:
         if not converged(nodes):
-            raise Violation("convergence", ", ".join(described(node) for node in nodes))
+            raise Violation("convergence", ", ".join(describe_node(node) for node in nodes))
         self._raft.at_rest(nodes)
         self._linearizable.at_rest()
-        view = queue.at_rest(self.history, self._digests, nodes)
+        view = table_digests.check_final_tables(self.history, self._digests, nodes)
         self._linearizable.check_contents(view)
-        batches.check(view)
+        batch_workload.check(view)

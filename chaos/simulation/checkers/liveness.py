@@ -19,75 +19,75 @@ LONGEST_SECONDS: Final = 60.0
 TERMS_MAX: Final = 4
 
 
-class Liveness:
+class RecoveryChecker:
     def __init__(self, now: float, election_timeout: float) -> None:
         """The faults ended at `now`."""
         self._since = now
-        self._patience = ELECTION_TIMEOUTS * election_timeout
-        self._until = now + self._patience
-        self._written: Op | None = None
+        self._timeout = ELECTION_TIMEOUTS * election_timeout
+        self._deadline = now + self._timeout
+        self._first_write: Op | None = None
         #: Node -> the most it ever had: (end of its log on disk, bytes of a snapshot).
-        self._had: dict[str, tuple[int, int]] = {}
+        self._best_progress: dict[str, tuple[int, int]] = {}
         #: The highest index that all nodes had applied. None before the first look.
         self._applied: int | None = None
 
     def returned(self, op: Op) -> None:
         """Remember the first write that began after the faults and succeeded."""
         if op.kind == "write" and op.outcome == "ok" and op.invoked_at >= self._since:
-            self._written = self._written or op
+            self._first_write = self._first_write or op
 
-    def reached(self, now: float, nodes: list[NodeView], *, idle: bool) -> bool:
+    def has_recovered(self, now: float, nodes: list[NodeView], *, idle: bool) -> bool:
         """Return whether a write succeeded, the clients are `idle`, and the nodes agree. Raises Violation when the time
         is over."""
-        if self._written is not None and idle and converged(nodes):
+        if self._first_write is not None and idle and converged(nodes):
             return True
-        if self._gets_on(nodes):
-            self._until = min(now + self._patience, self._since + LONGEST_SECONDS)
-        if now < self._until:
+        if self._makes_progress(nodes):
+            self._deadline = min(now + self._timeout, self._since + LONGEST_SECONDS)
+        if now < self._deadline:
             return False
-        state = ", ".join(described(node) for node in nodes)
-        if self._written is None:
+        state = ", ".join(describe_node(node) for node in nodes)
+        if self._first_write is None:
             raise Violation("liveness", f"no write succeeded from {self._since:.3f} to {now:.3f}: {state}")
         raise Violation("liveness", f"the nodes did not converge from {self._since:.3f} to {now:.3f}: {state}")
 
-    def _gets_on(self, nodes: list[NodeView]) -> bool:
+    def _makes_progress(self, nodes: list[NodeView]) -> bool:
         """Return whether a node that lags behind received more data, or all nodes applied more entries. The latter
         happens while a leader adds entries by itself, for example for a throttled redrive."""
-        least = min((node.applied_index for node in nodes), default=0)
-        goes_on = self._written is not None and self._applied is not None and least > self._applied
-        self._applied = max(least, self._applied or 0)
+        lowest_applied = min((node.applied_index for node in nodes), default=0)
+        applied_more = self._first_write is not None and self._applied is not None and lowest_applied > self._applied
+        self._applied = max(lowest_applied, self._applied or 0)
         end = max((node.last_index for node in nodes), default=0)
-        more = False
+        received_more = False
         for node in nodes:
-            has = node.durable_index, node.received_bytes
-            had = self._had.get(node.id, has)
-            more |= node.last_index < end and has > had
-            self._had[node.id] = max(has, had)
-        return more or goes_on
+            current = node.durable_index, node.received_bytes
+            best = self._best_progress.get(node.id, current)
+            received_more |= node.last_index < end and current > best
+            self._best_progress[node.id] = max(current, best)
+        return received_more or applied_more
 
 
-class Steadiness:
+class StabilityChecker:
     """Judges the time in which one fault stays and clients write without a pause."""
 
     def __init__(self, now: float, election_timeout: float, nodes: list[NodeView]) -> None:
-        self._patience = ELECTION_TIMEOUTS * election_timeout
+        self._timeout = ELECTION_TIMEOUTS * election_timeout
         self._written_at = now
-        self._term = _term(nodes)
+        self._term = _highest_term(nodes)
 
     def returned(self, op: Op) -> None:
         if op.kind == "write" and op.outcome == "ok" and op.returned_at is not None:
             self._written_at = op.returned_at
 
-    def look(self, now: float, nodes: list[NodeView]) -> None:
+    def check(self, now: float, nodes: list[NodeView]) -> None:
         """Raise Violation if no write succeeded for ten election timeouts, or too many terms began."""
-        state = ", ".join(described(node) for node in nodes)
-        if now - self._written_at > self._patience:
+        state = ", ".join(describe_node(node) for node in nodes)
+        if now - self._written_at > self._timeout:
             raise Violation("writes under a fault", f"none succeeded from {self._written_at:.3f} to {now:.3f}: {state}")
-        if (begun := _term(nodes) - self._term) > TERMS_MAX:
-            raise Violation("steady leadership", f"{begun} terms began: {state}")
+        if (new_terms := _highest_term(nodes) - self._term) > TERMS_MAX:
+            raise Violation("steady leadership", f"{new_terms} terms began: {state}")
 
 
-def _term(nodes: list[NodeView]) -> int:
+def _highest_term(nodes: list[NodeView]) -> int:
     return max((node.term for node in nodes), default=0)
 
 
@@ -95,11 +95,11 @@ def converged(nodes: list[NodeView]) -> bool:
     """Return whether there is one leader, and the log, commit index and applied index are the same on all nodes."""
     if sum(node.role == "leader" for node in nodes) != 1:
         return False
-    ends = {(node.last_index, node.term_at(node.last_index), node.commit_index, node.applied_index) for node in nodes}
-    return len(ends) == 1
+    states = {(node.last_index, node.term_at(node.last_index), node.commit_index, node.applied_index) for node in nodes}
+    return len(states) == 1
 
 
-def described(node: NodeView) -> str:
+def describe_node(node: NodeView) -> str:
     return (
         f"{node.id} {node.role} of term {node.term}, log to {node.last_index}, commit {node.commit_index}, "
         f"applied {node.applied_index}"

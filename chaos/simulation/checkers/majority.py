@@ -10,11 +10,11 @@ so the voters before it are accepted too.
 
 from __future__ import annotations
 
-from raftq.chaos.simulation.checkers.raft import Raft
+from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 
-class _Disk:
+class _DiskState:
     """The log on a node's disk, the node's last term, and its voters."""
 
     def __init__(self, view: NodeView) -> None:
@@ -22,17 +22,17 @@ class _Disk:
         self.term, self.voters = view.term, view.voters()
 
 
-class Majorities:
-    def __init__(self, raft: Raft, history: History) -> None:
+class MajorityChecker:
+    def __init__(self, raft: RaftChecker, history: History) -> None:
         self._raft, self._history = raft, history
         #: Id of a read in progress -> index that was committed when it began.
         self._committed: dict[int, int] = {}
-        self._disks: dict[str, _Disk] = {}
+        self._disks: dict[str, _DiskState] = {}
         #: Nodes whose folder was emptied or exchanged and that have not answered a leader since. What the leader knows
         #: of them was true for the old folder.
-        self._void: set[str] = set()
+        self._lost_folders: set[str] = set()
         #: (term, member) -> index up to which the member reported to have the leader's log.
-        self._told: dict[tuple[int, str], int] = {}
+        self._reported_match: dict[tuple[int, str], int] = {}
         #: (term, candidate) -> nodes that gave it their vote.
         self._votes: dict[tuple[int, str], set[str]] = {}
         #: Leader -> (term, index up to which its commits were checked).
@@ -41,48 +41,50 @@ class Majorities:
     def started(self, view: NodeView) -> None:
         before = self._disks.get(view.id)
         if before is not None and before.folder != view.disk:
-            self._void.add(view.id)
-        self._disks[view.id] = _Disk(view)
+            self._lost_folders.add(view.id)
+        self._disks[view.id] = _DiskState(view)
         self._leading.pop(view.id, None)
 
     def stepped(self, view: NodeView) -> None:
-        before, now = self._disks[view.id].voters, _Disk(view)
-        self._disks[view.id] = now
+        before, disk = self._disks[view.id].voters, _DiskState(view)
+        self._disks[view.id] = disk
         if view.role != "leader":
             self._leading.pop(view.id, None)
             return
         term, commit = view.term, view.commit_index
-        led, looked = self._leading.get(view.id, (0, 0))
-        if led != term:
+        led_term, checked_commit = self._leading.get(view.id, (0, 0))
+        if led_term != term:
             elected_by = self._votes.get((term, view.id), set()) | {view.id}
-            self._check("elected by a majority", elected_by, now.voters, before, f"{view.id} leads term {term}")
-        elif commit > looked:
-            self._check_commit(view, now.voters, before)
+            self._require_majority(
+                "elected by a majority", elected_by, disk.voters, before, f"{view.id} leads term {term}"
+            )
+        elif commit > checked_commit:
+            self._check_commit(view, disk.voters, before)
         self._leading[view.id] = (term, commit)
-        self._check_beliefs(view, now.voters)
+        self._check_match_indexes(view, disk.voters)
 
     def _check_commit(self, view: NodeView, voters: tuple[str, ...], before: tuple[str, ...]) -> None:
         commit = view.commit_index
         entry = view.term_at(commit)
-        stored_by = {node for node in {*voters, *before} if self._has(node, commit, entry)}
+        stored_by = {node for node in {*voters, *before} if self._has_on_disk(node, commit, entry)}
         # A node that reported the entry and lost its folder afterwards is the one failure that a majority tolerates.
-        stored_by |= {node for node in self._void if self._told.get((view.term, node), 0) >= commit}
+        stored_by |= {node for node in self._lost_folders if self._reported_match.get((view.term, node), 0) >= commit}
         what = f"{view.id}, leader of term {view.term}, committed entry {commit} of term {entry}"
-        self._check("committed on a majority", stored_by, voters, before, what)
+        self._require_majority("committed on a majority", stored_by, voters, before, what)
 
-    def _check_beliefs(self, view: NodeView, voters: tuple[str, ...]) -> None:
+    def _check_match_indexes(self, view: NodeView, voters: tuple[str, ...]) -> None:
         """Check that members have what they reported in this term, except after a later term or a lost folder."""
         term, leader, first = view.term, view.id, view.first_index
         for node in voters:
             match = 0 if node == leader else view.match(node)
             if match == 0:
                 continue
-            told = self._told.get((term, node), 0)
-            if match > told:
-                wrong = f"in this term it told of {told}"
-            elif node in self._void or match < first or self._disks[node].term > term:
+            reported = self._reported_match.get((term, node), 0)
+            if match > reported:
+                wrong = f"in this term it told of {reported}"
+            elif node in self._lost_folders or match < first or self._disks[node].term > term:
                 continue
-            elif not self._has(node, match, self._raft.term_at(view, match)):
+            elif not self._has_on_disk(node, match, self._raft.term_at(view, match)):
                 wrong = "its log there is another, or ends before"
             else:
                 continue
@@ -92,28 +94,28 @@ class Majorities:
     def sent(self, node: str, target: str, message: dict[str, object]) -> None:
         kind = message["type"]
         if kind == "append":
-            self._told_commit(self._raft.view(node))
+            self._check_sent_commit(self._raft.view(node))
         if kind == "append_answer":  # it may crash before its step ends
-            self._disks[node] = _Disk(self._raft.view(node))
-            self._void.discard(node)
+            self._disks[node] = _DiskState(self._raft.view(node))
+            self._lost_folders.discard(node)
             term, match = message["term"], message["match"]
             assert isinstance(term, int)
             assert isinstance(match, int)
             if message["ok"]:
-                self._told[term, node] = max(self._told.get((term, node), 0), match)
+                self._reported_match[term, node] = max(self._reported_match.get((term, node), 0), match)
         elif kind == "vote":
-            self._vote(message["term"], node, node)
+            self._record_vote(message["term"], node, node)
         elif kind == "vote_answer" and message.get("granted"):
-            self._vote(message["asked"], target, node)
+            self._record_vote(message["asked"], target, node)
 
-    def _told_commit(self, view: NodeView) -> None:
+    def _check_sent_commit(self, view: NodeView) -> None:
         """Check a commit index that a leader sends, within a step or between two."""
-        led, looked = self._leading.get(view.id, (0, 0))
-        if view.role == "leader" and led == view.term and view.commit_index > looked:
-            before, now = self._disks[view.id].voters, _Disk(view)
-            self._disks[view.id] = now
-            self._check_commit(view, now.voters, before)
-            self._leading[view.id] = (led, view.commit_index)
+        led_term, checked_commit = self._leading.get(view.id, (0, 0))
+        if view.role == "leader" and led_term == view.term and view.commit_index > checked_commit:
+            before, disk = self._disks[view.id].voters, _DiskState(view)
+            self._disks[view.id] = disk
+            self._check_commit(view, disk.voters, before)
+            self._leading[view.id] = (led_term, view.commit_index)
 
     def invoked(self, op: Op) -> None:
         if op.kind == "read":
@@ -128,17 +130,19 @@ class Majorities:
                 f"{op.view.applied_index}, but {committed} was committed when it was invoked",
             )
 
-    def _vote(self, term: object, candidate: str, voter: str) -> None:
+    def _record_vote(self, term: object, candidate: str, voter: str) -> None:
         assert isinstance(term, int)
         self._votes.setdefault((term, candidate), set()).add(voter)
 
-    def _has(self, node: str, index: int, term: int | None) -> bool:
+    def _has_on_disk(self, node: str, index: int, term: int | None) -> bool:
         disk = self._disks.get(node)
         if disk is None:
             return False
         return index <= disk.first or (index <= disk.durable and self._raft.terms(node).get(index) == term)
 
     @staticmethod
-    def _check(invariant: str, found: set[str], voters: tuple[str, ...], before: tuple[str, ...], what: str) -> None:
-        if not any(2 * len(found.intersection(each)) > len(each) for each in (voters, before)):
-            raise Violation(invariant, f"{what}, by {sorted(found)} of {sorted(voters)}")
+    def _require_majority(
+        invariant: str, nodes: set[str], voters: tuple[str, ...], before: tuple[str, ...], what: str
+    ) -> None:
+        if not any(2 * len(nodes.intersection(voter_set)) > len(voter_set) for voter_set in (voters, before)):
+            raise Violation(invariant, f"{what}, by {sorted(nodes)} of {sorted(voters)}")

@@ -7,17 +7,17 @@ an entry of its term is committed. Otherwise two majorities need not overlap.
 
 from __future__ import annotations
 
-from raftq.chaos.simulation.checkers.raft import Raft
+from raftq.chaos.simulation.checkers.raft import RaftChecker
 from raftq.chaos.simulation.history import History, NodeView, Violation
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION
 from raftq.replication.raft.membership import Configuration
 
 
-class Members:
+class MembershipChecker:
     """Must be told after `raft`."""
 
-    def __init__(self, raft: Raft, history: History) -> None:
+    def __init__(self, raft: RaftChecker, history: History) -> None:
         self._raft, self._history = raft, history
         #: Node -> the newest configuration of its log (index, term), and the one in force that was compared with it.
         self._compared: dict[str, tuple[tuple[int, int], Configuration]] = {}
@@ -28,22 +28,22 @@ class Members:
     def stepped(self, view: NodeView) -> None:
         if view.role == "leader":
             self._check_changes(view)
-        newest = self._newest(view)
+        newest = self._newest_configuration(view)
         if newest is None:
             return
         index, term, command = newest
-        now, compared = view.configuration, self._compared.get(view.id)
-        if compared is not None and compared[0] == (index, term) and compared[1] is now:
+        active, compared = view.configuration, self._compared.get(view.id)
+        if compared is not None and compared[0] == (index, term) and compared[1] is active:
             return
-        if membership.decode(memoryview(command)[1:]) != now:
+        if membership.decode(memoryview(command)[1:]) != active:
             raise Violation(
                 "the configuration in force",
-                f"on {view.id} {now} is in force, but the newest of its log is entry {index} of term {term}: "
+                f"on {view.id} {active} is in force, but the newest of its log is entry {index} of term {term}: "
                 f"{membership.decode(memoryview(command)[1:])}",
             )
-        self._compared[view.id] = (index, term), now
+        self._compared[view.id] = (index, term), active
 
-    def _newest(self, view: NodeView) -> tuple[int, int, bytes] | None:
+    def _newest_configuration(self, view: NodeView) -> tuple[int, int, bytes] | None:
         """Return (index, term, command). None for the first configuration of the cluster, and for one that is not known
         yet."""
         found, first = self._raft.configurations(view.id), view.first_index
@@ -57,18 +57,22 @@ class Members:
             self._scanned += 1
             if history.log[self._scanned].command[:1] == CONFIGURATION:
                 self._committed.append(self._scanned)
-        index = next((at for at in reversed(self._committed) if at <= first), 0)
+        index = next((entry_index for entry_index in reversed(self._committed) if entry_index <= first), 0)
         return (index, history.log[index].term, history.log[index].command) if index else None
 
     def _check_changes(self, view: NodeView) -> None:
         """Check the changes beyond the commit index. It only grows, so they were uncommitted when the next change was
         made."""
         term, commit = view.term, view.commit_index
-        own = [at for at, found in self._raft.configurations(view.id).items() if at > commit and found[0] == term]
-        if not own:
+        uncommitted = [
+            entry_index
+            for entry_index, found in self._raft.configurations(view.id).items()
+            if entry_index > commit and found[0] == term
+        ]
+        if not uncommitted:
             return
-        what = f"{view.id}, leader of term {term}, changed the members with entries {own}"
-        if len(own) > 1:
+        what = f"{view.id}, leader of term {term}, changed the members with entries {uncommitted}"
+        if len(uncommitted) > 1:
             raise Violation("one change at a time", f"{what}, but only {commit} is committed")
         if view.term_at(commit) != term:
             raise Violation("the first change of a term", f"{what}, but no entry of the term is committed ({commit})")

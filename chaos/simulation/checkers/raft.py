@@ -11,14 +11,14 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from raftq.chaos.simulation.history import History, NodeView, Violation, described
+from raftq.chaos.simulation.history import History, NodeView, Violation, describe_entry
 from raftq.replication.raft.journal import CONFIGURATION
 
 #: Entries before the changed end of a log that are compared again.
-_LOOK_BACK: Final = 3
+_RECHECKED_ENTRIES: Final = 3
 
 
-class _Known(NamedTuple):
+class _FirstCopy(NamedTuple):
     """The first copy of an entry that was seen."""
 
     previous_term: int
@@ -26,7 +26,7 @@ class _Known(NamedTuple):
     node: str
 
 
-class _Seen:
+class _NodeState:
     """State of a node at the last look."""
 
     def __init__(self, view: NodeView) -> None:
@@ -46,95 +46,95 @@ class _Seen:
         self.configurations: dict[int, tuple[int, bytes]] = {}
         self.votes: dict[int, str] = {}
         #: The highest term that it has sent to another node.
-        self.told = 0
+        self.sent_term = 0
         #: (term, index) that it acknowledged to the leader of that term.
         self.acknowledged = (0, 0)
         #: The term in which it was leader at the last look.
-        self.led = 0
+        self.led_term = 0
 
 
-class Raft:
+class RaftChecker:
     def __init__(self, history: History) -> None:
         self._history = history
-        self._nodes: dict[str, _Seen] = {}
+        self._nodes: dict[str, _NodeState] = {}
         #: Term -> (node, incarnation) that led it.
         self._leaders: dict[int, tuple[str, int]] = {}
-        self._entries: dict[tuple[int, int], _Known] = {}
+        self._entries: dict[tuple[int, int], _FirstCopy] = {}
 
     def started(self, view: NodeView) -> None:
-        seen = self._nodes.get(view.id)
-        if seen is None or seen.disk != view.disk:
-            seen = self._nodes[view.id] = _Seen(view)
-        elif view.applied_index > seen.applied and not self._installed(view, seen):
+        state = self._nodes.get(view.id)
+        if state is None or state.disk != view.disk:
+            state = self._nodes[view.id] = _NodeState(view)
+        elif view.applied_index > state.applied and not self._installed_snapshot(view, state):
             raise Violation(
                 "applied once",
-                f"{view.id} starts with applied index {view.applied_index}, but had only applied {seen.applied}",
+                f"{view.id} starts with applied index {view.applied_index}, but had only applied {state.applied}",
             )
-        seen.view, seen.incarnation = view, view.incarnation
-        seen.term, seen.commit, seen.applied = view.term, view.commit_index, view.applied_index
-        if view.term < seen.told:
-            raise Violation("term", f"{view.id} starts in term {view.term}, but had told of term {seen.told}")
+        state.view, state.incarnation = view, view.incarnation
+        state.term, state.commit, state.applied = view.term, view.commit_index, view.applied_index
+        if view.term < state.sent_term:
+            raise Violation("term", f"{view.id} starts in term {view.term}, but had told of term {state.sent_term}")
         if view.commit_index < view.synced_commit:
             raise Violation(
                 "commit index",
                 f"{view.id} starts with commit index {view.commit_index}, but its log has {view.synced_commit}",
             )
-        seen.led = 0
-        seen.compared, seen.compared_first = min(seen.compared, view.commit_index), 0
+        state.led_term = 0
+        state.compared, state.compared_first = min(state.compared, view.commit_index), 0
         self.stepped(view)
-        self._look(view, seen, view.first_index + 1)
+        self._check_log_matching(view, state, view.first_index + 1)
 
     def stepped(self, view: NodeView) -> None:
-        seen = self._nodes[view.id]
+        state = self._nodes[view.id]
         term, commit = view.term, view.commit_index
-        if term < seen.term:
-            raise Violation("term", f"{view.id} is in term {term}, but was in term {seen.term}")
-        seen.term = term
-        self._check_vote(view, seen)
-        self._check_log(view, seen)
-        self._check_acknowledged(view, seen)
-        if commit < seen.commit:
-            raise Violation("commit index", f"the commit index of {view.id} went from {seen.commit} to {commit}")
-        if commit > seen.end[0]:
-            raise Violation("commit index", f"{view.id} committed {commit}, but its log ends at {seen.end[0]}")
-        if commit > seen.commit and view.role == "leader" and seen.led == term and view.term_at(commit) != term:
+        if term < state.term:
+            raise Violation("term", f"{view.id} is in term {term}, but was in term {state.term}")
+        state.term = term
+        self._check_vote(view, state)
+        self._check_log(view, state)
+        self._check_acknowledged(view, state)
+        if commit < state.commit:
+            raise Violation("commit index", f"the commit index of {view.id} went from {state.commit} to {commit}")
+        if commit > state.end[0]:
+            raise Violation("commit index", f"{view.id} committed {commit}, but its log ends at {state.end[0]}")
+        if commit > state.commit and view.role == "leader" and state.led_term == term and view.term_at(commit) != term:
             raise Violation(
                 "commit of the own term",
                 f"{view.id} leads term {term} and committed entry {commit} of term {view.term_at(commit)} by counting",
             )
-        seen.commit, seen.led = commit, term if view.role == "leader" else 0
-        if commit > seen.compared:
-            self._compare(view, seen, commit)
-        self._check_applied(view, seen)
-        seen.first = view.first_index
+        state.commit, state.led_term = commit, term if view.role == "leader" else 0
+        if commit > state.compared:
+            self._compare_committed(view, state, commit)
+        self._check_applied(view, state)
+        state.first = view.first_index
         if view.role == "leader":
             self._check_leader(view)
 
     def sent(self, node: str, target: str, message: dict[str, object]) -> None:
         """A node sends a message. From now on it is bound to what the message promises, even if it forgets it."""
-        seen, kind = self._nodes[node], message["type"]
+        state, kind = self._nodes[node], message["type"]
         term = message.get("term")
         if kind == "snapshot_offer":
-            self._check_offer(seen.view, message["index"], target)
+            self._check_offer(state.view, message["index"], target)
         if kind not in ("vote", "vote_answer", "append", "append_answer") or not isinstance(term, int):
             return
-        seen.told = max(seen.told, term)
+        state.sent_term = max(state.sent_term, term)
         commit = message.get("commit")
-        if isinstance(commit, int) and commit > seen.view.commit_index:
+        if isinstance(commit, int) and commit > state.view.commit_index:
             raise Violation(
                 "commit index",
-                f"{node} told {target} that {commit} is committed, but knows of {seen.view.commit_index}",
+                f"{node} told {target} that {commit} is committed, but knows of {state.view.commit_index}",
             )
         if kind == "vote":
-            self._vote(seen, node, term, node)
+            self._record_vote(state, node, term, node)
         elif kind == "vote_answer" and message.get("granted"):
-            asked = message.get("asked")
-            assert isinstance(asked, int)
-            self._vote(seen, node, asked, target)
+            vote_term = message.get("asked")
+            assert isinstance(vote_term, int)
+            self._record_vote(state, node, vote_term, target)
         elif kind == "append_answer" and message.get("ok"):
             match = message.get("match")
             assert isinstance(match, int)
-            seen.acknowledged = max(seen.acknowledged, (term, match))
+            state.acknowledged = max(state.acknowledged, (term, match))
 
     @staticmethod
     def _check_offer(view: NodeView, index: object, target: str) -> None:
@@ -145,22 +145,24 @@ class Raft:
                 f"{view.id} offers {target} a snapshot at {index}, but its log begins at {view.first_index}",
             )
 
-    def _vote(self, seen: _Seen, node: str, term: int, candidate: str) -> None:
-        first = seen.votes.setdefault(term, candidate)
+    def _record_vote(self, state: _NodeState, node: str, term: int, candidate: str) -> None:
+        first = state.votes.setdefault(term, candidate)
         if first != candidate:
             raise Violation("one vote a term", f"{node} voted for {first} and for {candidate} in term {term}")
 
-    def _check_vote(self, view: NodeView, seen: _Seen) -> None:
+    def _check_vote(self, view: NodeView, state: _NodeState) -> None:
         """Check that the node keeps a vote that it sent, also after a restart. A vote that was only noted may be lost
         in a crash."""
-        told, vote = seen.votes.get(seen.term), view.vote
-        if told is not None and vote != told:
-            raise Violation("one vote a term", f"{view.id} votes for {vote} in term {seen.term}, but told {told} so")
+        sent_vote, vote = state.votes.get(state.term), view.vote
+        if sent_vote is not None and vote != sent_vote:
+            raise Violation(
+                "one vote a term", f"{view.id} votes for {vote} in term {state.term}, but told {sent_vote} so"
+            )
 
     @staticmethod
-    def _check_acknowledged(view: NodeView, seen: _Seen) -> None:
+    def _check_acknowledged(view: NodeView, state: _NodeState) -> None:
         """Check that the node has what it acknowledged in this term, also after a restart."""
-        term, index = seen.acknowledged
+        term, index = state.acknowledged
         if term == view.term and index > view.last_index:
             raise Violation(
                 "acknowledged entries stay",
@@ -177,8 +179,8 @@ class Raft:
     def term_at(self, view: NodeView, index: int) -> int | None:
         """Return the term of an entry in the node's log, without reading the log if that entry was compared before."""
         compared = view.first_index < index <= view.last_index  # the first entry may stand for a snapshot
-        seen = self._nodes[view.id].terms.get(index) if compared else None
-        return view.term_at(index) if seen is None else seen
+        cached_term = self._nodes[view.id].terms.get(index) if compared else None
+        return view.term_at(index) if cached_term is None else cached_term
 
     def configurations(self, node: str) -> dict[int, tuple[int, bytes]]:
         """Return index -> (term, command) of the configurations in a node's log, including some that were compacted."""
@@ -187,33 +189,33 @@ class Raft:
     def at_rest(self, views: list[NodeView]) -> None:
         """Read every log completely."""
         for view in views:
-            seen = self._nodes[view.id]
+            state = self._nodes[view.id]
             self.stepped(view)
-            self._look(view, seen, view.first_index + 1)
-            seen.compared = seen.compared_first = 0
-            self._compare(view, seen, view.commit_index)
+            self._check_log_matching(view, state, view.first_index + 1)
+            state.compared = state.compared_first = 0
+            self._compare_committed(view, state, view.commit_index)
 
     # Log matching
 
-    def _check_log(self, view: NodeView, seen: _Seen) -> None:
+    def _check_log(self, view: NodeView, state: _NodeState) -> None:
         last = view.last_index
         end = (last, view.term_at(last) or 0)
-        if end == seen.end:
+        if end == state.end:
             return
-        same = min(last, seen.end[0])
-        terms = seen.terms
+        same = min(last, state.end[0])
+        terms = state.terms
         first = view.first_index
         while same > first and terms.get(same) != view.term_at(same):
             same -= 1
-        seen.compared = min(seen.compared, same)
-        for cut in [at for at in seen.configurations if at > same]:
-            del seen.configurations[cut]
-        self._look(view, seen, max(same - _LOOK_BACK, first) + 1)
-        seen.end = end
+        state.compared = min(state.compared, same)
+        for cut in [entry_index for entry_index in state.configurations if entry_index > same]:
+            del state.configurations[cut]
+        self._check_log_matching(view, state, max(same - _RECHECKED_ENTRIES, first) + 1)
+        state.end = end
 
-    def _look(self, view: NodeView, seen: _Seen, index: int) -> None:
+    def _check_log_matching(self, view: NodeView, state: _NodeState, index: int) -> None:
         """Compare the entries from `index` on with the copies seen on other nodes."""
-        known, terms, node = self._entries, seen.terms, view.id
+        known, terms, node = self._entries, state.terms, view.id
         previous = self.term_at(view, index - 1)
         last = view.last_index
         entries = view.entries(index, last)
@@ -221,43 +223,45 @@ class Raft:
             raise Violation(
                 "log matching", f"the log of {node} ends at {last}, but has {len(entries)} entries from {index} on"
             )
-        for at, (term, command) in enumerate(entries, index):
+        for entry_index, (term, command) in enumerate(entries, index):
             if term < previous:
-                raise Violation("log matching", f"{node} has entry {at} of term {term} after one of term {previous}")
-            found = known.get((at, term))
-            if found is None:
-                known[at, term] = _Known(previous, command, node)
-            elif found.command != command or found.previous_term != previous:
+                raise Violation(
+                    "log matching", f"{node} has entry {entry_index} of term {term} after one of term {previous}"
+                )
+            first_copy = known.get((entry_index, term))
+            if first_copy is None:
+                known[entry_index, term] = _FirstCopy(previous, command, node)
+            elif first_copy.command != command or first_copy.previous_term != previous:
                 raise Violation(
                     "log matching",
-                    f"{node} has {described(at, term, command)} after one of term {previous}, but {found.node} had "
-                    f"{described(at, term, found.command)} after one of term {found.previous_term}",
+                    f"{node} has {describe_entry(entry_index, term, command)} after one of term {previous}, but {first_copy.node} had "
+                    f"{describe_entry(entry_index, term, first_copy.command)} after one of term {first_copy.previous_term}",
                 )
-            terms[at] = previous = term
+            terms[entry_index] = previous = term
             if command[:1] == CONFIGURATION:
-                seen.configurations[at] = (term, command)
+                state.configurations[entry_index] = (term, command)
 
     # Committed entries
 
-    def _compare(self, view: NodeView, seen: _Seen, commit: int) -> None:
+    def _compare_committed(self, view: NodeView, state: _NodeState, commit: int) -> None:
         first, history = view.first_index, self._history
-        boundary = history.log.get(first) if first != seen.compared_first else None
+        boundary = history.log.get(first) if first != state.compared_first else None
         if boundary is not None and view.term_at(first) != boundary.term:
             raise Violation(
                 "state machine safety",
                 f"the log of {view.id} begins with entry {first} of term {view.term_at(first)}, but {boundary.node} "
-                f"committed {described(first, boundary.term, boundary.command)}",
+                f"committed {describe_entry(first, boundary.term, boundary.command)}",
             )
-        start = max(seen.compared, first) + 1
+        start = max(state.compared, first) + 1
         entries = view.entries(start, commit)
         if len(entries) <= commit - start:
             missing = start + len(entries)
             raise Violation("commit index", f"{view.id} committed entry {missing}, which is not in its log")
         for index, entry in enumerate(entries, start):
-            history.commit(index, *entry, view.id, seen.term)
-        seen.compared = commit
+            history.commit(index, *entry, view.id, state.term)
+        state.compared = commit
         if boundary is not None:
-            seen.compared_first = first
+            state.compared_first = first
 
     def _check_leader(self, view: NodeView) -> None:
         who = view.id, view.incarnation
@@ -280,34 +284,37 @@ class Raft:
                 raise Violation(
                     "leader completeness",
                     f"{view.id} leads term {view.term} with a log that ends at {view.last_index} and without "
-                    f"{described(index, entry.term, entry.command)}, which {entry.node} knew to be committed",
+                    f"{describe_entry(index, entry.term, entry.command)}, which {entry.node} knew to be committed",
                 )
 
     # Applied entries
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
-        seen = self._nodes[node]
-        if index != seen.applied + 1 and not (
-            index > seen.applied and self._installed(seen.view, seen) and index - 1 - seen.view.first_index < 2
+        state = self._nodes[node]
+        if index != state.applied + 1 and not (
+            index > state.applied
+            and self._installed_snapshot(state.view, state)
+            and index - 1 - state.view.first_index < 2
         ):
-            raise Violation("applied once", f"{node} applied entry {index} after entry {seen.applied}")
-        seen.applied = index
-        self._history.commit(index, term, command, node, seen.view.term)
+            raise Violation("applied once", f"{node} applied entry {index} after entry {state.applied}")
+        state.applied = index
+        self._history.commit(index, term, command, node, state.view.term)
 
     @staticmethod
-    def _installed(view: NodeView, seen: _Seen) -> bool:
+    def _installed_snapshot(view: NodeView, state: _NodeState) -> bool:
         """Return whether a snapshot replaced the log: nothing else compacts it so close to the applied index."""
         first = view.first_index
-        return first > seen.applied or (first == seen.applied and first != seen.first)
+        return first > state.applied or (first == state.applied and first != state.first)
 
-    def _check_applied(self, view: NodeView, seen: _Seen) -> None:
+    def _check_applied(self, view: NodeView, state: _NodeState) -> None:
         applied = view.applied_index
-        if applied > seen.commit:
-            raise Violation("applied once", f"{view.id} applied {applied}, beyond its commit index {seen.commit}")
-        if applied == seen.applied:
+        if applied > state.commit:
+            raise Violation("applied once", f"{view.id} applied {applied}, beyond its commit index {state.commit}")
+        if applied == state.applied:
             return
-        if applied < seen.applied or not self._installed(view, seen):
+        if applied < state.applied or not self._installed_snapshot(view, state):
             raise Violation(
-                "applied once", f"the applied index of {view.id} went from {seen.applied} to {applied} without applying"
+                "applied once",
+                f"the applied index of {view.id} went from {state.applied} to {applied} without applying",
             )
-        seen.applied = applied
+        state.applied = applied

@@ -9,39 +9,39 @@ from typing import TypeVar
 from raftq.queues import keys, records
 from raftq.queues.features import message_options
 from raftq.queues.features.batches import part_queues
-from raftq.queues.features.batches.backlog import BACKLOG
 from raftq.queues.features.batches.batches import (
     BATCH,
+    BATCH_COUNTERS,
     BATCH_NAME,
-    COUNTED,
-    KEPT_MS,
-    LETTERS,
+    BATCH_RETENTION_MS,
+    DEAD_PARTS,
     PART_RESULTS,
     PARTS,
-    UNDONE,
+    UNFINISHED,
     BatchRecord,
+    dead_parts_key,
     decode_batch,
-    decode_counted,
+    decode_counters,
     decode_parts,
     decode_results,
-    letters_key,
 )
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.batches.then import Later, SentWhen
-from raftq.queues.invariants import broken
+from raftq.queues.features.batches.follow_up_backlog import BACKLOG
+from raftq.queues.features.batches.follow_ups import FollowUp, SendCondition
+from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
 
 T = TypeVar("T")
 
 
-def moments(txn: Tables) -> Iterator[tuple[int, bytes]]:
+def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
     """Yield the moments in WALL of all batches."""
     for key, batch in _table(txn, BATCH, decode_batch):
         if batch.key and (batch.ended_ms is not None or not batch.closed):
             yield batch.due_ms, key
     yield from ((batch.ended_ms or 0, key) for key, batch in _table(txn, BACKLOG, decode_batch))
-    owners = {key[1:9] for key, _ in _table(txn, LETTERS, bytes)}
-    yield from ((0, letters_key(int.from_bytes(owner))) for owner in owners if txn.get(BATCH + owner) is None)
+    owners = {key[1:9] for key, _ in _table(txn, DEAD_PARTS, bytes)}
+    yield from ((0, dead_parts_key(int.from_bytes(owner))) for owner in owners if txn.get(BATCH + owner) is None)
 
 
 def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_version_10: bool) -> None:
@@ -49,55 +49,59 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_ve
     batches = {int.from_bytes(key[1:], "big"): batch for key, batch in _table(txn, BATCH, decode_batch)}
     running = {number: batch for number, batch in batches.items() if batch.ended_ms is None}
     names = {key[1:].decode(): number for key, number in _table(txn, BATCH_NAME, int.from_bytes)}
-    counted = decode_counted(txn.get(COUNTED) or b"\x90")
-    left, dead = Counter(_promised(running.values())), Counter[int]()
-    left.update(number for _, batch in _table(txn, BACKLOG, decode_batch) for number in _of(batch.then))
-    letters = Counter[bytes]()
+    counted = decode_counters(txn.get(BATCH_COUNTERS) or b"\x90")
+    left, dead = Counter(_future_parts(running.values())), Counter[int]()
+    left.update(
+        number for _, batch in _table(txn, BACKLOG, decode_batch) for number in _parts_in_follow_ups(batch.then)
+    )
+    dead_letters = Counter[bytes]()
     for key, parts in _table(txn, PARTS, decode_parts):
-        queue, (priority, first) = keys.queue_of(key), keys.place_of(key)
-        places = {(priority, first + at) for at in range(parts.count)}
-        if not 0 < parts.left <= parts.count or (queue in live and len(places.intersection(live[queue])) != parts.left):
-            broken(f"{parts} at {priority}-{first} of queue {queue}")
-        left[parts.batch] += parts.left
+        queue, (priority, first) = keys.queue_of(key), keys.position_of(key)
+        positions = {(priority, first + offset) for offset in range(parts.count)}
+        if not 0 < parts.live_count <= parts.count or (
+            queue in live and len(positions.intersection(live[queue])) != parts.live_count
+        ):
+            raise_invariant_broken(f"{parts} at {priority}-{first} of queue {queue}")
+        left[parts.batch] += parts.live_count
         if parts.dead and parts.batch in batches:
             parent = batches[parts.batch].parent
             owner = parts.batch if parent is None else parent[0]
             for number in {parts.batch, owner}:
-                dead[number] += parts.left
+                dead[number] += parts.live_count
             if owner in batches and batches[owner].key:
-                letters[owner.to_bytes(8, "big") + queue.to_bytes(4, "big")] += parts.left
+                dead_letters[owner.to_bytes(8, "big") + queue.to_bytes(4, "big")] += parts.live_count
     for number, batch in running.items():
         ended = batch.acked + batch.cancelled + batch.lost
         found = batch.left, batch.dead, ended
         if found != (left[number], dead[number], batch.parts - batch.left) or (batch.closed and not batch.left):
-            broken(f"{batch}, with {left[number]} parts and {dead[number]} dead letters")
-        if not batch.key and batch.dead_ends != _has_failure_message(batch.then):
-            broken(f"{batch} must stop at a dead letter if, and only if, it has a failure message")
+            raise_invariant_broken(f"{batch}, with {left[number]} parts and {dead[number]} dead letters")
+        if not batch.key and batch.dead_letter_ends_part != _has_failure_message(batch.then):
+            raise_invariant_broken(f"{batch} must stop at a dead letter if, and only if, it has a failure message")
     for number, batch in batches.items():
         if batch.ended_ms is not None and not batch.failed and left[number]:
-            broken(f"{batch} is done, and {left[number]} of its parts live")
+            raise_invariant_broken(f"{batch} is done, and {left[number]} of its parts live")
     for key, results in _table(txn, PART_RESULTS, decode_results):
         batch = batches[int.from_bytes(key[1:9], "big")]
         if int.from_bytes(key[9:], "big") + len(results) > batch.parts or not batch.keep_ms:
-            broken(f"results {results} of {batch}")
+            raise_invariant_broken(f"results {results} of {batch}")
     _check_part_queues(txn, batches)
     named = {batch.key: number for number, batch in batches.items() if batch.key}
     undone = {key: number for key, number in named.items() if number in running or batches[number].failed}
-    if undone != {key[1:].decode(): number for key, number in _table(txn, UNDONE, int.from_bytes)}:
-        broken(f"other batches run or have failed than {undone}")
-    stored = {key[1:]: n for key, n in _table(txn, LETTERS, int.from_bytes) if int.from_bytes(key[1:9]) in batches}
-    if letters != stored:
+    if undone != {key[1:].decode(): number for key, number in _table(txn, UNFINISHED, int.from_bytes)}:
+        raise_invariant_broken(f"other batches run or have failed than {undone}")
+    stored = {key[1:]: n for key, n in _table(txn, DEAD_PARTS, int.from_bytes) if int.from_bytes(key[1:9]) in batches}
+    if dead_letters != stored:
         now_ms = records.decode_cluster(txn.get(keys.CLUSTER) or b"\x90").wall_ms
-        wrong = {int.from_bytes(key[:8]) for key, _ in letters.items() ^ stored.items()}
+        wrong = {int.from_bytes(key[:8]) for key, _ in dead_letters.items() ^ stored.items()}
         if not (from_version_10 and all(_is_being_forgotten(batches[number], now_ms) for number in wrong)):
-            broken(f"other queues have dead letters of batches than {letters}")
+            raise_invariant_broken(f"other queues have dead letters of batches than {dead_letters}")
     named_running = sum(bool(batch.key) for batch in running.values())
     if named != names or max(batches, default=0) > counted.last or counted.running != named_running:
-        broken(f"batches {named}, with the names {names}, and {counted}")
+        raise_invariant_broken(f"batches {named}, with the names {names}, and {counted}")
 
 
 def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:
-    return batch.ended_ms is not None and batch.ended_ms + KEPT_MS <= now_ms
+    return batch.ended_ms is not None and batch.ended_ms + BATCH_RETENTION_MS <= now_ms
 
 
 def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
@@ -106,38 +110,38 @@ def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
     listed = {int.from_bytes(key[1:], "big"): queues for key, queues in found}
     for number, queues in listed.items():
         if number not in batches or not batches[number].key or len(set(queues)) != len(queues):
-            broken(f"the queues {queues} of batch {number}")
+            raise_invariant_broken(f"the queues {queues} of batch {number}")
     names = {queue.number: queue.key for _, queue in _table(txn, keys.QUEUE, records.decode_queue)}
     for key, parts in _table(txn, PARTS, decode_parts):
         parent = batches[parts.batch].parent if parts.batch in batches else None
-        of_batch, queue = listed.get(parts.batch if parent is None else parent[0]), names.get(keys.queue_of(key))
-        if of_batch is None or queue is None or queue in of_batch:
+        batch_queues, queue = listed.get(parts.batch if parent is None else parent[0]), names.get(keys.queue_of(key))
+        if batch_queues is None or queue is None or queue in batch_queues:
             continue
-        if len("\n".join(["", *of_batch, queue, ""])) <= part_queues.RECORD_BYTES_MAX:
-            broken(f"{parts} are in {queue}, and their batch lists {of_batch}")
+        if len("\n".join(["", *batch_queues, queue, ""])) <= part_queues.RECORD_BYTES_MAX:
+            raise_invariant_broken(f"{parts} are in {queue}, and their batch lists {batch_queues}")
 
 
-def _promised(batches: Iterable[BatchRecord]) -> Iterator[int]:
+def _future_parts(batches: Iterable[BatchRecord]) -> Iterator[int]:
     """Yield the batch of each part that is not sent yet, or for which a batch without a name stands."""
     for batch in batches:
         if batch.parent is not None:
             yield batch.parent[0]
-        yield from _of(batch.then)
+        yield from _parts_in_follow_ups(batch.then)
 
 
-def _of(then: list[Later]) -> Iterator[int]:
-    for option in [message_options.decode(option) for later in then for option in later.options]:
+def _parts_in_follow_ups(then: list[FollowUp]) -> Iterator[int]:
+    for option in [message_options.decode(option) for follow_up in then for option in follow_up.options]:
         if isinstance(option, InBatch):
             if option.part is not None:
                 yield option.part[0]
-            yield from _of(option.then)
+            yield from _parts_in_follow_ups(option.then)
 
 
-def _has_failure_message(then: list[Later]) -> bool:
+def _has_failure_message(then: list[FollowUp]) -> bool:
     return any(
-        (isinstance(option, SentWhen) and option.when != "succeeded")
+        (isinstance(option, SendCondition) and option.when != "succeeded")
         or (isinstance(option, InBatch) and _has_failure_message(option.then))
-        for option in [message_options.decode(option) for later in then for option in later.options]
+        for option in [message_options.decode(option) for follow_up in then for option in follow_up.options]
     )
 
 

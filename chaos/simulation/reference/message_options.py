@@ -6,14 +6,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftq.chaos.simulation.reference.queue_state import Message, Place, Queue
+from raftq.chaos.simulation.reference.queue_state import Message, MessageId, Queue
 from raftq.queues import keys
 from raftq.queues.dedup import decode_dedup
-from raftq.queues.features import held_ids
-from raftq.queues.features.expirations import EXPIRATION, OVERDUE_VERSION, ExpirationRecord, Expires, decode
-from raftq.queues.features.held_ids import HELD, HELD_ID, PREFIXES
-from raftq.queues.features.message_options import runs
-from raftq.queues.invariants import broken
+from raftq.queues.features import unique_jobs
+from raftq.queues.features.message_options import consecutive_runs
+from raftq.queues.features.message_ttl import EXPIRATION, OVERDUE_VERSION, ExpirationRecord, Expires, decode
+from raftq.queues.features.unique_jobs import HELD_ID, HELD_PREFIX, PREFIXES
+from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.replies import Refused
 from raftq.replication.state_machine import Tables
 
@@ -21,50 +21,51 @@ from raftq.replication.state_machine import Tables
 
 
 @dataclass(eq=False)
-class Expiring:
+class ExpiringMessages:
     """New messages of one command with consecutive numbers, which expire together."""
 
     messages: list[Message]
     #: When to look for ready ones. None: when one of them is ready again.
-    look_ms: int | None
+    check_ms: int | None
 
 
 @dataclass(eq=False)
-class Held:
+class HeldDedupId:
     """The last message with an id, and when to look whether it is gone."""
 
     message: Message
-    look_ms: int
+    check_ms: int
 
 
 class MessageOptions:
     def __init__(self) -> None:
-        self._expiring: list[Expiring] = []
+        self._expiring: list[ExpiringMessages] = []
         #: Number of the queue and dedup id -> its last message.
-        self._held: dict[tuple[int, str], Held] = {}
+        self._held: dict[tuple[int, str], HeldDedupId] = {}
 
     def refusal(self, option: Any) -> Refused | None:
         return Refused("invalid") if isinstance(option, Expires) and option.after_ms < 1 else None
 
-    def give(self, option: Any, messages: dict[Place, Message]) -> None:
+    def attach(self, option: Any, messages: dict[MessageId, Message]) -> None:
         """New messages have this option."""
         if isinstance(option, Expires):
-            for (queue, priority, number), _, count in runs(sorted(messages)):
-                alike = [messages[queue, priority, number + at] for at in range(count)]
-                self._expiring.append(Expiring(alike, alike[0].enqueued_at_ms + option.after_ms))
+            for (queue, priority, number), _, count in consecutive_runs(sorted(messages)):
+                consecutive = [messages[queue, priority, number + offset] for offset in range(count)]
+                self._expiring.append(ExpiringMessages(consecutive, consecutive[0].enqueued_at_ms + option.after_ms))
 
-    def finish(self, queues: Iterable[Queue]) -> None:
+    def after_command(self, queues: Iterable[Queue]) -> None:
         """The command has ended. It may have made messages ready that have expired."""
         for queue in queues:
-            ready = queue.of("ready")
-            for one in self._expiring:
-                if one.look_ms is None and not set(one.messages).isdisjoint(ready):
-                    one.look_ms = queue.now_ms + 1
+            ready = queue.in_state("ready")
+            for entry in self._expiring:
+                if entry.check_ms is None and not set(entry.messages).isdisjoint(ready):
+                    entry.check_ms = queue.now_ms + 1
 
     def is_overdue(self, queue: Queue, message: Message, version: int) -> bool:
         """Return whether a leased or delayed message is past its end, and must not become ready."""
         return version >= OVERDUE_VERSION and any(
-            message in one.messages and (one.look_ms is None or one.look_ms <= queue.now_ms) for one in self._expiring
+            message in entry.messages and (entry.check_ms is None or entry.check_ms <= queue.now_ms)
+            for entry in self._expiring
         )
 
     def holder(self, queue: Queue, dedup_id: str) -> Message | None:
@@ -75,25 +76,25 @@ class MessageOptions:
         return None if dedup_id.startswith(PREFIXES["leased"]) and held.message.state == "leased" else held.message
 
     def hold(self, queue: Queue, dedup_id: str | None, message: Message) -> None:
-        if dedup_id is not None and dedup_id.startswith(HELD):
-            self._held[queue.number, dedup_id] = Held(message, queue.now_ms + held_ids.LOOK_MS)
+        if dedup_id is not None and dedup_id.startswith(HELD_PREFIX):
+            self._held[queue.number, dedup_id] = HeldDedupId(message, queue.now_ms + unique_jobs.CHECK_DELAY_MS)
 
-    def due(self, queue: Queue) -> Iterator[tuple[Any, Expiring | Held]]:
+    def due(self, queue: Queue) -> Iterator[tuple[Any, ExpiringMessages | HeldDedupId]]:
         """Yield the order of each moment, which begins with its time, and what is due then."""
-        for one in self._expiring:
-            mine = [message for message in one.messages if message in queue.messages]
-            if mine and one.look_ms is not None:
-                yield (one.look_ms, -2.7, queue.number, one.messages[0].place), one
+        for entry in self._expiring:
+            live = [message for message in entry.messages if message in queue.messages]
+            if live and entry.check_ms is not None:
+                yield (entry.check_ms, -2.7, queue.number, entry.messages[0].sort_key), entry
         for (number, dedup_id), held in self._held.items():
             if number == queue.number:
-                yield (held.look_ms, -2.5, number, dedup_id.encode()), held
+                yield (held.check_ms, -2.5, number, dedup_id.encode()), held
 
-    def look(self, queue: Queue, held: Held) -> int:
+    def check_held_id(self, queue: Queue, held: HeldDedupId) -> int:
         """Return how many ids are forgotten, because their message is gone."""
         if held.message in queue.messages:
-            held.look_ms = queue.now_ms + max(queue.now_ms - held.message.enqueued_at_ms, held_ids.LOOK_MS)
+            held.check_ms = queue.now_ms + max(queue.now_ms - held.message.enqueued_at_ms, unique_jobs.CHECK_DELAY_MS)
             return 0
-        self._held = {key: one for key, one in self._held.items() if one is not held}
+        self._held = {key: entry for key, entry in self._held.items() if entry is not held}
         return 1
 
 
@@ -104,7 +105,7 @@ def _records(txn: Tables) -> Iterator[tuple[bytes, ExpirationRecord]]:
     return ((key, decode(value)) for key, value in txn.scan(EXPIRATION, EXPIRATION + b"\xff" * 16))
 
 
-def moments(txn: Tables) -> Iterator[tuple[int, bytes]]:
+def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
     yield from ((record.due_ms, key) for key, record in _records(txn) if record.due_ms is not None)
     yield from ((decode_dedup(value).expires_ms, key) for key, value in txn.scan(HELD_ID, HELD_ID + b"\xff" * 16))
 
@@ -113,9 +114,13 @@ def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]]) -> None:
     """live: the places of the live messages of each queue, by its number."""
     last = b"", 0
     for key, record in _records(txn):
-        queue, (priority, first) = keys.queue_of(key), keys.place_of(key)
-        places = {(priority, first + at) for at in range(record.count)}
+        queue, (priority, first) = keys.queue_of(key), keys.position_of(key)
+        positions = {(priority, first + offset) for offset in range(record.count)}
         overlaps = last[0] == key[:-8] and first < last[1]
-        if overlaps or (queue in live and len(places.intersection(live[queue])) != record.left) or not record.left:
-            broken(f"{record} at {priority}-{first} of queue {queue}")
+        if (
+            overlaps
+            or (queue in live and len(positions.intersection(live[queue])) != record.live_count)
+            or not record.live_count
+        ):
+            raise_invariant_broken(f"{record} at {priority}-{first} of queue {queue}")
         last = key[:-8], first + record.count

@@ -27,50 +27,59 @@ from typing import Any
 import msgspec
 
 from raftq.client import tracing
-from raftq.client.leases import Work
+from raftq.client.leases import WorkSpec
 from raftq.client.sync import SyncDelivery
 from raftq.client.sync_base import LoopThread
-from raftq.client.worker import job_scopes, log_fields, signals, unawaited
+from raftq.client.worker import log_fields, per_job_context, signals, unawaited_coroutines
 from raftq.client.worker.delivery import HandlerDelivery
-from raftq.client.worker.kinds import chosen
-from raftq.client.worker.processes.messages import DeliveryCall, DeliveryResult, Done, Failure, Job, Key, Logged, packed
-from raftq.client.worker.processes.program import ChildHandler, Place
-from raftq.client.worker.threads import outcome_of, refuse_lazy
+from raftq.client.worker.kind_routing import select_handler
+from raftq.client.worker.processes.messages import (
+    DeliveryCall,
+    DeliveryResult,
+    ForwardedLogRecord,
+    HandlerKey,
+    Job,
+    JobResult,
+    RemoteError,
+    safe_pickle,
+)
+from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
+from raftq.client.worker.thread_pool import outcome_of, refuse_lazy
 
 #: Interrupts a job that takes too long. The system sends it for the same reason.
-LATE = signal.SIGXCPU
+TIMEOUT_SIGNAL = signal.SIGXCPU
 #: Time until the next signal, if the job was talking to the worker.
-AGAIN_SECONDS = 0.1
+SIGNAL_RETRY_SECONDS = 0.1
 #: Signals that reach all processes of a terminal or service, while the worker lets handlers finish.
-STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def run(connection: Connection, place: Place, keys: Collection[Key], log_level: int) -> None:
+def run(connection: Connection, location: WorkerLocation, keys: Collection[HandlerKey], log_level: int) -> None:
     """keys: the handlers that it runs."""
-    for number in STOPPING:  # ignored, but not by programs that a handler starts
+    for number in STOP_SIGNALS:  # ignored, but not by programs that a handler starts
         signals.handle(number, lambda *_: None)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOPPING)
-    _leave_terminal()
-    threading.Thread(target=_end_with_worker, daemon=True).start()
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+    _detach_from_terminal()
+    threading.Thread(target=_exit_with_worker, daemon=True).start()
     if sys.stderr is not None and not faulthandler.is_enabled():
         faulthandler.enable()
-    worker = _Worker(connection)
+    worker = _WorkerPipe(connection)
     try:
-        program = place.program(keys)
+        program = location.program(keys)
         if not logging.root.handlers:  # else the program has set up its logging
-            logging.basicConfig(level=log_level, handlers=[_Forward(worker)])
+            logging.basicConfig(level=log_level, handlers=[_LogForwarder(worker)])
         _call_hooks(program.on_start)
     except BaseException as error:
-        worker.send(Failure.of(error))
+        worker.send(RemoteError.of(error))
         return
     worker.send(None)
-    with unawaited.detected():
+    with unawaited_coroutines.detection_enabled():
         while (job := worker.receive()) is not None:
-            worker.send(_done(program.handlers[job.key], job, worker))
+            worker.send(_run_job(program.handlers[job.key], job, worker))
     _call_hooks(program.on_stop)
 
 
-def _leave_terminal() -> None:
+def _detach_from_terminal() -> None:
     """Become the leader of a process group, which the worker can kill as a whole.
 
     A background group of the worker's terminal would be stopped as soon as a program such as ffmpeg touched that
@@ -82,7 +91,7 @@ def _leave_terminal() -> None:
     os.close(empty)
 
 
-def _end_with_worker() -> None:
+def _exit_with_worker() -> None:
     """End this process and all that its handlers have started when the worker is killed."""
     parent = parent_process()
     assert parent is not None
@@ -101,17 +110,17 @@ def _call_hooks(hooks: list[Callable[[], Any]]) -> None:
             hook()
 
 
-def _done(handlers: Sequence[ChildHandler], job: Job, worker: _Worker) -> Done:
+def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) -> JobResult:
     delivery = RemoteDelivery(job.delivery, worker)
-    value, error = outcome_of(functools.partial(copy_context().run, _work, handlers, job, delivery, worker))
+    value, error = outcome_of(functools.partial(copy_context().run, _call_handler, handlers, job, delivery, worker))
     delivery.end()
     with suppress(OSError, ValueError):  # nothing may read it
         print(end="", flush=True)  # lines of several processes must not mix
-    return Done(packed(value)) if error is None else Done(failure=Failure.of(error))
+    return JobResult(safe_pickle(value)) if error is None else JobResult(failure=RemoteError.of(error))
 
 
 @contextmanager
-def _limited(work: Work, worker: _Worker) -> Iterator[None]:
+def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
     """Raise TimeoutError where the job hangs when its time is over. If that does not end it, the worker kills this
     process."""
     if work.timeout_seconds is None:
@@ -122,14 +131,14 @@ def _limited(work: Work, worker: _Worker) -> Iterator[None]:
     def interrupt(*_: object) -> None:
         if not done.is_set() and not worker.lock.is_used:
             done.set()
-            raise work.late()
+            raise work.timeout_error()
 
     def watch(seconds: float) -> None:
         while not done.wait(seconds):
-            signal.pthread_kill(main, LATE)
-            seconds = AGAIN_SECONDS
+            signal.pthread_kill(main, TIMEOUT_SIGNAL)
+            seconds = SIGNAL_RETRY_SECONDS
 
-    signal.signal(LATE, interrupt)  # it stays: the signal may come when the job is done
+    signal.signal(TIMEOUT_SIGNAL, interrupt)  # it stays: the signal may come when the job is done
     threading.Thread(target=watch, args=(work.timeout_seconds,), daemon=True).start()
     try:
         yield
@@ -137,15 +146,15 @@ def _limited(work: Work, worker: _Worker) -> Iterator[None]:
         done.set()
 
 
-def _work(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDelivery, worker: _Worker) -> Any:
-    about, handler = log_fields.about(delivery), chosen(job.key[0], handlers, delivery)
+def _call_handler(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDelivery, worker: _WorkerPipe) -> Any:
+    log_context, handler = log_fields.delivery_context(delivery), select_handler(job.key[0], handlers, delivery)
     with (
-        about,
-        tracing.continued(job.trace),
-        job_scopes.error_scope(),
-        job_scopes.app_context(),
-        unawaited.refused(),
-        _limited(job.work, worker),
+        log_context,
+        tracing.continue_trace(job.trace),
+        per_job_context.error_scope(),
+        per_job_context.app_context(),
+        unawaited_coroutines.raise_if_unawaited(),
+        _job_timeout(job.work, worker),
     ):
         value = handler.call(delivery)
         while isinstance(value, Future):
@@ -156,7 +165,7 @@ def _work(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDelivery, 
         return value if handler.result_seconds is not None or delivery.needs_result else None
 
 
-class _Lock:
+class _PipeLock:
     """A lock that is held during a question and its answer. Nothing interrupts the main thread while it uses the lock.
     A log record may be created while another message is pickled."""
 
@@ -179,12 +188,12 @@ class _Lock:
             self._uses -= 1
 
 
-class _Worker:
+class _WorkerPipe:
     """The pipe to the worker, for all threads of this process."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self.lock = _Lock()
+        self.lock = _PipeLock()
 
     def send(self, message: Any) -> None:
         with self.lock:
@@ -197,11 +206,11 @@ class _Worker:
 class RemoteDelivery(HandlerDelivery):
     """The worker's delivery. Its methods run in the worker, and return when they are done."""
 
-    def __init__(self, attributes: Mapping[str, Any], worker: _Worker) -> None:
+    def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe) -> None:
         self.__dict__.update(attributes)
         self._lost, self._settling, self.was_called = None, False, False
         #: None when the handler has returned.
-        self._worker: _Worker | None = worker
+        self._worker: _WorkerPipe | None = worker
 
     def end(self) -> None:
         assert self._worker is not None
@@ -214,15 +223,15 @@ class RemoteDelivery(HandlerDelivery):
             with worker.lock:
                 if self._worker is not None:
                     worker.send(DeliveryCall(method.__name__, arguments, options))
-                    answer: DeliveryResult = worker.receive()
-                    self._settling = answer.settling
-                    if answer.failure is not None:
-                        raise answer.failure.error()
-                    return answer.value
+                    response: DeliveryResult = worker.receive()
+                    self._settling = response.settling
+                    if response.failure is not None:
+                        raise response.failure.error()
+                    return response.value
         raise RuntimeError("the handler has returned: in a process, a delivery is settled before that")
 
     def for_threads(self) -> SyncDelivery:
-        return SyncDelivery(self, _Here())
+        return SyncDelivery(self, _InlineLoop())
 
     async def __aenter__(self) -> RemoteDelivery:
         return self
@@ -235,7 +244,7 @@ class RemoteDelivery(HandlerDelivery):
             self.ack()
 
 
-class _Here(LoopThread):
+class _InlineLoop(LoopThread):
     """Runs the methods of a `RemoteDelivery`. They never wait for an event loop."""
 
     def __init__(self) -> None: ...
@@ -250,10 +259,10 @@ class _Here(LoopThread):
         raise AssertionError("it has waited")
 
 
-class _Forward(logging.Handler):
+class _LogForwarder(logging.Handler):
     """Lets the worker log what this process logs."""
 
-    def __init__(self, worker: _Worker) -> None:
+    def __init__(self, worker: _WorkerPipe) -> None:
         super().__init__()
         self._worker = worker
 
@@ -264,7 +273,7 @@ class _Forward(logging.Handler):
                 trace = logging.Formatter().formatException(record.exc_info)
             changed = {"msg": text, "args": None, "exc_info": None, "exc_text": trace}
             attributes = {name: _plain(value) for name, value in (vars(record) | changed).items()}
-            self._worker.send(Logged(attributes, _handled_by(record.name)))
+            self._worker.send(ForwardedLogRecord(attributes, _handled_by(record.name)))
         except Exception:
             self.handleError(record)
 

@@ -11,22 +11,22 @@ import traceback
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from raftq.client.leases import Work
+from raftq.client.leases import WorkSpec
 from raftq.client.worker.delivery import Rejected
 
 #: A handler: its queue and the group keys of its messages.
-Key = tuple[str, tuple[str, ...]]
+HandlerKey = tuple[str, tuple[str, ...]]
 
 
 class Job(NamedTuple):
     """A message for a handler."""
 
-    key: Key
+    key: HandlerKey
     #: Attributes of the delivery.
     delivery: Mapping[str, Any]
     #: The trace to which the job belongs, as attributes of a message.
     trace: Mapping[str, str]
-    work: Work
+    work: WorkSpec
 
 
 class DeliveryCall(NamedTuple):
@@ -39,12 +39,12 @@ class DeliveryCall(NamedTuple):
 
 class DeliveryResult(NamedTuple):
     value: Any
-    failure: Failure | None
+    failure: RemoteError | None
     #: The message is settled, or about to be.
     settling: bool
 
 
-class Logged(NamedTuple):
+class ForwardedLogRecord(NamedTuple):
     """Attributes of a log record."""
 
     record: dict[str, Any]
@@ -52,32 +52,32 @@ class Logged(NamedTuple):
     handled_by: str | None
 
 
-class Done(NamedTuple):
+class JobResult(NamedTuple):
     """The handler has returned a value, or failed."""
 
     value: bytes = b""
-    failure: Failure | None = None
+    failure: RemoteError | None = None
 
 
 class UnpicklableValue:
     """Stands for a value that could not get through the pipe."""
 
 
-def packed(value: Any) -> bytes:
+def safe_pickle(value: Any) -> bytes:
     try:
         return pickle.dumps(value)
     except BaseException:
         return pickle.dumps(UnpicklableValue())
 
 
-def unpacked(data: bytes) -> Any:
+def safe_unpickle(data: bytes) -> Any:
     try:
         return pickle.loads(data)  # noqa: S301 - from our own process
     except BaseException:
         return UnpicklableValue()
 
 
-class Failure(NamedTuple):
+class RemoteError(NamedTuple):
     """An error of the program."""
 
     pickled: bytes
@@ -87,17 +87,17 @@ class Failure(NamedTuple):
     text: str
     #: Its traceback, and the line that raised it.
     trace: str
-    place: str
+    location: str
 
     @classmethod
-    def of(cls, error: BaseException) -> Failure:
+    def of(cls, error: BaseException) -> RemoteError:
         frames = traceback.extract_tb(error.__traceback__)
         try:
             text = str(error)
         except BaseException:
             text = "(its __str__ raises)"
         return cls(
-            packed(error),
+            safe_pickle(error),
             type(error).__name__,
             isinstance(error, Rejected),
             text,
@@ -107,10 +107,10 @@ class Failure(NamedTuple):
 
     def error(self) -> BaseException:
         """Return the error, or one with the same name and text. Its cause has the traceback."""
-        found = unpacked(self.pickled)
+        found = safe_unpickle(self.pickled)
         base = Rejected if self.is_rejected else Exception
         error = found if isinstance(found, BaseException) else type(self.kind, (base,), {})(self.text)
-        error.__cause__ = RemoteTraceback(self.trace, self.place)
+        error.__cause__ = RemoteTraceback(self.trace, self.location)
         return error
 
 
@@ -125,9 +125,9 @@ class NotStarted(RuntimeError):
 class RemoteTraceback(Exception):
     """Shows where another process raised an error."""
 
-    def __init__(self, trace: str, place: str) -> None:
-        super().__init__(trace, place)
-        self.place = place
+    def __init__(self, trace: str, location: str) -> None:
+        super().__init__(trace, location)
+        self.location = location
 
     def __str__(self) -> str:
         return f'\n"""\n{self.args[0]}"""'

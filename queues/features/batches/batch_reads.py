@@ -6,24 +6,24 @@ from itertools import islice
 from typing import Final, Literal
 
 from raftq.queues import keys
-from raftq.queues.command import Reply
+from raftq.queues.command_base import Reply
 from raftq.queues.features.batches import part_queues
 from raftq.queues.features.batches.batches import (
     BATCH_NAME,
-    UNDONE,
+    UNFINISHED,
     Batches,
     BatchRecord,
+    dead_parts_key,
     decode_results,
-    letters_key,
     name_key,
     part_key,
 )
 from raftq.queues.leases import Settle
 from raftq.queues.reads import Reads
-from raftq.queues.records import Place
+from raftq.queues.records import MessagePosition
 
 #: Queues with its dead letters that are named for one batch.
-_LETTERS_SHOWN: Final = 10
+_DEAD_LETTER_QUEUES_MAX: Final = 10
 #: A record in PART_RESULTS has the results of one ack at most.
 _RESULTS_MAX: Final = 1_000
 
@@ -70,7 +70,7 @@ class BatchReads(Reads):
     __slots__ = ()
 
     def batch(self, key: str) -> BatchState | None:
-        found = self._state.of(Batches).find(key)
+        found = self._state.component(Batches).find(key)
         return None if found is None else state_of(*found)
 
     def batches(
@@ -80,58 +80,60 @@ class BatchReads(Reads):
         limit: int = 100,
         cursor: str | None = None,
         *,
-        undone: bool = False,
+        unfinished: bool = False,
     ) -> tuple[list[BatchState], str | None]:
         """Return a page of batches, like `queues`. undone: only those that run or have failed."""
-        inside, names = "" if namespace is None else f"{namespace}/", UNDONE if undone else BATCH_NAME
-        low = name_key(f"{inside}{prefix}", names)
+        namespace_prefix, names = "" if namespace is None else f"{namespace}/", UNFINISHED if unfinished else BATCH_NAME
+        low = name_key(f"{namespace_prefix}{prefix}", names)
         high = low + b"\xff"
         if cursor is not None:
-            low = max(low, name_key(f"{inside}{cursor}", names) + b"\0")
-        batches = self._state.of(Batches)
+            low = max(low, name_key(f"{namespace_prefix}{cursor}", names) + b"\0")
+        batches = self._state.component(Batches)
         numbers = [int.from_bytes(value, "big") for _, value in islice(self._state.txn.scan(low, high), limit + 1)]
         found = [state_of(number, batches.read(number)) for number in numbers[:limit]]
-        return found, found[-1].key.removeprefix(inside) if len(numbers) > limit else None
+        return found, found[-1].key.removeprefix(namespace_prefix) if len(numbers) > limit else None
 
-    def letters_in(self, number: int) -> list[str]:
+    def dead_letter_queues_of_batch(self, number: int) -> list[str]:
         """Return the keys of the queues with dead letters of a batch, at most 10."""
-        found = islice(self._state.txn.scan(letters_key(number), letters_key(number + 1)), _LETTERS_SHOWN)
+        found = islice(
+            self._state.txn.scan(dead_parts_key(number), dead_parts_key(number + 1)), _DEAD_LETTER_QUEUES_MAX
+        )
         queues = [self.key_of(int.from_bytes(key[9:], "big")) for key, _ in found]
         return [key for key in queues if key is not None]
 
     def part_queues(self, key: str) -> list[str] | None:
         """Return the keys of the queues that have held parts of a batch: none if there is no such batch. None: they
         were not recorded, see `part_queues`."""
-        number = self._state.of(Batches).number_of(key)
+        number = self._state.component(Batches).number_of(key)
         return [] if number is None else part_queues.read(self._state, number)
 
-    def batch_of(self, place: Place) -> str | None:
+    def batch_of(self, position: MessagePosition) -> str | None:
         """Return the key of the batch that a live message is a part of."""
-        return next((batch for _, batch in self._state.of(Batches).named_parts(*place, 1)), "") or None
+        return next((batch for _, batch in self._state.component(Batches).named_parts(*position, 1)), "") or None
 
-    def are_parts(self, command: Settle) -> bool:
+    def settles_parts(self, command: Settle) -> bool:
         """Return whether the command settles a part of a batch."""
-        return self._state.of(Batches).has_parts(command.queue_number, command.leases)
+        return self._state.component(Batches).has_parts(command.queue_number, command.leases)
 
     def keeps_results(self, number: int, now_ms: int) -> bool:
         """Return whether the results of a batch that is done have not expired."""
-        record = self._state.of(Batches).read(number)
+        record = self._state.component(Batches).read(number)
         return record.ended_ms is not None and now_ms < keys.after(record.ended_ms, record.keep_ms)
 
     def batch_results(self, number: int, first: int, limit: int, bytes_max: int = 1024 * 1024) -> list[bytes]:
         """Return the results of up to `limit` parts from the part `first` on. Those without a result are empty.
 
         The page ends early when its results have `bytes_max`."""
-        batches = self._state.of(Batches)
+        batches = self._state.component(Batches)
         results = [b""] * max(min(limit, batches.read(number).parts - first), 0)
         # A record has at most the results of one ack.
         low, high = part_key(number, max(first - _RESULTS_MAX, 0)), part_key(number, first + len(results))
         for key, value in self._state.txn.scan(low, high):
             begin = int.from_bytes(key[9:], "big") - first
-            for at, result in enumerate(decode_results(value), begin):
-                if 0 <= at < len(results):
-                    results[at] = result
+            for offset, result in enumerate(decode_results(value), begin):
+                if 0 <= offset < len(results):
+                    results[offset] = result
                     bytes_max -= len(result)
                     if bytes_max <= 0:
-                        return results[: at + 1]
+                        return results[: offset + 1]
         return results

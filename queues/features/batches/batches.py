@@ -22,62 +22,62 @@ from typing import Final, Literal
 
 import msgspec
 
-from raftq.queues import enqueue, keys, packing, records, retries
-from raftq.queues.enqueue import Part
-from raftq.queues.expiry import ON_ALONE, ON_REMAINS, READ_BYTES, Step
-from raftq.queues.features import message_options, shares
-from raftq.queues.features.batches import backlog, part_queues, then
-from raftq.queues.features.batches.then import OUTCOME_VERSION, Later
-from raftq.queues.features.results import Results, queues_in, shared
+from raftq.queues import enqueue, keys, message_format, records, retries
+from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
+from raftq.queues.features import message_options, partition_routing
+from raftq.queues.features.batches import follow_up_backlog, follow_ups, part_queues
+from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION, FollowUp
+from raftq.queues.features.results import Results, queues_in, split_into_records
+from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
 from raftq.queues.leases import Leased, Slots
-from raftq.queues.moments import Feature, Follow
-from raftq.queues.packing import DeadLetter
+from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery
-from raftq.queues.ready import at_or_before
-from raftq.queues.records import Piece, Place, QueueRecord
+from raftq.queues.ready_messages import floor_key
+from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
 #: batch -> BatchRecord
 BATCH = table(b"B")
 #: (empty) -> Counted
-COUNTED = table(b"C")
+BATCH_COUNTERS = table(b"C")
 #: batch key -> number of the batch
 BATCH_NAME = table(b"A")
 #: batch key -> number of the batch, if it runs or has failed
-UNDONE = table(b"U")
+UNFINISHED = table(b"U")
 #: batch queue -> number of the parts that are dead letters in that queue
-LETTERS = table(b"V")
+DEAD_PARTS = table(b"V")
 #: queue priority first -> PartsRecord: live messages that are parts of a batch
-PARTS = table(b"P", removed=23)
+PARTS = table(b"P", cleanup_order=23)
 #: batch part -> results of this part and the next ones, each a JSON text or empty
 PART_RESULTS = table(b"H")
 
 #: How long a batch is kept after its end. Until then, nobody else can use its name.
-KEPT_MS: Final = 24 * 3_600_000
+BATCH_RETENTION_MS: Final = 24 * 3_600_000
 #: From this machine version on, a batch is forgotten before its records in LETTERS, so no command changes a count
 #: while steps remove them. Until they are gone, they have the moment 0 in WALL.
-LETTERS_LAST_VERSION: Final = 11
+DEAD_PARTS_LAST_VERSION: Final = 11
 #: Attributes that messages of `then` have in addition.
 BATCH_ATTRIBUTES: Final = ("batch", "batch_acked", "batch_cancelled", "batch_lost")
 
 #: How a part ended. lost: it was deleted, purged, discarded, replaced by a newer message, or acked as a dead letter.
-PartEnd = Literal["acked", "cancelled", "lost"]
+PartOutcome = Literal["acked", "cancelled", "lost"]
 #: A batch, and one of its parts. Both are numbers.
-PartPlace = tuple[int, int]
+PartId = tuple[int, int]
 
 
 class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     #: "" if it belongs to one message.
     key: str
-    then: list[Later]
+    then: list[FollowUp]
     #: The part of another batch that this one stands for.
-    parent: PartPlace | None = None
+    parent: PartId | None = None
     #: Digest of the definition, to recognize it when it comes again.
     digest: bytes = b""
     #: A dead letter ends its part. Without a name: the chain has a failure message.
-    dead_ends: bool = False
+    dead_letter_ends_part: bool = False
     #: How long the results of the parts are kept after the end.
     keep_ms: int = 0
     created_ms: int = 0
@@ -103,7 +103,7 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
         return self.closed and not self.left and self.ended_ms is None
 
 
-class Counted(msgspec.Struct, array_like=True, gc=False):
+class BatchCounters(msgspec.Struct, array_like=True, gc=False):
     """Counts over all batches."""
 
     #: Number of the last batch.
@@ -120,13 +120,13 @@ class PartsRecord(msgspec.Struct, array_like=True, gc=False):
     part: int
     count: int
     #: Those that still are at this place.
-    left: int
+    live_count: int
     #: They are dead letters.
     dead: bool = False
 
 
 decode_batch = msgspec.msgpack.Decoder(BatchRecord).decode
-decode_counted = msgspec.msgpack.Decoder(Counted).decode
+decode_counters = msgspec.msgpack.Decoder(BatchCounters).decode
 decode_parts = msgspec.msgpack.Decoder(PartsRecord).decode
 decode_results = msgspec.msgpack.Decoder(list[bytes]).decode
 
@@ -134,23 +134,23 @@ decode_results = msgspec.msgpack.Decoder(list[bytes]).decode
 class Batches(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
-        self._results = state.of(Results)
+        self._results = state.component(Results)
         #: Numbers of the queues that may have records in PARTS. All others have none.
         self._queues = set(queues_in(state.txn, PARTS))
         #: Key of the record in PARTS that was found last: the next message is often in the same one.
-        self._found: bytes | None = None
+        self._last_parts_key: bytes | None = None
         #: The batches that the command may have changed, by number. `announce` stores them.
-        self._touched: dict[int, BatchRecord] = {}
-        self._backlog = backlog.Backlog(state)
+        self._dirty: dict[int, BatchRecord] = {}
+        self._backlog = follow_up_backlog.FollowUpBacklog(state)
 
-    def concerns(self, queue: QueueRecord) -> bool:
+    def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
     # Batches
 
-    def counted(self) -> Counted:
-        value = self._txn.get(COUNTED)
-        return Counted() if value is None else decode_counted(value)
+    def counters(self) -> BatchCounters:
+        value = self._txn.get(BATCH_COUNTERS)
+        return BatchCounters() if value is None else decode_counters(value)
 
     def number_of(self, key: str) -> int | None:
         value = self._txn.get(name_key(key))
@@ -159,89 +159,91 @@ class Batches(Feature):
     def find(self, key: str) -> tuple[int, BatchRecord] | None:
         """Return the number and the record of a batch, for reading only."""
         number = self.number_of(key)
-        return None if number is None else (number, self._touched.get(number) or self.read(number))
+        return None if number is None else (number, self._dirty.get(number) or self.read(number))
 
     def read(self, number: int) -> BatchRecord:
         return decode_batch(self._txn.get(_key(number)) or b"")
 
-    def named(self, number: int) -> tuple[int, str]:
+    def named_batch(self, number: int) -> tuple[int, str]:
         """Return the number and the key of a batch. If it stands for a part, return those of the batch of that part.
 
         The key is empty if there is no name, or if the batch was forgotten."""
-        record = self._known(number)
+        record = self._read_or_none(number)
         if record is not None and record.parent is not None:
             number = record.parent[0]
-            record = self._known(number)
+            record = self._read_or_none(number)
         return number, "" if record is None else record.key
 
-    def _known(self, number: int) -> BatchRecord | None:
-        value = None if number in self._touched else self._txn.get(_key(number))
-        return self._touched.get(number) if value is None else decode_batch(value)
+    def _read_or_none(self, number: int) -> BatchRecord | None:
+        value = None if number in self._dirty else self._txn.get(_key(number))
+        return self._dirty.get(number) if value is None else decode_batch(value)
 
-    def change(self, number: int) -> BatchRecord | None:
+    def get_for_update(self, number: int) -> BatchRecord | None:
         """Return the record of a batch, which is stored when the command ends. None: it was forgotten."""
-        record = self._touched.get(number)
+        record = self._dirty.get(number)
         if record is None:
             value = self._txn.get(_key(number))
-            record = None if value is None else self._touch(number, decode_batch(value))
+            record = None if value is None else self._mark_dirty(number, decode_batch(value))
         return record
 
-    def _running(self, number: int) -> BatchRecord | None:
+    def _running_for_update(self, number: int) -> BatchRecord | None:
         """Return a batch for changes, or None if it has ended."""
-        record = self.change(number)
+        record = self.get_for_update(number)
         return None if record is None or record.ended_ms is not None else record
 
-    def _touch(self, number: int, record: BatchRecord) -> BatchRecord:
-        if not self._touched:
-            self._state.moments.unannounced.append(self)
-        self._touched[number] = record
+    def _mark_dirty(self, number: int, record: BatchRecord) -> BatchRecord:
+        if not self._dirty:
+            self._state.hooks.pending_after_command.append(self)
+        self._dirty[number] = record
         return record
 
     def create(self, record: BatchRecord) -> int:
         """Return the number of the new batch."""
-        counted = self.counted()
-        counted.last += 1
-        number = counted.last
+        counters = self.counters()
+        counters.last += 1
+        number = counters.last
         if record.key:
-            counted.running += 1
-            for names in (BATCH_NAME, UNDONE):
+            counters.running += 1
+            for names in (BATCH_NAME, UNFINISHED):
                 self._txn.put(name_key(record.key, names), number.to_bytes(8, "big"))
-            self._state.wall.add(record.due_ms, _key(number))
+            self._state.wall_timers.add(record.due_ms, _key(number))
             part_queues.on_create(self._state, number)
-        self._txn.put(COUNTED, records.encode(counted))
-        self._touch(number, record)
+        self._txn.put(BATCH_COUNTERS, records.encode(counters))
+        self._mark_dirty(number, record)
         return number
 
     def close(self, number: int) -> None:
         """Let the batch end when no part is left."""
-        record = self.change(number)
+        record = self.get_for_update(number)
         assert record is not None, number
         if not record.closed:
             record.closed = True
-            self._state.wall.remove(record.due_ms, _key(number))
+            self._state.wall_timers.remove(record.due_ms, _key(number))
 
-    def announce(self, meta: Meta) -> Iterator[QueueRecord]:
+    def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
         """End the batches that have no part left, the oldest first, and store all that have changed."""
-        touched = self._touched
-        while done := sorted([number for number, record in touched.items() if record.is_done()]):
+        dirty = self._dirty
+        while done := sorted([number for number, record in dirty.items() if record.is_done()]):
             for number in done:
-                record = touched[number]
+                record = dirty[number]
                 record.ended_ms = meta.wall_ms
-                if (sender := self._sender(meta, record, may_send=self._backlog.may_send(meta.index))) is not None:
+                if (
+                    sender := self._next_to_send(meta, record, may_send=self._backlog.may_send(meta.index))
+                ) is not None:
                     selected, count = self._select(sender)
                     self._backlog.sent += count
                     yield from self._send_all(meta, sender, selected)
-                self._end(number, record)
-        for number, record in touched.items():
+                self._complete(number, record)
+        for number, record in dirty.items():
             if record.key or record.ended_ms is None:
                 self._txn.put(_key(number), records.encode(record))
             else:
                 self._txn.delete(_key(number))
-        touched.clear()
+        dirty.clear()
 
-    def _sender(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
+    def _next_to_send(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
         """A batch has ended. Return the batch whose messages to send now: this one, or the first in the backlog."""
-        if not record.then or self._state.cluster.version < backlog.BACKLOG_VERSION:
+        if not record.then or self._state.cluster.version < follow_up_backlog.BACKLOG_VERSION:
             return record
         if may_send and self._backlog.first() is None:
             return record
@@ -254,311 +256,342 @@ class Batches(Feature):
         self._backlog.remove_first(record.ended_ms)
         return record
 
-    def on_backlog_due(self, step: Step) -> None:
+    def on_backlog_due(self, step: ExpiryStep) -> None:
         """Send the messages of the first batch in the backlog, whose moment is the earliest."""
         record = self._pop_backlog()
         selected, count = self._select(record)
-        step.left -= backlog.SENT_COST * count
-        for later in selected:
-            queue = self._target(step.meta, later)
+        step.budget -= follow_up_backlog.FOLLOW_UP_COST * count
+        for follow_up in selected:
+            queue = self._target(step.meta, follow_up)
             step.before_change(queue)
-            self._send(step.meta, later, record, queue)
+            self._send(step.meta, follow_up, record, queue)
 
-    def _select(self, record: BatchRecord) -> tuple[list[Later], int]:
+    def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:
         """Return the messages that a batch sends for its outcome, and how many it sends or drops."""
         if self._state.cluster.version < OUTCOME_VERSION:
             return record.then, len(record.then)
         succeeded = record.acked == record.parts
-        return then.select(self._state, record.then, "always" if record.key else "succeeded", succeeded=succeeded)
+        return follow_ups.select(self._state, record.then, "always" if record.key else "succeeded", succeeded=succeeded)
 
-    def _target(self, meta: Meta, later: Later) -> QueueRecord:
-        return retries.queue_for(self._state, meta, shares.queue_of(self._state, later.queue, later.part))
+    def _target(self, meta: Meta, follow_up: FollowUp) -> QueueRecord:
+        return retries.get_or_create_queue(
+            self._state, meta, partition_routing.queue_of(self._state, follow_up.queue, follow_up.part)
+        )
 
-    def _send_all(self, meta: Meta, record: BatchRecord, selected: list[Later]) -> Iterator[QueueRecord]:
+    def _send_all(self, meta: Meta, record: BatchRecord, selected: list[FollowUp]) -> Iterator[QueueRecord]:
         """Send what follows. Yield the queues that have more messages that can be leased."""
-        for later in selected:
-            queue = self._target(meta, later)
+        for follow_up in selected:
+            queue = self._target(meta, follow_up)
             ready = queue.leasable
-            self._send(meta, later, record, queue)
+            self._send(meta, follow_up, record, queue)
             if queue.leasable > ready:
                 yield queue
 
-    def _end(self, number: int, record: BatchRecord) -> None:
+    def _complete(self, number: int, record: BatchRecord) -> None:
         if record.key:
-            self._keep(number, record)
+            self._retain(number, record)
         if record.parent is not None:
-            end: PartEnd = "acked" if record.acked else "cancelled" if record.cancelled else "lost"
-            self.part_ended(record.parent, 1, end, [record.result], dead=bool(record.dead))
+            outcome: PartOutcome = "acked" if record.acked else "cancelled" if record.cancelled else "lost"
+            self.part_ended(record.parent, 1, outcome, [record.result], dead=bool(record.dead))
 
-    def _keep(self, number: int, record: BatchRecord) -> None:
+    def _retain(self, number: int, record: BatchRecord) -> None:
         """Keep a batch that has ended for a while."""
         assert record.ended_ms is not None
-        record.due_ms = keys.after(record.ended_ms, record.keep_ms or KEPT_MS)
-        self._state.wall.add(record.due_ms, _key(number))
-        counted = self.counted()
-        counted.running -= 1
-        self._txn.put(COUNTED, records.encode(counted))
-        self._results.ended.append(((0, 0, number), 1))
+        record.due_ms = keys.after(record.ended_ms, record.keep_ms or BATCH_RETENTION_MS)
+        self._state.wall_timers.add(record.due_ms, _key(number))
+        counters = self.counters()
+        counters.running -= 1
+        self._txn.put(BATCH_COUNTERS, records.encode(counters))
+        self._results.completed.append(((0, 0, number), 1))
         if not record.failed:
-            self._txn.delete(name_key(record.key, UNDONE))
+            self._txn.delete(name_key(record.key, UNFINISHED))
 
-    def _send(self, meta: Meta, later: Later, record: BatchRecord, queue: QueueRecord) -> None:
+    def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> None:
         """Enqueue a message. As for dead letters, limits do not apply."""
         # The name needs no JSON escapes.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
         counts = b'"batch_acked":%d,"batch_cancelled":%d,"batch_lost":%d'
-        blob = packing.with_more_attributes(
-            later.part.blob, name + counts % (record.acked, record.cancelled, record.lost)
+        blob = message_format.with_more_attributes(
+            follow_up.part.blob, name + counts % (record.acked, record.cancelled, record.lost)
         )
-        if later.takes_result:
-            blob = packing.with_json_body(blob, record.result or b"null")
-        part = Part(later.part.priority, later.part.delay_ms, blob)
+        if follow_up.takes_result:
+            blob = message_format.with_json_body(blob, record.result or b"null")
+        part = EnqueuePart(follow_up.part.priority, follow_up.part.delay_ms, blob)
         stored = enqueue.store(self._state, meta, queue, [part], [1])
-        for option in later.options:
-            message_options.decode(option).stored(self._state, meta, [one[:3] for one in stored.messages()])
+        for option in follow_up.options:
+            message_options.decode(option).on_store(self._state, meta, [item[:3] for item in stored.messages()])
 
-    def on_due(self, step: Step, key: bytes) -> None:
+    def on_due(self, step: ExpiryStep, key: bytes) -> None:
         """Fail a batch that was never closed, or forget one that has ended: first its results, then the rest."""
         number = int.from_bytes(key[1:], "big")
-        record = self.change(number)
+        record = self.get_for_update(number)
         assert record is not None, key
-        step.left -= 1
+        step.budget -= 1
         if record.ended_ms is None:
-            self._state.wall.remove(record.due_ms, key)
+            self._state.wall_timers.remove(record.due_ms, key)
             record.ended_ms, record.failed = step.meta.wall_ms, True
-            self._keep(number, record)
-            then.drop(self._state, record.then)
+            self._retain(number, record)
+            follow_ups.drop(self._state, record.then)
             return
-        last_ms = keys.after(record.ended_ms, KEPT_MS)
+        last_ms = keys.after(record.ended_ms, BATCH_RETENTION_MS)
         results = self._txn.scan(part_key(number, 0), part_key(number + 1, 0))
-        letters_first = record.due_ms >= last_ms and self._state.cluster.version < LETTERS_LAST_VERSION
-        if not self._remove(step, chain(results, self._letters(number) if letters_first else ())):
+        dead_parts_first = record.due_ms >= last_ms and self._state.cluster.version < DEAD_PARTS_LAST_VERSION
+        if not self._remove(step, chain(results, self._dead_part_records(number) if dead_parts_first else ())):
             return
-        self._state.wall.remove(record.due_ms, key)
+        self._state.wall_timers.remove(record.due_ms, key)
         if record.due_ms < last_ms:
             record.due_ms = last_ms
-            self._state.wall.add(last_ms, key)
+            self._state.wall_timers.add(last_ms, key)
         else:
-            del self._touched[number]
+            del self._dirty[number]
             part_queues.on_forget(self._state, number)
             self._txn.delete(key)
-            for names in (BATCH_NAME, UNDONE):
+            for names in (BATCH_NAME, UNFINISHED):
                 self._txn.delete(name_key(record.key, names))
-            step.done.forgotten += 1
-            if any(self._letters(number)):
-                self._state.wall.add(0, letters_key(number))
+            step.result.records_removed += 1
+            if any(self._dead_part_records(number)):
+                self._state.wall_timers.add(0, dead_parts_key(number))
 
-    def on_letters_due(self, step: Step, key: bytes) -> None:
+    def on_dead_parts_due(self, step: ExpiryStep, key: bytes) -> None:
         """Remove the counts of dead letters that a forgotten batch has left behind."""
-        if self._remove(step, self._letters(int.from_bytes(key[1:9], "big"))):
-            self._state.wall.remove(0, key)
+        if self._remove(step, self._dead_part_records(int.from_bytes(key[1:9], "big"))):
+            self._state.wall_timers.remove(0, key)
 
-    def _letters(self, number: int) -> Iterator[tuple[bytes, bytes]]:
-        return self._txn.scan(letters_key(number), letters_key(number + 1))
+    def _dead_part_records(self, number: int) -> Iterator[tuple[bytes, bytes]]:
+        return self._txn.scan(dead_parts_key(number), dead_parts_key(number + 1))
 
-    def _remove(self, step: Step, found: Iterator[tuple[bytes, bytes]]) -> bool:
+    def _remove(self, step: ExpiryStep, found: Iterator[tuple[bytes, bytes]]) -> bool:
         """Remove records within the limit of the step. Return whether all are gone."""
         for key, value in found:
-            if step.left <= 0:
+            if step.budget <= 0:
                 return False
             self._txn.delete(key)
-            step.left -= 1 + len(value) // READ_BYTES
-            step.done.forgotten += 1
+            step.budget -= 1 + len(value) // READ_BYTES_PER_UNIT
+            step.result.records_removed += 1
         return True
 
     # Parts
 
     def reserve(self, number: int, count: int) -> int:
         """Count new parts, and return the number of the first."""
-        record = self.change(number)
+        record = self.get_for_update(number)
         assert record is not None, number
         record.parts += count
         record.left += count
         return record.parts - count
 
-    def add(self, part: PartPlace, place: Place, count: int, *, dead: bool = False) -> None:
+    def add(self, part: PartId, position: MessagePosition, count: int, *, dead: bool = False) -> None:
         """These messages are parts of a batch now, from that part on. `reserve` has counted them."""
-        queue, priority, first = place
-        part_queues.on_part(self._state, self.named(part[0])[0], queue)
+        queue, priority, first = position
+        part_queues.on_part(self._state, self.named_batch(part[0])[0], queue)
         if queue not in self._queues:
             self._queues.add(queue)
-            self._state.moments.of.pop(queue, None)
-        key = at_or_before(self._txn, PARTS, queue, priority, first)
+            self._state.hooks.by_queue.pop(queue, None)
+        key = floor_key(self._txn, PARTS, queue, priority, first)
         before = None if key is None else decode_parts(self._txn.get(key) or b"")
         if (
             key is not None
             and before is not None
-            and keys.place_of(key)[1] + before.count == first
+            and keys.position_of(key)[1] + before.count == first
             and (before.batch, before.part + before.count, before.dead) == (*part, dead)
         ):
             before.count += count
-            before.left += count
+            before.live_count += count
             self._txn.put(key, records.encode(before))
         else:
-            self._txn.put(keys.place(PARTS, *place), records.encode(PartsRecord(*part, count, count, dead)))
+            self._txn.put(keys.position_key(PARTS, *position), records.encode(PartsRecord(*part, count, count, dead)))
         if dead:
-            self._count_letters(part[0], queue, count)
+            self._count_dead_parts(part[0], queue, count)
 
-    def _count_letters(self, number: int, queue: int, more: int) -> None:
+    def _count_dead_parts(self, number: int, queue: int, delta: int) -> None:
         """More or fewer parts are dead letters in this queue."""
-        number, name = self.named(number)
+        number, name = self.named_batch(number)
         if name:
-            count = int.from_bytes(self._txn.get(letters_key(number, queue)) or b"", "big") + more
-            # Negative if a step has removed the count before the batch, see `LETTERS_LAST_VERSION`. 0.4.0 raised here.
+            count = int.from_bytes(self._txn.get(dead_parts_key(number, queue)) or b"", "big") + delta
+            # Negative if a step has removed the count before the batch, see `DEAD_PARTS_LAST_VERSION`. 0.4.0 raised here.
             if count > 0:
-                self._txn.put(letters_key(number, queue), count.to_bytes(4, "big"))
+                self._txn.put(dead_parts_key(number, queue), count.to_bytes(4, "big"))
             else:
-                self._txn.delete(letters_key(number, queue))
+                self._txn.delete(dead_parts_key(number, queue))
 
-    def _parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[bytes, PartsRecord]]:
+    def _overlapping_parts(
+        self, queue: int, priority: int, first: int, count: int
+    ) -> Iterator[tuple[bytes, PartsRecord]]:
         """Yield the records in PARTS that have some of these messages."""
-        place, begin = keys.place(PARTS, queue, priority, first), first + 1
-        record = self._covering(self._found, place)
+        position, begin = keys.position_key(PARTS, queue, priority, first), first + 1
+        record = self._covering(self._last_parts_key, position)
         if record is None:
-            self._found = at_or_before(self._txn, PARTS, queue, priority, first)
-            record = self._covering(self._found, place)
-        if record is not None and self._found is not None:
-            begin = keys.place_of(self._found)[1] + record.count
-            yield self._found, record
+            self._last_parts_key = floor_key(self._txn, PARTS, queue, priority, first)
+            record = self._covering(self._last_parts_key, position)
+        if record is not None and self._last_parts_key is not None:
+            begin = keys.position_of(self._last_parts_key)[1] + record.count
+            yield self._last_parts_key, record
         if begin < first + count:
-            low, high = (keys.place(PARTS, queue, priority, number) for number in (begin, first + count))
+            low, high = (keys.position_key(PARTS, queue, priority, number) for number in (begin, first + count))
             for key, value in self._txn.scan(low, high):
                 yield key, decode_parts(value)
 
-    def _covering(self, key: bytes | None, place: bytes) -> PartsRecord | None:
+    def _covering(self, key: bytes | None, position: bytes) -> PartsRecord | None:
         """Return the record at `key` if it has the message at this place."""
-        if key is None or key > place or keys.line_of(key) != keys.line_of(place):
+        if key is None or key > position or keys.queue_and_priority_of(key) != keys.queue_and_priority_of(position):
             return None
         value = self._txn.get(key)
         record = None if value is None else decode_parts(value)
-        return record if record and keys.place_of(place)[1] < keys.place_of(key)[1] + record.count else None
+        return record if record and keys.position_of(position)[1] < keys.position_of(key)[1] + record.count else None
 
     def named_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, str]]:
         """Yield the positions of the messages that are parts, with the keys of their batches, which may be empty."""
-        for key, record in self._parts(queue, priority, first, count) if queue in self._queues else ():
-            begin, (_, batch) = keys.place_of(key)[1], self.named(record.batch)
+        for key, record in self._overlapping_parts(queue, priority, first, count) if queue in self._queues else ():
+            begin, (_, batch) = keys.position_of(key)[1], self.named_batch(record.batch)
             for number in range(max(first, begin), min(first + count, begin + record.count)):
                 yield number - first, batch
 
-    def delivered(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
+    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Mark the parts of batches, and the steps whose next step takes their result."""
-        lease_id, _, _, acked_at_once = self._state.leased
+        lease_id, _, _, acked_at_once = self._state.last_lease
         if leased.lease_id == lease_id and acked_at_once is not None:
             return
         slot, keeps_results = 0, {"": False}
-        for taken in leased.ranges:
-            for at, batch in self.named_parts(leased.queue_number, taken.priority, taken.first, taken.count):
-                one = deliveries[slot + at]
-                if one is None:
+        for leased_range in leased.ranges:
+            for offset, batch in self.named_parts(
+                leased.queue_number, leased_range.priority, leased_range.first, leased_range.count
+            ):
+                delivery = deliveries[slot + offset]
+                if delivery is None:
                     continue
                 if batch not in keeps_results:
                     found = self.find(batch)
                     keeps_results[batch] = found is not None and bool(found[1].keep_ms)
-                is_needed = keeps_results[batch] or self._passes_result(leased.queue_number, one.priority, one.number)
+                is_needed = keeps_results[batch] or self._passes_result(
+                    leased.queue_number, delivery.priority, delivery.number
+                )
                 if batch or is_needed:
-                    deliveries[slot + at] = msgspec.structs.replace(one, batch=batch, drops_result=not is_needed)
-            slot += taken.count
+                    deliveries[slot + offset] = msgspec.structs.replace(
+                        delivery, batch=batch, drops_result=not is_needed
+                    )
+            slot += leased_range.count
 
     def _passes_result(self, queue: int, priority: int, number: int) -> bool:
         """Return whether the result of a step of a chain becomes the body of another message."""
-        records_of = [self._known(parts.batch) for _, parts in self._parts(queue, priority, number, 1)]
-        return any(later.takes_result for record in records_of if record is not None for later in record.then)
+        found_records = [
+            self._read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, number, 1)
+        ]
+        return any(
+            follow_up.takes_result for record in found_records if record is not None for follow_up in record.then
+        )
 
     def has_parts(self, queue: int, leases: Sequence[Slots]) -> bool:
         """Return whether a message that these leases hold is a part of a batch."""
-        records_of = [self._txn.get(keys.lease(queue, named.lease_id)) for named in leases]
-        pieces = [piece for value in records_of if value is not None for piece in records.decode_lease(value).pieces]
-        return any(True for piece in pieces for _ in self._parts(queue, piece.priority, piece.first, piece.count))
+        found_records = [self._txn.get(keys.lease(queue, receipts.lease_id)) for receipts in leases]
+        ranges = [
+            message_range
+            for value in found_records
+            if value is not None
+            for message_range in records.decode_lease(value).ranges
+        ]
+        return any(
+            True
+            for message_range in ranges
+            for _ in self._overlapping_parts(queue, message_range.priority, message_range.first, message_range.count)
+        )
 
-    def _take(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, int, PartsRecord]]:
+    def _take_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, int, PartsRecord]]:
         """Take live messages out of PARTS. Yield the position and the number of those that are parts, in `PartsRecord`
         with the first of them."""
-        for key, record in self._parts(queue, priority, first, count):
-            begin = keys.place_of(key)[1]
+        for key, record in self._overlapping_parts(queue, priority, first, count):
+            begin = keys.position_of(key)[1]
             start, end = max(first, begin), min(first + count, begin + record.count)
-            record.left -= end - start
-            if record.left:
+            record.live_count -= end - start
+            if record.live_count:
                 self._txn.put(key, records.encode(record))
             else:
                 self._txn.delete(key)
             record.part += start - begin
             if record.dead:
-                self._count_letters(record.batch, queue, start - end)
+                self._count_dead_parts(record.batch, queue, start - end)
             yield start - first, end - start, record
 
     def part_ended(
         self,
-        part: PartPlace,
+        part: PartId,
         count: int,
-        end: PartEnd,
+        outcome: PartOutcome,
         results: Sequence[bytes] = (),
         *,
         dead: bool = False,
     ) -> None:
         """Count parts that have ended, and keep their results. dead: they were dead letters."""
         number, first = part
-        record = self._running(number)
+        record = self._running_for_update(number)
         if record is None:
             return
         record.left -= count
         record.dead -= count if dead and record.key else 0
-        setattr(record, end, getattr(record, end) + count)
+        setattr(record, outcome, getattr(record, outcome) + count)
         if not record.key:
             record.result = results[0] if results else b""
         elif record.keep_ms and any(results):
-            for begin, stop in shared(count, results):
+            for begin, stop in split_into_records(count, results):
                 self._txn.put(part_key(number, first + begin), records.encode(list(results[begin:stop])))
 
-    def acked(self, meta: Meta, queue: QueueRecord, pieces: list[Piece], lease_id: int, slots: int) -> None:
-        results, before = self._results.given_to(lease_id, slots), 0
-        for piece in pieces:
-            for at, count, record in self._take(queue.number, piece.priority, piece.first, piece.count):
+    def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        results, before = self._results.results_of_slots(lease_id, slots), 0
+        for message_range in ranges:
+            for offset, count, record in self._take_parts(
+                queue.number, message_range.priority, message_range.first, message_range.count
+            ):
                 if record.dead and self._state.cluster.version >= OUTCOME_VERSION:
                     self.part_ended((record.batch, record.part), count, "lost", dead=True)
                 else:
-                    given = results[before + at : before + at + count]
-                    self.part_ended((record.batch, record.part), count, "acked", given, dead=record.dead)
-            before += piece.count
+                    part_results = results[before + offset : before + offset + count]
+                    self.part_ended((record.batch, record.part), count, "acked", part_results, dead=record.dead)
+            before += message_range.count
 
-    def died(self, meta: Meta, queue: QueueRecord, piece: Piece, reason: str, is_letter: bool) -> None:
-        if not is_letter:
-            end: PartEnd = "cancelled" if reason == "cancelled" else "lost"
-            for _, count, record in self._take(queue.number, piece.priority, piece.first, piece.count):
-                self.part_ended((record.batch, record.part), count, end, dead=record.dead)
+    def on_drop(
+        self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
+    ) -> None:
+        if not is_dead_letter:
+            outcome: PartOutcome = "cancelled" if reason == "cancelled" else "lost"
+            for _, count, record in self._take_parts(
+                queue.number, message_range.priority, message_range.first, message_range.count
+            ):
+                self.part_ended((record.batch, record.part), count, outcome, dead=record.dead)
 
-    def follows(self, meta: Meta, queue: QueueRecord, place: Place, left: DeadLetter) -> Follow | None:
-        for _, _, record in self._take(*place, 1):
-            return partial(self._moved, record)
+    def on_move(
+        self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
+    ) -> MoveCallback | None:
+        for _, _, record in self._take_parts(*position, 1):
+            return partial(self._on_part_moved, record)
         return None
 
-    def _moved(self, part: PartsRecord, place: Place, lives: bool) -> None:
+    def _on_part_moved(self, part: PartsRecord, position: MessagePosition, is_redriven: bool) -> None:
         """A part has a new place: as a dead letter, or if it `lives` again, after a redrive."""
-        record, where = self._running(part.batch), (part.batch, part.part)
+        record, part_id = self._running_for_update(part.batch), (part.batch, part.part)
         if record is None:
             return
-        parent = None if record.parent is None else self._running(record.parent[0])
-        if not lives and (record.dead_ends or (parent is not None and parent.dead_ends)):
-            self.part_ended(where, 1, "lost", dead=part.dead)
+        parent = None if record.parent is None else self._running_for_update(record.parent[0])
+        if not is_redriven and (record.dead_letter_ends_part or (parent is not None and parent.dead_letter_ends_part)):
+            self.part_ended(part_id, 1, "lost", dead=part.dead)
             return
-        for one in [record] if parent is None else [record, parent]:
-            one.dead += (not lives) - part.dead
-        self.add(where, place, 1, dead=not lives)
+        for item in [record] if parent is None else [record, parent]:
+            item.dead += (not is_redriven) - part.dead
+        self.add(part_id, position, 1, dead=not is_redriven)
 
-    def removed(self, step: Step, key: bytes, value: bytes) -> None:
+    def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:
         """Count the parts that the purge or the deletion of a queue has removed."""
         record = decode_parts(value)
         if record.dead:
-            self._count_letters(record.batch, keys.queue_of(key), -record.left)
-        self.part_ended((record.batch, record.part), record.left, "lost", dead=record.dead)
-        batch = self._touched.get(record.batch)
+            self._count_dead_parts(record.batch, keys.queue_of(key), -record.live_count)
+        self.part_ended((record.batch, record.part), record.live_count, "lost", dead=record.dead)
+        batch = self._dirty.get(record.batch)
         if batch is not None and batch.is_done():
-            step.left -= len(batch.then)
+            step.budget -= len(batch.then)
 
 
-ON_ALONE[BATCH] = lambda step, key: step.state.of(Batches).on_due(step, key)
-ON_ALONE[backlog.BACKLOG] = lambda step, _key: step.state.of(Batches).on_backlog_due(step)
-ON_ALONE[LETTERS] = lambda step, key: step.state.of(Batches).on_letters_due(step, key)
-ON_REMAINS[PARTS] = lambda step, key, value: step.state.of(Batches).removed(step, key, value)
+GLOBAL_TIMER_HANDLERS[BATCH] = lambda step, key: step.state.component(Batches).on_due(step, key)
+GLOBAL_TIMER_HANDLERS[follow_up_backlog.BACKLOG] = lambda step, _key: step.state.component(Batches).on_backlog_due(step)
+GLOBAL_TIMER_HANDLERS[DEAD_PARTS] = lambda step, key: step.state.component(Batches).on_dead_parts_due(step, key)
+CLEANUP_HANDLERS[PARTS] = lambda step, key, value: step.state.component(Batches).on_cleanup(step, key, value)
 
 
 def _key(number: int) -> bytes:
@@ -569,8 +602,8 @@ def name_key(key: str, names: bytes = BATCH_NAME) -> bytes:
     return names + key.encode()
 
 
-def letters_key(number: int, queue: int = 0) -> bytes:
-    return LETTERS + number.to_bytes(8, "big") + queue.to_bytes(4, "big")
+def dead_parts_key(number: int, queue: int = 0) -> bytes:
+    return DEAD_PARTS + number.to_bytes(8, "big") + queue.to_bytes(4, "big")
 
 
 def part_key(number: int, part: int) -> bytes:

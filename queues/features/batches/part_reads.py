@@ -8,24 +8,24 @@ from itertools import islice, takewhile
 from operator import gt
 from typing import NamedTuple
 
-from raftq.queues import dedup, keys, packing
+from raftq.queues import dedup, keys, message_format
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
-from raftq.queues.features import message_options, shares
+from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import part_queues
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.batches.then import Later
+from raftq.queues.features.batches.follow_ups import FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import queues_in
 from raftq.queues.reads import Reads
-from raftq.queues.records import Place
+from raftq.queues.records import MessagePosition
 from raftq.replication.state_machine import Meta
 
 
 class PendingPart(NamedTuple):
     #: Key of a plain queue.
     queue: str
-    place: Place
+    place: MessagePosition
     is_dead_letter: bool
 
 
@@ -47,55 +47,57 @@ class PartReads(Reads):
 
         Parts are stored by queue, so this scans up to `records_max` records of all batches. The returned cursor
         continues the scan, and is None after the last record."""
-        record, batches = self._state.queues.peek(queue), self._state.of(Batches)
+        record, batches = self._state.queues.peek(queue), self._state.component(Batches)
         if record is None:
             return [], None
-        low, high = keys.of_queue(PARTS, record.number), keys.of_queue(PARTS, record.number + 1)
+        low, high = keys.queue_prefix(PARTS, record.number), keys.queue_prefix(PARTS, record.number + 1)
         found: list[PendingPart] = []
         for seen, (key, value) in enumerate(self._state.txn.scan(max(low, cursor or low), high)):
             if seen == records_max or len(found) == limit:
                 return found, key
             parts = decode_parts(value)
-            if parts.batch == batch or batches.named(parts.batch)[0] == batch:
-                priority, first = keys.place_of(key)
-                live = (number for number, _ in self._state.batches.live_from(record.number, [priority], first))
+            if parts.batch == batch or batches.named_batch(parts.batch)[0] == batch:
+                priority, first = keys.position_of(key)
+                live = (number for number, _ in self._state.blocks.live_from(record.number, [priority], first))
                 numbers = islice(takewhile(partial(gt, first + parts.count), live), limit - len(found))
                 found += [PendingPart(queue, (record.number, priority, number), parts.dead) for number in numbers]
         return found, None
 
-    def following(self, key: str) -> list[Later]:
+    def follow_ups(self, key: str) -> list[FollowUp]:
         """Return the `then` of a batch, flattened. Empty if there is no such batch."""
-        found = self._state.of(Batches).find(key)
-        return [] if found is None else list(flattened(found[1].then))
+        found = self._state.component(Batches).find(key)
+        return [] if found is None else list(flatten_follow_ups(found[1].then))
 
-    def duplicates(self, command: Enqueue, now: Meta) -> Enqueued | None:
+    def reply_if_all_duplicates(self, command: Enqueue, now: Meta) -> Enqueued | None:
         """Return the reply to an enqueue whose messages are all duplicates. None: at least one message is new."""
-        name = self._state.of(Partitions).get(command.queue)
+        name = self._state.component(Partitions).get(command.queue)
         if name is None:
-            count = sum(len(packing.unpack(part.blob)) for part in command.parts)
+            count = sum(len(message_format.unpack(part.blob)) for part in command.parts)
             targets = [(command.queue, command.parts, list(range(count)))]
         else:
-            divided, _ = shares.shares(name, command.parts, 0)
-            targets = [(name.partitions[share.partition], share.parts, share.taken) for share in divided]
+            divided, _ = partition_routing.split_by_partition(name, command.parts, 0)
+            targets = [(name.partitions[routed.partition], routed.parts, routed.request_indexes) for routed in divided]
         found: dict[int, tuple[int, int, int]] = {}
         for key, parts, positions in targets:
             queue = self._state.queues.peek(key)
             if queue is None:
                 return None
-            ids = [one for part in parts for one in dedup.counting(self._state, queue, part.dedup_ids) or [None]]
+            ids = [item for part in parts for item in dedup.effective_ids(self._state, queue, part.dedup_ids) or [None]]
             for position, dedup_id in zip(positions, ids, strict=False):  # a part without ids ends the loop
-                first = None if dedup_id is None else dedup.first_message(self._state, now, queue, dedup_id)
+                first = None if dedup_id is None else dedup.find_original(self._state, now, queue, dedup_id)
                 if first is None:
                     return None
                 found[position] = first.queue_number or queue.number, first.priority, first.number
-        places = in_request_order(command.parts, [found[position] for position in sorted(found)])
-        return Enqueued(0, None, [(*place[1:], True) for place in places], numbers=[place[0] for place in places])
+        ordered = in_request_order(command.parts, [found[position] for position in sorted(found)])
+        return Enqueued(
+            0, None, [(*message[1:], True) for message in ordered], queue_numbers=[message[0] for message in ordered]
+        )
 
 
-def flattened(then: Sequence[Later]) -> Iterator[Later]:
+def flatten_follow_ups(then: Sequence[FollowUp]) -> Iterator[FollowUp]:
     """Yield each message, and directly after it all that follow it."""
-    for later in then:
-        yield later
-        for option in map(message_options.decode, later.options):
+    for follow_up in then:
+        yield follow_up
+        for option in map(message_options.decode, follow_up.options):
             if isinstance(option, InBatch):
-                yield from flattened(option.then)
+                yield from flatten_follow_ups(option.then)

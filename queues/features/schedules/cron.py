@@ -36,7 +36,7 @@ _STEPS_MAX = (60, 24, 31, 12, 7)
 #: Dashes of word processors.
 _DASHES = re.compile(r"[\u2010-\u2015\u2212]")
 #: Names for five fields, as in Debian's cron.
-_NAMED = {
+_ALIASES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
     "@midnight": "0 0 * * *",
@@ -47,7 +47,7 @@ _NAMED = {
 }
 
 
-def fields(cron: str) -> str:
+def normalize(cron: str) -> str:
     """Return the five fields of `cron`, which may be a name such as @daily. Raises ValueError.
 
     The log holds only fields, because leaders of older versions know no names."""
@@ -57,26 +57,26 @@ def fields(cron: str) -> str:
                 "'@reboot' is not supported, because a cluster keeps running when its nodes restart: give @daily, or "
                 "five fields"
             )
-        if name not in _NAMED:
-            raise ValueError(f"{cron[:60]!r} is unknown: give {', '.join(_NAMED)}, or five fields such as 30 2 * * *")
-        return _NAMED[name]
+        if name not in _ALIASES:
+            raise ValueError(f"{cron[:60]!r} is unknown: give {', '.join(_ALIASES)}, or five fields such as 30 2 * * *")
+        return _ALIASES[name]
     if len(cron) > CHARACTERS_MAX or len(cron.split()) != 5:
         raise ValueError(
             f"{cron[:60]!r} must be five fields ({_FIELDS}) with spaces between, in at most {CHARACTERS_MAX} "
             "characters, or a name such as @daily"
         )
-    written = _DASHES.sub("-", cron.strip())
-    written = re.sub(r"(?i)-sun$", "-7", written)  # a range must end after its start, and Sunday is both 0 and 7
-    _parsed(written, datetime.now(UTC))
-    for field, most in zip(written.split(), _STEPS_MAX, strict=True):
+    expression = _DASHES.sub("-", cron.strip())
+    expression = re.sub(r"(?i)-sun$", "-7", expression)  # a range must end after its start, and Sunday is both 0 and 7
+    _parse(expression, datetime.now(UTC))
+    for field, step_max in zip(expression.split(), _STEPS_MAX, strict=True):
         for step in re.findall(r"/(\d+)", field):
-            if int(step) > most:
-                why = f"{cron!r} has the step {step} in a field of {most} values"
+            if int(step) > step_max:
+                why = f"{cron!r} has the step {step} in a field of {step_max} values"
                 raise ValueError(f"{why}: for a longer time, give an interval instead of cron")
-    return written
+    return expression
 
 
-def _parsed(cron: str, after: datetime) -> CronSim:
+def _parse(cron: str, after: datetime) -> CronSim:
     from cronsim import CronSim, CronSimError
 
     try:
@@ -90,7 +90,7 @@ def _parsed(cron: str, after: datetime) -> CronSim:
 
 
 @lru_cache(1024)
-def zone(name: str) -> tzinfo:
+def load_zone(name: str) -> tzinfo:
     """Return a time zone of the IANA database. Raises ValueError."""
     if name == "UTC":
         return UTC  # several times faster in cronsim
@@ -106,7 +106,7 @@ def check_zone(name: str) -> None:
     """Raises ValueError for a time zone that a new schedule cannot have."""
     if name == "localtime":
         raise ValueError("'localtime' may differ from node to node: give one such as Europe/Berlin, or UTC")
-    zone(name)
+    load_zone(name)
 
 
 def next_after(schedule: Schedule, after_ms: int) -> int | None:
@@ -116,10 +116,10 @@ def next_after(schedule: Schedule, after_ms: int) -> int | None:
     if schedule.cron is None:
         assert schedule.interval_ms is not None, schedule
         return after_ms + schedule.interval_ms
-    at = datetime.fromtimestamp(after_ms // 1000, zone(schedule.time_zone))
-    for found in _parsed(schedule.cron, at):
-        found_ms = int(found.timestamp()) * 1000
+    start = datetime.fromtimestamp(after_ms // 1000, load_zone(schedule.time_zone))
+    for candidate in _parse(schedule.cron, start):
+        candidate_ms = int(candidate.timestamp()) * 1000
         # When clocks are set back, cronsim finds the times of the first of the two equal hours again.
-        if found_ms > after_ms:
-            return found_ms
+        if candidate_ms > after_ms:
+            return candidate_ms
     return None

@@ -7,8 +7,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftq.queues.command import Effect, QueueCommand, Refused, applies
-from raftq.queues.features.schedules.schedules import ScheduleChanged, ScheduleKey, Schedules, can_be_next, unknown
+from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
+from raftq.queues.features.schedules.schedules import (
+    ScheduleChanged,
+    ScheduleKey,
+    Schedules,
+    is_valid_next_tick,
+    unknown_schedule,
+)
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -17,7 +23,7 @@ class PauseSchedule(QueueCommand, tag=76):
     """Stop the ticks until `ResumeSchedule`."""
 
     since = 11
-    needed_for = "Pauses of schedules"
+    feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
 
@@ -26,7 +32,7 @@ class ResumeSchedule(QueueCommand, tag=77):
     """Lift a pause, also one that a definition made. A schedule that is not paused keeps its next tick."""
 
     since = 11
-    needed_for = "Pauses of schedules"
+    feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
     #: `Schedule.times` from which `next_ms` was calculated. The command is refused if they have changed since.
@@ -35,30 +41,30 @@ class ResumeSchedule(QueueCommand, tag=77):
     next_ms: int | None
 
 
-@applies(PauseSchedule)
+@handles(PauseSchedule)
 def pause(state: State, _meta: Meta, command: PauseSchedule) -> tuple[ScheduleChanged | Refused, list[Effect]]:
-    schedules = state.of(Schedules)
+    schedules = state.component(Schedules)
     schedule = schedules.find(command.schedule)
     if schedule is None:
-        return unknown(command.schedule), []
-    schedule.given = replace(schedule.given, paused=True)
+        return unknown_schedule(command.schedule), []
+    schedule.definition = replace(schedule.definition, paused=True)
     schedules.put(schedule, None)
-    schedules.keep_pause(schedule.key)
-    return ScheduleChanged(False, schedule.state, schedule.given, schedules.runs(schedule.key)), []
+    schedules.put_pause(schedule.key)
+    return ScheduleChanged(False, schedule.state, schedule.definition, schedules.repeat_limit(schedule.key)), []
 
 
-@applies(ResumeSchedule)
+@handles(ResumeSchedule)
 def resume(state: State, _meta: Meta, command: ResumeSchedule) -> tuple[ScheduleChanged | Refused, list[Effect]]:
-    schedules = state.of(Schedules)
+    schedules = state.component(Schedules)
     schedule = schedules.find(command.schedule)
     if schedule is None:
-        return unknown(command.schedule), []
-    if not can_be_next(command.next_ms, 0):
+        return unknown_schedule(command.schedule), []
+    if not is_valid_next_tick(command.next_ms, 0):
         return Refused("invalid", "a schedule needs a time for its next tick"), []
-    if schedule.given.paused:
-        if command.times != schedule.given.times:
+    if schedule.definition.paused:
+        if command.times != schedule.definition.times:
             return Refused("conflict", "another request has just changed the times of the schedule: try again"), []
-        schedule.given = replace(schedule.given, paused=False)
+        schedule.definition = replace(schedule.definition, paused=False)
         schedules.put(schedule, command.next_ms)
-        schedules.forget_pause(schedule.key)
-    return ScheduleChanged(False, schedule.state, schedule.given, schedules.runs(schedule.key)), []
+        schedules.delete_pause(schedule.key)
+    return ScheduleChanged(False, schedule.state, schedule.definition, schedules.repeat_limit(schedule.key)), []

@@ -15,20 +15,20 @@ from typing import Literal
 
 import msgspec
 
-from raftq.queues import keys, packing, records
-from raftq.queues.command import Effect, QueueCommand, Refused, Reply, applies
-from raftq.queues.enqueue import Enqueue, Enqueued, Part, count_each, enqueue
-from raftq.queues.features import shares
+from raftq.queues import keys, message_format, records
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_per_part, enqueue
+from raftq.queues.features import partition_routing
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.topics import publishing, topics
 from raftq.queues.features.topics.publishing import Publish, Published
 from raftq.queues.features.topics.topics import TopicKey, Topics
+from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.moments import Feature
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
-from raftq.queues.timetable import Timetable
+from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Meta
 
 #: schedule key -> ScheduleRecord
@@ -36,7 +36,7 @@ SCHEDULE = table(b"y")
 #: wall_ms key in y -> (empty): wall time of the next tick of a schedule
 TICK = table(b"Y")
 #: schedule key -> RunsRecord: how many ticks a schedule has that ends
-RUNS = table(b"8")
+REPEAT_LIMIT = table(b"8")
 #: schedule key -> Pause: an operator paused the schedule, and definitions do not resume it
 SCHEDULE_PAUSE = table(b"\x93")
 
@@ -48,7 +48,7 @@ SCHEDULES_MAX = 10_000
 #: Maximum number of ticks of a schedule that ends.
 REPEAT_MAX = 1_000_000_000
 #: Maximum size of a schedule's message, packed.
-SCHEDULE_BYTES_MAX = packing.BLOB_BYTES_MAX
+SCHEDULE_BYTES_MAX = message_format.BLOB_BYTES_MAX
 #: Like the key of a queue: `default/reports`.
 ScheduleKey = str
 
@@ -65,7 +65,7 @@ class Schedule(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=F
     queue: QueueKey | None
     topic: TopicKey | None
     #: Exactly one message.
-    part: Part
+    part: EnqueuePart
     #: How to treat ticks that were missed, usually because the cluster was down: skip them, or tick once for all.
     missed: Literal["skip", "one"] = "one"
     paused: bool = False
@@ -84,17 +84,17 @@ class DefineSchedule(QueueCommand, tag=24):
     """Create the schedule, or change an existing one, which keeps its counts."""
 
     schedule: ScheduleKey
-    given: Schedule
+    definition: Schedule
     #: Wall time of the next tick. None: never. Ignored if the schedule exists and its times did not change.
     next_ms: int | None
 
 
-class DefineEndingSchedule(DefineSchedule, tag=49):
+class DefineScheduleWithRepeat(DefineSchedule, tag=49):
     """Like `DefineSchedule`, for a schedule that ends after `repeat` ticks. A definition with the same number does not
     begin again, so a program may define its schedules at each start."""
 
     since = 10
-    needed_for = "Schedules with repeat"
+    feature_name = "Schedules with repeat"
 
     repeat: int = 1
 
@@ -149,7 +149,7 @@ class ScheduleDefined(Reply, tag=16):
     state: ScheduleState
 
 
-class EndingScheduleDefined(ScheduleDefined, tag=29):
+class ScheduleWithRepeatDefined(ScheduleDefined, tag=29):
     #: Number of ticks until the schedule ends.
     left: int = 0
 
@@ -159,7 +159,7 @@ class Ticked(Reply, tag=17):
     number: int
 
 
-class RunsRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
+class RepeatLimitRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
     repeat: int
     #: `ticks` of the schedule when it ends.
     last: int
@@ -168,52 +168,54 @@ class RunsRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
 class ScheduleChanged(ScheduleDefined, tag=75):
     """The whole schedule, for commands that do not determine all of its definition."""
 
-    given: Schedule
-    runs: RunsRecord | None
+    definition: Schedule
+    repeat_limit: RepeatLimitRecord | None
 
 
 class ScheduleRecord(msgspec.Struct, array_like=True, gc=False):
     key: str
-    given: Schedule
+    definition: Schedule
     created_index: int
     state: ScheduleState
 
 
 decode_schedule = msgspec.msgpack.Decoder(ScheduleRecord).decode
-decode_runs = msgspec.msgpack.Decoder(RunsRecord).decode
+decode_repeat_limit = msgspec.msgpack.Decoder(RepeatLimitRecord).decode
 
 
 class Schedules(Feature):
     def __init__(self, state: State) -> None:
         self._txn = state.txn
         self._cluster = state.cluster
-        self._ticks = Timetable(state.txn, TICK)
+        self._ticks = TimerIndex(state.txn, TICK)
 
     def find(self, key: str) -> ScheduleRecord | None:
-        value = self._txn.get(key_of(key))
+        value = self._txn.get(schedule_key(key))
         return None if value is None else decode_schedule(value)
 
-    def count_new(self) -> bool:
+    def try_count_new(self) -> bool:
         """Count a schedule that will be put. Return False if there are too many."""
         if self._cluster.schedules >= SCHEDULES_MAX:
             return False
         self._cluster.schedules += 1
         return True
 
-    def runs(self, key: str) -> RunsRecord | None:
+    def repeat_limit(self, key: str) -> RepeatLimitRecord | None:
         """Return when the schedule ends. None: never."""
-        value = self._txn.get(runs_key(key))
-        return None if value is None else decode_runs(value)
+        value = self._txn.get(repeat_limit_key(key))
+        return None if value is None else decode_repeat_limit(value)
 
-    def limit(self, schedule: ScheduleRecord, repeat: int | None) -> None:
+    def set_repeat_limit(self, schedule: ScheduleRecord, repeat: int | None) -> None:
         """Let the schedule end after so many ticks from now on, unless it has the same limit already."""
-        known = self.runs(schedule.key)
-        if repeat is None and known is not None:
-            self._txn.delete(runs_key(schedule.key))
-        elif repeat is not None and (known is None or known.repeat != repeat):
-            self._txn.put(runs_key(schedule.key), records.encode(RunsRecord(repeat, schedule.state.ticks + repeat)))
+        existing = self.repeat_limit(schedule.key)
+        if repeat is None and existing is not None:
+            self._txn.delete(repeat_limit_key(schedule.key))
+        elif repeat is not None and (existing is None or existing.repeat != repeat):
+            self._txn.put(
+                repeat_limit_key(schedule.key), records.encode(RepeatLimitRecord(repeat, schedule.state.ticks + repeat))
+            )
 
-    def keep_pause(self, key: str) -> None:
+    def put_pause(self, key: str) -> None:
         """Let the pause of the schedule survive later definitions."""
         self._txn.put(SCHEDULE_PAUSE + key.encode(), records.encode(Pause()))
 
@@ -221,31 +223,31 @@ class Schedules(Feature):
         """Return whether an operator has paused the schedule."""
         return self._txn.get(SCHEDULE_PAUSE + key.encode()) is not None
 
-    def forget_pause(self, key: str) -> None:
+    def delete_pause(self, key: str) -> None:
         if self.has_pause(key):
             self._txn.delete(SCHEDULE_PAUSE + key.encode())
 
     def put(self, schedule: ScheduleRecord, next_ms: int | None) -> None:
         """Store the schedule and the time of its next tick, unless it has ended."""
-        runs = self.runs(schedule.key)
-        if runs is not None and schedule.state.ticks >= runs.last:
+        repeat_limit = self.repeat_limit(schedule.key)
+        if repeat_limit is not None and schedule.state.ticks >= repeat_limit.last:
             next_ms = None
-        key = key_of(schedule.key)
-        self._forget(key, schedule)
+        key = schedule_key(schedule.key)
+        self._remove_timer(key, schedule)
         schedule.state.next_ms = next_ms
         if next_ms is not None:
             self._ticks.add(next_ms, key)
         self._txn.put(key, records.encode(schedule))
 
     def delete(self, schedule: ScheduleRecord) -> None:
-        key = key_of(schedule.key)
-        self._forget(key, schedule)
+        key = schedule_key(schedule.key)
+        self._remove_timer(key, schedule)
         self._txn.delete(key)
-        self.limit(schedule, None)
-        self.forget_pause(schedule.key)
+        self.set_repeat_limit(schedule, None)
+        self.delete_pause(schedule.key)
         self._cluster.schedules -= 1
 
-    def _forget(self, key: bytes, schedule: ScheduleRecord) -> None:
+    def _remove_timer(self, key: bytes, schedule: ScheduleRecord) -> None:
         if schedule.state.next_ms is not None:
             self._ticks.remove(schedule.state.next_ms, key)
 
@@ -258,114 +260,114 @@ class Schedules(Feature):
         earliest = self._ticks.earliest()
         if earliest is None or earliest > now_ms:
             return []
-        end = keys.moment(TICK, min(now_ms, keys.MS_MAX) + 1)
-        found = [keys.moment_of(key)[1] for key, _ in islice(self._txn.scan(keys.moment(TICK, 0), end), limit)]
+        end = keys.timer_key(TICK, min(now_ms, keys.MS_MAX) + 1)
+        found = [keys.parse_timer_key(key)[1] for key, _ in islice(self._txn.scan(keys.timer_key(TICK, 0), end), limit)]
         return [decode_schedule(value) for value in map(self._txn.get, found) if value is not None]
 
 
-def unknown(key: str) -> Refused:
+def unknown_schedule(key: str) -> Refused:
     return Refused("unknown_schedule", f"there is no schedule {key}")
 
 
-@applies(DefineSchedule, DefineEndingSchedule)
+@handles(DefineSchedule, DefineScheduleWithRepeat)
 def define(state: State, meta: Meta, command: DefineSchedule) -> tuple[ScheduleDefined | Refused, list[Effect]]:
     """Create or change the schedule. If its times did not change, its next tick stays. So does an operator's pause."""
-    given, next_ms = command.given, command.next_ms
+    definition, next_ms = command.definition, command.next_ms
     refusal = _check(state, command)
     if refusal is not None:
         return refusal, []
-    schedule = state.of(Schedules).find(command.schedule)
+    schedule = state.component(Schedules).find(command.schedule)
     created = schedule is None
     if schedule is None:
-        schedule = ScheduleRecord(command.schedule, given, meta.index, ScheduleState())
-        if not state.of(Schedules).count_new():
+        schedule = ScheduleRecord(command.schedule, definition, meta.index, ScheduleState())
+        if not state.component(Schedules).try_count_new():
             return Refused("too_many_schedules", f"there are {SCHEDULES_MAX} schedules already: delete some"), []
-    stays_paused = not given.paused and state.of(Schedules).has_pause(schedule.key)
+    stays_paused = not definition.paused and state.component(Schedules).has_pause(schedule.key)
     if stays_paused:
-        given = msgspec.structs.replace(given, paused=True)
-    if schedule.given.times == given.times and schedule.state.next_ms is not None:
+        definition = msgspec.structs.replace(definition, paused=True)
+    if schedule.definition.times == definition.times and schedule.state.next_ms is not None:
         next_ms = schedule.state.next_ms
-    schedule.given = given
-    repeat = command.repeat if isinstance(command, DefineEndingSchedule) else None
-    state.of(Schedules).limit(schedule, repeat)
-    state.of(Schedules).put(schedule, None if given.paused else next_ms)
-    runs = state.of(Schedules).runs(schedule.key)
+    schedule.definition = definition
+    repeat = command.repeat if isinstance(command, DefineScheduleWithRepeat) else None
+    state.component(Schedules).set_repeat_limit(schedule, repeat)
+    state.component(Schedules).put(schedule, None if definition.paused else next_ms)
+    repeat_limit = state.component(Schedules).repeat_limit(schedule.key)
     if stays_paused:
-        return ScheduleChanged(created, schedule.state, given, runs), []
-    if runs is None:
+        return ScheduleChanged(created, schedule.state, definition, repeat_limit), []
+    if repeat_limit is None:
         return ScheduleDefined(created, schedule.state), []
-    return EndingScheduleDefined(created, schedule.state, runs.last - schedule.state.ticks), []
+    return ScheduleWithRepeatDefined(created, schedule.state, repeat_limit.last - schedule.state.ticks), []
 
 
 def _check(state: State, command: DefineSchedule) -> Refused | None:
-    given = command.given
-    targets = [key for key in (given.queue, given.topic) if key is not None]
+    definition = command.definition
+    targets = [key for key in (definition.queue, definition.topic) if key is not None]
     if len(targets) != 1 or targets[0].partition("/")[0] != command.schedule.partition("/")[0]:
         return Refused("invalid", "a schedule needs one queue or topic, in its namespace")
-    if (given.cron is None) == (given.interval_ms is None) or not can_be_next(command.next_ms, 0):
+    if (definition.cron is None) == (definition.interval_ms is None) or not is_valid_next_tick(command.next_ms, 0):
         return Refused("invalid", "a schedule needs either cron or an interval, and a time for its next tick")
-    if isinstance(command, DefineEndingSchedule) and not 0 < command.repeat <= REPEAT_MAX:
+    if isinstance(command, DefineScheduleWithRepeat) and not 0 < command.repeat <= REPEAT_MAX:
         return Refused("invalid", f"a schedule ends after 1 to {REPEAT_MAX} ticks")
-    if count_each([given.part]) != [1] or len(given.part.blob) > SCHEDULE_BYTES_MAX:
+    if count_per_part([definition.part]) != [1] or len(definition.part.blob) > SCHEDULE_BYTES_MAX:
         return Refused("invalid", f"a schedule needs one message of at most {SCHEDULE_BYTES_MAX} bytes")
-    if given.topic is not None and state.of(Topics).find(given.topic) is None:
-        return topics.unknown(given.topic)
+    if definition.topic is not None and state.component(Topics).find(definition.topic) is None:
+        return topics.unknown_topic(definition.topic)
     return None
 
 
-def can_be_next(next_ms: int | None, after_ms: int) -> bool:
+def is_valid_next_tick(next_ms: int | None, after_ms: int) -> bool:
     return next_ms is None or after_ms < next_ms <= keys.MS_MAX
 
 
-@applies(DeleteSchedule)
+@handles(DeleteSchedule)
 def delete(state: State, _meta: Meta, command: DeleteSchedule) -> tuple[ScheduleDefined | Refused, list[Effect]]:
-    schedule = state.of(Schedules).find(command.schedule)
+    schedule = state.component(Schedules).find(command.schedule)
     if schedule is None:
-        return unknown(command.schedule), []
-    state.of(Schedules).delete(schedule)
+        return unknown_schedule(command.schedule), []
+    state.component(Schedules).delete(schedule)
     return ScheduleDefined(created=False, state=schedule.state), []
 
 
-@applies(Tick)
+@handles(Tick)
 def tick(state: State, meta: Meta, command: Tick) -> tuple[Ticked | Refused, list[Effect]]:
-    schedule = state.of(Schedules).find(command.schedule)
+    schedule = state.component(Schedules).find(command.schedule)
     if schedule is None or schedule.state.next_ms != command.due_ms:
         return Ticked(0), []
-    if not can_be_next(command.next_ms, command.due_ms) or command.skipped < 0:
+    if not is_valid_next_tick(command.next_ms, command.due_ms) or command.skipped < 0:
         return Refused("invalid", "the next tick must be later"), []
-    now = schedule.state
-    now.skipped += command.skipped
-    number, effects = now.passed, list[Effect]()
+    progress = schedule.state
+    progress.skipped += command.skipped
+    number, effects = progress.passed, list[Effect]()
     if command.at_ms is not None:
         number += 1
         reply, effects = _enqueue(state, meta, schedule, number, command.at_ms)
         if isinstance(reply, Refused):
-            now.failed += 1
-            now.last_ms = command.at_ms
+            progress.failed += 1
+            progress.last_ms = command.at_ms
             # This text is stored in the tables, where nodes with older code must have the same. So never change the
             # text of a refusal that a tick can get.
-            now.failure = f"{reply.reason}: {reply.detail}"
+            progress.failure = f"{reply.reason}: {reply.detail}"
         elif state.cluster.version >= DUPLICATES_SKIPPED_VERSION and _is_duplicate(reply):
-            now.skipped += 1
-            now.failure = ""
+            progress.skipped += 1
+            progress.failure = ""
         else:
-            now.ticks += 1
-            now.last_ms = command.at_ms
-            now.failure = ""
-    state.of(Schedules).put(schedule, command.next_ms)
+            progress.ticks += 1
+            progress.last_ms = command.at_ms
+            progress.failure = ""
+    state.component(Schedules).put(schedule, command.next_ms)
     return Ticked(number), effects
 
 
 def _enqueue(
     state: State, meta: Meta, schedule: ScheduleRecord, number: int, at_ms: int
 ) -> tuple[Enqueued | Published | Refused, list[Effect]]:
-    given = schedule.given
-    parts = [_numbered(given.part, schedule.key, number, at_ms)]
-    if given.topic is not None:
-        return publishing.publish(state, meta, Publish(given.topic, parts))
-    assert given.queue is not None, schedule
-    apply = shares.enqueue if given.queue in state.names else enqueue
-    return apply(state, meta, Enqueue(given.queue, parts))
+    definition = schedule.definition
+    parts = [_with_tick_attributes(definition.part, schedule.key, number, at_ms)]
+    if definition.topic is not None:
+        return publishing.publish(state, meta, Publish(definition.topic, parts))
+    assert definition.queue is not None, schedule
+    apply = partition_routing.enqueue if definition.queue in state.partitioned else enqueue
+    return apply(state, meta, Enqueue(definition.queue, parts))
 
 
 def _is_duplicate(reply: Enqueued | Published) -> bool:
@@ -375,11 +377,11 @@ def _is_duplicate(reply: Enqueued | Published) -> bool:
     return all(duplicate for *_, duplicate in reply.messages())
 
 
-def _numbered(part: Part, key: str, number: int, at_ms: int) -> Part:
+def _with_tick_attributes(part: EnqueuePart, key: str, number: int, at_ms: int) -> EnqueuePart:
     """Return the schedule's message with attributes that say which tick it is from."""
     # The name needs no JSON escapes.
-    own = b'"schedule":"%b","tick":%d,"tick_at_ms":%d' % (key.partition("/")[2].encode(), number, at_ms)
-    return msgspec.structs.replace(part, blob=packing.with_more_attributes(part.blob, own))
+    attributes = b'"schedule":"%b","tick":%d,"tick_at_ms":%d' % (key.partition("/")[2].encode(), number, at_ms)
+    return msgspec.structs.replace(part, blob=message_format.with_more_attributes(part.blob, attributes))
 
 
 class ScheduleReads(Reads):
@@ -388,30 +390,30 @@ class ScheduleReads(Reads):
     __slots__ = ()
 
     def schedule(self, key: str) -> ScheduleRecord | None:
-        return self._state.of(Schedules).find(key)
+        return self._state.component(Schedules).find(key)
 
-    def schedule_runs(self, key: str) -> RunsRecord | None:
+    def schedule_repeat_limit(self, key: str) -> RepeatLimitRecord | None:
         """Return when the schedule ends. None: never."""
-        return self._state.of(Schedules).runs(key)
+        return self._state.component(Schedules).repeat_limit(key)
 
     def schedules(
         self, namespace: str | None, prefix: str = "", limit: int = 100, cursor: str | None = None
     ) -> tuple[list[ScheduleRecord], str | None]:
         """Return a page of schedules, like `queues`."""
-        inside = "" if namespace is None else f"{namespace}/"
-        low = key_of(f"{inside}{prefix}")
+        namespace_prefix = "" if namespace is None else f"{namespace}/"
+        low = schedule_key(f"{namespace_prefix}{prefix}")
         high = low + b"\xff"
         if cursor is not None:
-            low = max(low, key_of(f"{inside}{cursor}") + b"\0")
+            low = max(low, schedule_key(f"{namespace_prefix}{cursor}") + b"\0")
         found = [decode_schedule(value) for _, value in islice(self._state.txn.scan(low, high), limit + 1)]
         if len(found) <= limit:
             return found, None
-        return found[:limit], found[limit - 1].key.removeprefix(inside)
+        return found[:limit], found[limit - 1].key.removeprefix(namespace_prefix)
 
 
-def runs_key(key: str) -> bytes:
-    return RUNS + key.encode()
+def repeat_limit_key(key: str) -> bytes:
+    return REPEAT_LIMIT + key.encode()
 
 
-def key_of(key: str) -> bytes:
+def schedule_key(key: str) -> bytes:
     return SCHEDULE + key.encode()

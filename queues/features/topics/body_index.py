@@ -46,17 +46,17 @@ class Level:
         fields, objects = self._index(), self._objects
         rows = list(fields.get(name, ()))
         values = [objects[row][name] for row in rows]
-        at = name.find(".")
-        while at >= 0:
-            if name[:at] in fields:
-                owners, level = self._below(name[:at])
-                inner = level.column(name[at + 1 :])
+        index = name.find(".")
+        while index >= 0:
+            if name[:index] in fields:
+                owners, level = self._child_level(name[:index])
+                inner = level.column(name[index + 1 :])
                 rows += [owners[row] for row in inner.rows]
                 values += inner.values
-            at = name.find(".", at + 1)
+            index = name.find(".", index + 1)
         return Column(rows, values)
 
-    def _below(self, field: str) -> tuple[list[int], Level]:
+    def _child_level(self, field: str) -> tuple[list[int], Level]:
         """Return the objects in the field with exactly this name, as `Column.objects` does."""
         if "." not in field:
             return self.column(field).objects()
@@ -66,8 +66,8 @@ class Level:
     def _index(self) -> dict[str, list[int]]:
         if self._fields is None:
             fields = self._fields = defaultdict(list)
-            for row, one in enumerate(self._objects):
-                for name in one:
+            for row, json_object in enumerate(self._objects):
+                for name in json_object:
                     fields[name].append(row)
         return self._fields
 
@@ -75,20 +75,29 @@ class Level:
 class Column:
     """The values of one field, each with the row that it belongs to. Arrays are replaced by their elements."""
 
-    __slots__ = ("_filled", "_objects", "_rows_of", "_scalars", "_types", "_value_set", "rows", "values")
+    __slots__ = (
+        "_objects",
+        "_rows_by_value",
+        "_rows_with_scalar",
+        "_scalars",
+        "_types",
+        "_value_set",
+        "rows",
+        "values",
+    )
 
     def __init__(self, rows: list[int], values: list[Any]) -> None:
         self._types = set(map(type, values))
         if list in self._types:
-            rows, values = _flattened(rows, values)
+            rows, values = _flatten(rows, values)
             self._types = set(map(type, values))
         self.rows, self.values = rows, values
         self._objects: tuple[list[int], Level] | None = None
         self._scalars: tuple[list[int], list[Any]] | None = None
         self._value_set: ValueSet | None = None
-        self._rows_of: dict[Any, list[int]] | None = None
+        self._rows_by_value: dict[Any, list[int]] | None = None
         #: The rows that have any scalar.
-        self._filled: set[int] | None = None
+        self._rows_with_scalar: set[int] | None = None
 
     def objects(self) -> tuple[list[int], Level]:
         """Return the row of each value, and the values as the next level. One that is no object has no fields."""
@@ -104,34 +113,34 @@ class Column:
         if self._scalars is None:
             self._scalars = self.rows, self.values
             if dict in self._types:
-                kept = [at for at, value in enumerate(self.values) if type(value) is not dict]
-                self._scalars = [self.rows[at] for at in kept], [self.values[at] for at in kept]
+                kept = [index for index, value in enumerate(self.values) if type(value) is not dict]
+                self._scalars = [self.rows[index] for index in kept], [self.values[index] for index in kept]
         return self._scalars
 
     def select(self, conditions: Conditions) -> set[int]:
         """Return the rows that have a value which meets the conditions. Do not change the set."""
         rows, values = self.scalars()
         if len(values) <= _UNINDEXED_MAX:
-            return {row for row, value in zip(rows, values, strict=True) if conditions.takes(value)}
+            return {row for row, value in zip(rows, values, strict=True) if conditions.matches(value)}
         if self._value_set is None:
             self._value_set = ValueSet(set(self._comparable(values)))
         accepted = conditions.select(self._value_set)
         if not accepted:
             return set()
         if len(accepted) == len(self._value_set.all):
-            self._filled = self._filled or set(rows)
-            return self._filled
-        if self._rows_of is None:
-            self._rows_of = defaultdict(list)
+            self._rows_with_scalar = self._rows_with_scalar or set(rows)
+            return self._rows_with_scalar
+        if self._rows_by_value is None:
+            self._rows_by_value = defaultdict(list)
             for row, value in zip(rows, self._comparable(values), strict=True):
-                self._rows_of[value].append(row)
-        return set(chain.from_iterable(map(self._rows_of.__getitem__, accepted)))
+                self._rows_by_value[value].append(row)
+        return set(chain.from_iterable(map(self._rows_by_value.__getitem__, accepted)))
 
     def _comparable(self, values: list[Any]) -> Iterator[Any]:
         return map(comparable, values) if bool in self._types else iter(values)
 
 
-def _flattened(rows: list[int], values: list[Any]) -> tuple[list[int], list[Any]]:
+def _flatten(rows: list[int], values: list[Any]) -> tuple[list[int], list[Any]]:
     """Replace arrays by their elements, at any depth. An empty array becomes an empty object: neither has a value."""
     flat_rows: list[int] = []
     flat: list[Any] = []

@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_network
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from raftq.queues.features.limits.fronts import AWS_VERSION
+from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
 
 #: Machine version of the conditions on texts after `suffix`, of null, and of filters on more than attributes.
 BODY_VERSION: Final = 10
@@ -25,7 +25,7 @@ _TRUE, _FALSE = object(), object()
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 #: A position among the numbers: `(x, 0)` is directly before all numbers equal to x, `(x, 1)` directly after them.
 _Edge = tuple[float, int]
-_LEAST, _MOST = (float("-inf"), 0), (float("inf"), 1)
+_LOWEST_EDGE, _HIGHEST_EDGE = (float("-inf"), 0), (float("inf"), 1)
 #: Latin, Greek and Cyrillic letters. Versions of Python differ in letters that were added to Unicode later.
 _LOWER: Final = {at: chr(at).lower() for at in range(0x530)}
 
@@ -66,23 +66,23 @@ class ValueSet:
     def _reversed(self) -> list[str]:
         return sorted([text[::-1] for text in self.texts])
 
-    def starting(self, prefix: str) -> list[str]:
-        return _starting(self.texts, prefix)
+    def with_prefix(self, prefix: str) -> list[str]:
+        return _with_prefix(self.texts, prefix)
 
-    def ending(self, suffix: str) -> list[str]:
-        return [text[::-1] for text in _starting(self._reversed, suffix[::-1])]
+    def with_suffix(self, suffix: str) -> list[str]:
+        return [text[::-1] for text in _with_prefix(self._reversed, suffix[::-1])]
 
-    def below(self, edge: _Edge) -> int:
+    def count_below(self, edge: _Edge) -> int:
         """Return how many numbers are before the edge."""
         return (bisect_right if edge[1] else bisect_left)(self.numbers, edge[0])
 
 
-def _starting(texts: list[str], prefix: str) -> list[str]:
+def _with_prefix(texts: list[str], prefix: str) -> list[str]:
     """Return those of the sorted texts that start with the prefix."""
     return texts[bisect_left(texts, prefix) : bisect_right(texts, prefix, key=lambda text: text[: len(prefix)])]
 
 
-class _Test(NamedTuple):
+class _TextTest(NamedTuple):
     """A condition on texts, in two forms that agree."""
 
     passes: Callable[[str], bool]
@@ -103,39 +103,39 @@ class Conditions:
         self.absent = self.present = False
         self.equal: set[Any] = set()
         #: Values that every `anything_but` condition excludes. None: there is no such condition.
-        self.but: set[Any] | None = None
+        self.excluded: set[Any] | None = None
         self.prefixes: tuple[str, ...] = ()
         self.suffixes: tuple[str, ...] = ()
         #: A text that starts with all of these meets no `anything_but` with a prefix.
-        self.but_prefixes: tuple[str, ...] = ()
+        self.excluded_prefixes: tuple[str, ...] = ()
         #: Tests of texts. One of the first must pass, or one of the second fail.
-        self.tests: tuple[_Test, ...] = ()
-        self.but_tests: tuple[_Test, ...] = ()
+        self.tests: tuple[_TextTest, ...] = ()
+        self.excluded_tests: tuple[_TextTest, ...] = ()
         #: The first machine version that has these conditions.
         self.since = 1
         #: Intervals of numbers (low, high), and the edges of their union. A number with an odd count of edges before it
         #: is inside.
-        self.within: list[tuple[_Edge, _Edge]] = []
+        self.intervals: list[tuple[_Edge, _Edge]] = []
         self.edges: list[_Edge] = []
 
-    def takes(self, value: Any) -> bool:
+    def matches(self, value: Any) -> bool:
         """value: a list stands for its elements, of which one must meet the conditions."""
         if value is ABSENT:
             return self.absent
         if type(value) is list:
-            return any(map(self.takes, value or [ABSENT]))
+            return any(map(self.matches, value or [ABSENT]))
         key = comparable(value)
-        if self.present or key in self.equal or (self.but is not None and key not in self.but):
+        if self.present or key in self.equal or (self.excluded is not None and key not in self.excluded):
             return True
         if isinstance(value, str):
             if value.startswith(self.prefixes) or value.endswith(self.suffixes):
                 return True
-            if not all(map(value.startswith, self.but_prefixes)):
+            if not all(map(value.startswith, self.excluded_prefixes)):
                 return True
             if any(test.passes(value) for test in self.tests):
                 return True
-            return not all(test.passes(value) for test in self.but_tests)
-        if self.but_prefixes or self.but_tests:
+            return not all(test.passes(value) for test in self.excluded_tests)
+        if self.excluded_prefixes or self.excluded_tests:
             return True
         return key is value and value is not None and bisect_right(self.edges, (value, 0)) % 2 == 1
 
@@ -144,29 +144,32 @@ class Conditions:
         if self.present:
             return values.all
         found = self.equal & values.all
-        if self.but is not None:
-            found |= values.all - self.but
-        found.update(*map(values.starting, self.prefixes), *map(values.ending, self.suffixes))
+        if self.excluded is not None:
+            found |= values.all - self.excluded
+        found.update(*map(values.with_prefix, self.prefixes), *map(values.with_suffix, self.suffixes))
         found.update(*[test.select(values) for test in self.tests])
-        excluded = [*map(values.starting, self.but_prefixes), *[test.select(values) for test in self.but_tests]]
+        excluded = [
+            *map(values.with_prefix, self.excluded_prefixes),
+            *[test.select(values) for test in self.excluded_tests],
+        ]
         if excluded:
             found |= values.all - set(excluded[0]).intersection(*excluded[1:])
         for low, high in zip(self.edges[::2], self.edges[1::2], strict=True):
-            found.update(values.numbers[values.below(low) : values.below(high)])
+            found.update(values.numbers[values.count_below(low) : values.count_below(high)])
         return found
 
-    def add(self, where: str, given: Any) -> None:
+    def add(self, where: str, condition: Any) -> None:
         """Raises ValueError."""
-        if given is None:
+        if condition is None:
             self.since = BODY_VERSION
             self.equal.add(None)
             return
-        if not isinstance(given, dict):
-            self.equal.add(_value(where, given))
+        if not isinstance(condition, dict):
+            self.equal.add(_checked_value(where, condition))
             return
-        if len(given) != 1:
-            raise ValueError(f"{where}: give one of {', '.join(TAKES)}, this one has {len(given)}")
-        [(kind, operand)] = given.items()
+        if len(condition) != 1:
+            raise ValueError(f"{where}: give one of {', '.join(OPERANDS)}, this one has {len(condition)}")
+        [(kind, operand)] = condition.items()
         match kind, operand:
             case "prefix", str():
                 self.prefixes += (operand,)
@@ -178,16 +181,16 @@ class Conditions:
             case "exists", False:
                 self.absent = True
             case "anything_but", [_, *_]:
-                refused = {_value(f"{where}.anything_but[{at}]", one) for at, one in enumerate(operand)}
-                self.but = refused if self.but is None else self.but & refused
+                excluded = {_checked_value(f"{where}.anything_but[{at}]", item) for at, item in enumerate(operand)}
+                self.excluded = excluded if self.excluded is None else self.excluded & excluded
             case "anything_but", {"prefix": str() as prefix} if len(operand) == 1:
-                self.but_prefixes += (prefix,)
+                self.excluded_prefixes += (prefix,)
                 self.since = max(self.since, AWS_VERSION)
             case "anything_but", {"suffix": str()} | {"equals_ignore_case": str()} | {"wildcard": str()} if (
                 len(operand) == 1
             ):
                 [(kind, text)] = operand.items()
-                self.but_tests += (_TESTS[kind](text),)
+                self.excluded_tests += (_TESTS[kind](text),)
                 self.since = BODY_VERSION
             case "numeric", [_, _] | [_, _, _, _]:
                 self._add_interval(where, operand)
@@ -197,23 +200,23 @@ class Conditions:
                 except ValueError as error:
                     raise ValueError(f"{where}: {error}") from None
                 self.since = BODY_VERSION
-            case _ if kind in TAKES:
-                raise ValueError(f"{where}: {kind} takes {TAKES[kind]}")
+            case _ if kind in OPERANDS:
+                raise ValueError(f"{where}: {kind} takes {OPERANDS[kind]}")
             case _:
-                raise ValueError(f"{where}: unknown condition {kind[:40]!r}: use one of {', '.join(TAKES)}")
+                raise ValueError(f"{where}: unknown condition {kind[:40]!r}: use one of {', '.join(OPERANDS)}")
 
     def _add_interval(self, where: str, operand: list[Any]) -> None:
-        low, high = _LEAST, _MOST
-        for sign, number in zip(operand[::2], operand[1::2], strict=True):
-            if isinstance(number, bool) or not isinstance(number, int | float) or sign not in _SIGNS:
-                raise ValueError(f"{where}: numeric takes {TAKES['numeric']}")
-            _value(where, number)
+        low, high = _LOWEST_EDGE, _HIGHEST_EDGE
+        for operator, number in zip(operand[::2], operand[1::2], strict=True):
+            if isinstance(number, bool) or not isinstance(number, int | float) or operator not in _OPERATORS:
+                raise ValueError(f"{where}: numeric takes {OPERANDS['numeric']}")
+            _checked_value(where, number)
             before, after = (number, 0), (number, 1)
-            low = max(low, {"=": before, ">=": before, ">": after}.get(sign, _LEAST))
-            high = min(high, {"=": after, "<=": after, "<": before}.get(sign, _MOST))
+            low = max(low, {"=": before, ">=": before, ">": after}.get(operator, _LOWEST_EDGE))
+            high = min(high, {"=": after, "<=": after, "<": before}.get(operator, _HIGHEST_EDGE))
         if low < high:
-            self.within.append((low, high))
-            self.edges = _union(self.within)
+            self.intervals.append((low, high))
+            self.edges = _union(self.intervals)
 
 
 def _union(intervals: list[tuple[_Edge, _Edge]]) -> list[_Edge]:
@@ -230,16 +233,16 @@ def _lower(text: str) -> str:
     return text.lower() if text.isascii() else text.translate(_LOWER)
 
 
-def _equals_ignore_case(wanted: str) -> _Test:
+def _equals_ignore_case(wanted: str) -> _TextTest:
     wanted = _lower(wanted)
-    return _Test(lambda text: _lower(text) == wanted, lambda values: values.by_lower_case.get(wanted, ()))
+    return _TextTest(lambda text: _lower(text) == wanted, lambda values: values.by_lower_case.get(wanted, ()))
 
 
-def _wildcard(pattern: str) -> _Test:
+def _wildcard(pattern: str) -> _TextTest:
     """Return a test whose time grows with the text alone: it looks for each part after the one before."""
     first, *rest = pattern.split("*")
     if not rest:
-        return _Test(first.__eq__, lambda values: values.all & {first})
+        return _TextTest(first.__eq__, lambda values: values.all & {first})
     *between, last = rest
 
     def test(text: str) -> bool:
@@ -256,9 +259,9 @@ def _wildcard(pattern: str) -> _Test:
     def select(values: ValueSet) -> Iterable[str]:
         if not all(part in values.joined for part in between):
             return ()
-        return filter(test, values.starting(first) if first or not last else values.ending(last))
+        return filter(test, values.with_prefix(first) if first or not last else values.with_suffix(last))
 
-    return _Test(test, select)
+    return _TextTest(test, select)
 
 
 def _address(text: str) -> _Address | None:
@@ -271,7 +274,7 @@ def _address(text: str) -> _Address | None:
     return address.version, int(address)
 
 
-def _cidr(text: str) -> _Test:
+def _cidr(text: str) -> _TextTest:
     """Raises ValueError."""
     if "%" in text:
         raise ValueError(f"{text!r} has a zone")
@@ -282,17 +285,17 @@ def _cidr(text: str) -> _Test:
         found, key = values.addresses, itemgetter(0)
         return [text for _, text in found[bisect_left(found, low, key=key) : bisect_right(found, high, key=key)]]
 
-    return _Test(lambda text: (address := _address(text)) is not None and low <= address <= high, select)
+    return _TextTest(lambda text: (address := _address(text)) is not None and low <= address <= high, select)
 
 
-def _suffix(wanted: str) -> _Test:
-    return _Test(lambda text: text.endswith(wanted), lambda values: values.ending(wanted))
+def _suffix(wanted: str) -> _TextTest:
+    return _TextTest(lambda text: text.endswith(wanted), lambda values: values.with_suffix(wanted))
 
 
 _TESTS: Final = {"cidr": _cidr, "equals_ignore_case": _equals_ignore_case, "suffix": _suffix, "wildcard": _wildcard}
-_SIGNS = ("<", "<=", "=", ">=", ">")
+_OPERATORS = ("<", "<=", "=", ">=", ">")
 #: Kind of a condition -> what it takes.
-TAKES: Final = {
+OPERANDS: Final = {
     "prefix": "a text",
     "exists": "true or false",
     "anything_but": (
@@ -307,14 +310,14 @@ TAKES: Final = {
 }
 
 
-def _value(where: str, given: Any) -> Any:
+def _checked_value(where: str, value: Any) -> Any:
     """Check a value given in a filter, and return it in the form that is compared."""
-    if not isinstance(given, str | int | float):
-        named = "null" if given is None else "an array" if isinstance(given, list) else "an object"
-        raise ValueError(f"{where}: an attribute is a text, a number, true or false, not {named}")
-    if isinstance(given, int) and not _INT_MIN <= given <= _INT_MAX:
-        raise ValueError(f"{where}: {given} does not fit in 64 bits, so no attribute can be equal to it")
-    return comparable(given)
+    if not isinstance(value, str | int | float):
+        type_name = "null" if value is None else "an array" if isinstance(value, list) else "an object"
+        raise ValueError(f"{where}: an attribute is a text, a number, true or false, not {type_name}")
+    if isinstance(value, int) and not _INT_MIN <= value <= _INT_MAX:
+        raise ValueError(f"{where}: {value} does not fit in 64 bits, so no attribute can be equal to it")
+    return comparable(value)
 
 
 def comparable(value: Any) -> Any:

@@ -34,7 +34,7 @@ from typing import Any, Final
 import msgspec
 
 from raftq.queues.features.topics.body_index import Level
-from raftq.queues.features.topics.conditions import ABSENT, BODY_VERSION, TAKES, Conditions
+from raftq.queues.features.topics.conditions import ABSENT, BODY_VERSION, OPERANDS, Conditions
 
 ATTRIBUTES_MAX = 10
 #: Maximum of conditions in one filter. Each value of an `anything_but` counts as one.
@@ -50,7 +50,7 @@ _EARLIER_VALUES_MAX, _EARLIER_BYTES_MAX = 50, 4 * 1024
 FILTER_DEPTH_MAX, BODY_DEPTH_MAX = 16, 100
 _OR, _BODY = "$or", "$body"
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{}"'))
-_ALIKE: Final = bytes.maketrans(b"{}", b"[]")
+_BRACES_TO_BRACKETS: Final = bytes.maketrans(b"{}", b"[]")
 
 _decode = msgspec.json.Decoder().decode
 _decode_attributes = msgspec.json.Decoder(dict[str, Any]).decode
@@ -59,74 +59,74 @@ _decode_attributes = msgspec.json.Decoder(dict[str, Any]).decode
 class _Fields:
     """Conditions for the fields of an object in the body."""
 
-    __slots__ = ("either", "fields", "takes_empty")
+    __slots__ = ("alternatives", "fields", "matches_empty")
 
     def __init__(self) -> None:
         self.fields: dict[str, Conditions | _Fields] = {}
         #: Each of these lists has one that must match.
-        self.either: list[list[_Fields]] = []
+        self.alternatives: list[list[_Fields]] = []
         #: Whether an object without fields matches. A missing object counts as one.
-        self.takes_empty = False
+        self.matches_empty = False
 
     def select(self, level: Level) -> set[int]:
         """Return the rows of the objects that match. Do not change the set."""
         found = None
-        for rows in self._rows_of_each(level):
+        for rows in self._rows_per_condition(level):
             found = rows if found is None else found & rows
             if not found:
                 break
         return level.rows() if found is None else found
 
-    def _rows_of_each(self, level: Level) -> Iterator[set[int]]:
+    def _rows_per_condition(self, level: Level) -> Iterator[set[int]]:
         for name, inner in self.fields.items():
             column = level.column(name)
             if isinstance(inner, _Fields):
                 owners, below = column.objects()
                 rows = set(map(owners.__getitem__, inner.select(below)))
-                yield rows | level.rows().difference(owners) if inner.takes_empty else rows
+                yield rows | level.rows().difference(owners) if inner.matches_empty else rows
             else:
                 rows = column.select(inner)
                 yield rows | level.rows().difference(column.scalars()[0]) if inner.absent else rows
-        for options in self.either:
-            yield set().union(*[one.select(level) for one in options])
+        for options in self.alternatives:
+            yield set().union(*[item.select(level) for item in options])
 
 
 class Filter:
-    __slots__ = ("_attributes", "_body", "_either", "since", "text")
+    __slots__ = ("_alternatives", "_attributes", "_body", "since", "text")
 
     def __init__(self, text: bytes, attributes: dict[str, Conditions]) -> None:
         #: The filter as compact JSON, for storing and showing it.
         self.text = text
         self._attributes = attributes
         #: Each of these lists has a filter that must match.
-        self._either: list[list[Filter]] = []
+        self._alternatives: list[list[Filter]] = []
         self._body: _Fields | None = None
         #: The first machine version that has all its conditions.
         self.since = max([conditions.since for conditions in attributes.values()], default=1)
 
     @property
-    def takes_all(self) -> bool:
-        return not (self._attributes or self._either or self._body)
+    def matches_all(self) -> bool:
+        return not (self._attributes or self._alternatives or self._body)
 
     @property
     def reads_body(self) -> bool:
-        return self._body is not None or any(one.reads_body for options in self._either for one in options)
+        return self._body is not None or any(item.reads_body for options in self._alternatives for item in options)
 
     def matches(self, attributes: bytes, body: bytes = b"") -> bool:
         """Return whether the filter matches a message with these attributes, given as JSON text or b"", and body."""
-        return self.takes(values(attributes), json_of(body) if self.reads_body else None)
+        return self.matches_parsed(parse_attributes(attributes), parse_body(body) if self.reads_body else None)
 
-    def takes(self, attributes: dict[str, Any], body: Level | None = None) -> bool:
+    def matches_parsed(self, attributes: dict[str, Any], body: Level | None = None) -> bool:
         """Return whether the filter matches these attributes, given as returned by `values`, and the body, given as
-        returned by `json_of`."""
-        if not all(conditions.takes(attributes.get(name, ABSENT)) for name, conditions in self._attributes.items()):
+        returned by `parse_body`."""
+        if not all(conditions.matches(attributes.get(name, ABSENT)) for name, conditions in self._attributes.items()):
             return False
-        if not all(any(one.takes(attributes, body) for one in options) for options in self._either):
+        if not all(any(item.matches_parsed(attributes, body) for item in options) for options in self._alternatives):
             return False
         return self._body is None or (body is not None and bool(self._body.select(body)))
 
 
-def values(attributes: bytes) -> dict[str, Any]:
+def parse_attributes(attributes: bytes) -> dict[str, Any]:
     """Return the attributes by name. Text that is not a JSON object has none."""
     if not attributes:
         return {}
@@ -136,23 +136,23 @@ def values(attributes: bytes) -> dict[str, Any]:
         return {}
 
 
-def json_of(body: bytes) -> Level | None:
+def parse_body(body: bytes) -> Level | None:
     """Return the object in a JSON body, or in the JSON that a text contains. None: there is no object.
 
     Pass the same result to all filters: they share its indexes."""
     try:
-        found = _decode(body) if _is_flat(body) else None
+        found = _decode(body) if _is_within_depth_limit(body) else None
         if isinstance(found, str):
             inner = found.encode()
-            found = _decode(inner) if _is_flat(inner) else None
+            found = _decode(inner) if _is_within_depth_limit(inner) else None
     except (msgspec.DecodeError, UnicodeError):
         return None
     return Level([found]) if isinstance(found, dict) else None
 
 
-def _is_flat(text: bytes) -> bool:
+def _is_within_depth_limit(text: bytes) -> bool:
     """Return whether JSON is nested at most BODY_DEPTH_MAX deep."""
-    structure = text.replace(rb"\\", b"").replace(rb"\"", b"").translate(_ALIKE, _NOT_STRUCTURE)
+    structure = text.replace(rb"\\", b"").replace(rb"\"", b"").translate(_BRACES_TO_BRACKETS, _NOT_STRUCTURE)
     # Removing adjacent quotes changes no bracket from inside a text to outside, and leaves few texts to split off.
     brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
     for _ in range(BODY_DEPTH_MAX):
@@ -167,13 +167,13 @@ def parse(text: bytes) -> Filter:
     if len(text) > BYTES_MAX:
         raise ValueError(f"a filter can have at most {BYTES_MAX:,} bytes, this one has {len(text):,}")
     try:
-        given = _decode(text)
+        source = _decode(text)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise ValueError(f"is not JSON ({error})") from error
-    if not isinstance(given, dict):
+    if not isinstance(source, dict):
         raise ValueError('is an object like {"attribute": [condition, ...]}')
     parser = _Parser()
-    found = parser.filter(given, 0)
+    found = parser.filter(source, 0)
     if parser.values > _EARLIER_VALUES_MAX or len(text) > _EARLIER_BYTES_MAX:
         found.since = MANY_VALUES_VERSION
     return found
@@ -183,48 +183,48 @@ class _Parser:
     def __init__(self) -> None:
         self.values = self._conditions_count = 0
 
-    def filter(self, given: dict[str, Any], depth: int) -> Filter:
+    def filter(self, source: dict[str, Any], depth: int) -> Filter:
         """Raises ValueError."""
-        if len(given) > ATTRIBUTES_MAX:
-            raise ValueError(f"a filter can have at most {ATTRIBUTES_MAX} attributes, this one has {len(given)}")
-        either, body = is_either(given), isinstance(given.get(_BODY), dict)
-        special = {_OR: either, _BODY: body}
+        if len(source) > ATTRIBUTES_MAX:
+            raise ValueError(f"a filter can have at most {ATTRIBUTES_MAX} attributes, this one has {len(source)}")
+        has_or, body = has_or_clause(source), isinstance(source.get(_BODY), dict)
+        special = {_OR: has_or, _BODY: body}
         found = Filter(
-            msgspec.json.encode(given),
-            {name: self._conditions(name, one) for name, one in given.items() if not special.get(name)},
+            msgspec.json.encode(source),
+            {name: self._conditions(name, item) for name, item in source.items() if not special.get(name)},
         )
-        if either:
-            found._either = [[self.filter(one, _deeper(depth)) for one in given[_OR]]]
+        if has_or:
+            found._alternatives = [[self.filter(item, _deeper(depth)) for item in source[_OR]]]
         if body:
-            found._body = self._fields(given[_BODY], _deeper(depth))
-        if either or body:
+            found._body = self._fields(source[_BODY], _deeper(depth))
+        if has_or or body:
             found.since = BODY_VERSION
         return found
 
-    def _fields(self, given: dict[str, Any], depth: int) -> _Fields:
+    def _fields(self, source: dict[str, Any], depth: int) -> _Fields:
         found = _Fields()
-        for name, inner in given.items():
-            if name == _OR and is_either(given):
-                found.either.append([self._fields(one, _deeper(depth)) for one in inner])
+        for name, inner in source.items():
+            if name == _OR and has_or_clause(source):
+                found.alternatives.append([self._fields(item, _deeper(depth)) for item in inner])
             elif isinstance(inner, dict):
                 found.fields[name] = self._fields(inner, _deeper(depth))
             else:
                 found.fields[name] = self._conditions(name, inner)
-        found.takes_empty = bool(found.select(Level([{}])))
+        found.matches_empty = bool(found.select(Level([{}])))
         return found
 
-    def _conditions(self, name: str, given: Any) -> Conditions:
-        if not isinstance(given, list) or not given:
+    def _conditions(self, name: str, source: Any) -> Conditions:
+        if not isinstance(source, list) or not source:
             raise ValueError(f"{name[:40]}: give an array of conditions, at least one")
-        self.values += sum(_weight(condition) for condition in given)
+        self.values += sum(_value_count(condition) for condition in source)
         if self.values > VALUES_MAX:
             raise ValueError(f"a filter can have at most {VALUES_MAX} values, those of anything_but included")
-        objects = sum(isinstance(condition, dict) for condition in given)
-        self._conditions_count += objects + (objects < len(given))
+        objects = sum(isinstance(condition, dict) for condition in source)
+        self._conditions_count += objects + (objects < len(source))
         if self._conditions_count > CONDITIONS_MAX:
             raise ValueError(f"a filter can have at most {CONDITIONS_MAX} conditions; a list of values counts as one")
         found = Conditions()
-        for at, condition in enumerate(given):
+        for at, condition in enumerate(source):
             found.add(f"{name[:40]}[{at}]", condition)
         return found
 
@@ -235,14 +235,14 @@ def _deeper(depth: int) -> int:
     return depth + 1
 
 
-def is_either(given: dict[str, Any]) -> bool:
+def has_or_clause(source: dict[str, Any]) -> bool:
     """Return whether `$or` has filters. Otherwise it is the name of an attribute, as it was before there was `$or`."""
-    options = given.get(_OR)
+    options = source.get(_OR)
     if not isinstance(options, list) or len(options) < 2:
         return False
-    return all(isinstance(one, dict) and one and TAKES.keys().isdisjoint(one) for one in options)
+    return all(isinstance(item, dict) and item and OPERANDS.keys().isdisjoint(item) for item in options)
 
 
-def _weight(condition: Any) -> int:
-    but = condition.get("anything_but") if isinstance(condition, dict) else None
-    return max(len(but), 1) if isinstance(but, list) else 1
+def _value_count(condition: Any) -> int:
+    excluded = condition.get("anything_but") if isinstance(condition, dict) else None
+    return max(len(excluded), 1) if isinstance(excluded, list) else 1

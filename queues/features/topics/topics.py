@@ -14,17 +14,17 @@ from itertools import islice
 import msgspec
 
 from raftq.queues import records
-from raftq.queues.command import Effect, QueueCommand, Refused, Reply, applies
+from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.definitions import DefineQueue
 from raftq.queues.enqueue import DEFAULTS
 from raftq.queues.features import partitions
-from raftq.queues.features.notes import NOTES_BYTES_MAX, Notes, Values, changed
+from raftq.queues.features.metadata import METADATA_BYTES_MAX, Metadata, NamedValueTable, apply_changes
 from raftq.queues.features.partitions import PARTITIONS_MAX
 from raftq.queues.features.topics import filters
+from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.moments import Feature
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
-from raftq.queues.settings import DefineQueue
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -34,9 +34,9 @@ TOPIC = table(b"t")
 #: \0 queue key \0 topic name -> (empty): the same, by queue
 SUBSCRIPTION = table(b"v")
 #: topic key -> notes: texts that clients keep with a topic
-TOPIC_NOTES = table(b"M")
+TOPIC_METADATA = table(b"M")
 #: topic key \0 queue name -> notes: texts that clients keep with a subscription. See `lasting`
-SUBSCRIPTION_NOTES = table(b"0")
+SUBSCRIPTION_METADATA = table(b"0")
 
 TOPICS_MAX = 100_000
 #: Maximum number of subscriptions of one topic, and of one queue.
@@ -46,9 +46,9 @@ SUBSCRIPTIONS_MAX = 64
 DEAD_LETTERS = "dead_letters"
 
 #: Parse a filter, or return it from the cache.
-filter_of = lru_cache(1024)(filters.parse)
+cached_filter = lru_cache(1024)(filters.parse)
 #: Why a filter waits for its machine version.
-FILTER_WAITS = "some of its conditions need a newer version on every node"
+FILTER_NEEDS_UPGRADE = "some of its conditions need a newer version on every node"
 
 
 #: Like the key of a queue: `default/prices`.
@@ -63,16 +63,16 @@ class DefineTopic(QueueCommand, tag=19):
     partitions: int | None = None
 
 
-class DescribeTopic(DefineTopic, tag=33):
+class DefineTopicWithMetadata(DefineTopic, tag=33):
     """Create the topic with notes, or change the notes of a topic.
 
     Notes are texts that clients keep with a topic.
     """
 
     since = 7
-    needed_for = "Attributes of topics"
+    feature_name = "Attributes of topics"
     #: Notes to change. None removes a note.
-    notes: dict[str, str | None] = {}
+    metadata: dict[str, str | None] = {}
     #: True: create the topic if it does not exist, and leave its notes as they are if it has any. False: change the
     #: notes of a topic that exists.
     create: bool = True
@@ -109,9 +109,9 @@ class TopicDefined(Reply, tag=14):
     partitions: int | None = None
 
 
-class TopicDescribed(Reply, tag=23):
+class TopicDefinedWithMetadata(Reply, tag=23):
     #: The topic's notes after the command.
-    notes: dict[str, str]
+    metadata: dict[str, str]
 
 
 class TopicDeleted(Reply, tag=18):
@@ -146,8 +146,8 @@ class Topics(Feature):
     def __init__(self, state: State) -> None:
         self._txn = state.txn
         self._cluster = state.cluster
-        self.notes = Values(state.txn, TOPIC_NOTES, str)
-        self._subscription_notes = Values(state.txn, SUBSCRIPTION_NOTES, str)
+        self.metadata = NamedValueTable(state.txn, TOPIC_METADATA, str)
+        self._subscription_metadata = NamedValueTable(state.txn, SUBSCRIPTION_METADATA, str)
 
     def find(self, key: str) -> TopicRecord | None:
         value = self._txn.get(_key(key))
@@ -177,73 +177,73 @@ class Topics(Feature):
         return len(subscribed)
 
     def subscription(self, topic: str, queue: str) -> SubscriptionRecord | None:
-        value = self._txn.get(_subscription_key(topic, queue)) if _of_one_namespace(topic, queue) else None
+        value = self._txn.get(_subscription_key(topic, queue)) if _same_namespace(topic, queue) else None
         return None if value is None else decode_subscription(value)
 
     def subscriptions(self, topic: str) -> Iterator[tuple[str, SubscriptionRecord]]:
         """Yield (queue key, subscription), sorted by queue name."""
-        for key, value in self._txn.scan(*_subscriptions_of(topic)):
-            yield subscribed_of(key), decode_subscription(value)
+        for key, value in self._txn.scan(*_subscription_key_range(topic)):
+            yield subscribed_key(key), decode_subscription(value)
 
     def topics_of(self, queue: str) -> list[str]:
         """Return the topics that the queue is subscribed to."""
-        return [subscribed_of(key[1:]) for key, _ in self._txn.scan(*subscriptions_of_queue(queue))]
+        return [subscribed_key(key[1:]) for key, _ in self._txn.scan(*reverse_subscription_key_range(queue))]
 
     def subscribe(self, topic: str, queue: str, subscription: SubscriptionRecord) -> None:
         self._txn.put(_subscription_key(topic, queue), records.encode(subscription))
-        self._txn.put(subscription_of_queue(queue, topic), records.NOTHING)
+        self._txn.put(reverse_subscription_key(queue, topic), records.EMPTY)
 
     def unsubscribe(self, topic: str, queue: str) -> None:
         self._txn.delete(_subscription_key(topic, queue))
-        self._txn.delete(subscription_of_queue(queue, topic))
-        self.put_notes(topic, queue, {})
+        self._txn.delete(reverse_subscription_key(queue, topic))
+        self.put_subscription_metadata(topic, queue, {})
 
-    def notes_of_subscription(self, topic: str, queue: str) -> Notes:
-        return self._subscription_notes.of(_pair(topic, queue))
+    def subscription_metadata(self, topic: str, queue: str) -> Metadata:
+        return self._subscription_metadata.get(_pair(topic, queue))
 
-    def put_notes(self, topic: str, queue: str, notes: dict[str, str]) -> None:
-        self._subscription_notes.put(_pair(topic, queue), notes)
+    def put_subscription_metadata(self, topic: str, queue: str, metadata: dict[str, str]) -> None:
+        self._subscription_metadata.put(_pair(topic, queue), metadata)
 
-    def deleted(self, key: str) -> None:
+    def on_queue_delete(self, key: str) -> None:
         for topic in self.topics_of(key):
-            if not self.notes_of_subscription(topic, key):
+            if not self.subscription_metadata(topic, key):
                 self.unsubscribe(topic, key)
 
 
-def target_of(state: State, topic: str, queue: str) -> str | None:
+def target_queue(state: State, topic: str, queue: str) -> str | None:
     """Return the queue that gets the messages of a subscription. Without its own queue, that may be the one for dead
     letters, or none."""
-    notes = state.of(Topics).notes_of_subscription(topic, queue)
-    if not notes or state.queues.get(state.queue_of(queue)) is not None:
+    metadata = state.component(Topics).subscription_metadata(topic, queue)
+    if not metadata or state.queues.get(state.first_queue_key(queue)) is not None:
         return queue
-    dead_letters = notes.get(DEAD_LETTERS, "")
-    return None if state.queues.get(state.queue_of(dead_letters)) is None else dead_letters
+    dead_letters = metadata.get(DEAD_LETTERS, "")
+    return None if state.queues.get(state.first_queue_key(dead_letters)) is None else dead_letters
 
 
-def make_room(state: State, topic: str) -> None:
+def prune_subscriptions(state: State, topic: str) -> None:
     """If the topic has all its subscriptions, remove those that have no queue left. Programs may create and delete a
     queue at each start."""
-    topics = state.of(Topics)
+    topics = state.component(Topics)
     subscribed = [queue for queue, _ in topics.subscriptions(topic)]
     if len(subscribed) >= SUBSCRIPTIONS_MAX:
         for queue in subscribed:
-            if target_of(state, topic, queue) is None:
+            if target_queue(state, topic, queue) is None:
                 topics.unsubscribe(topic, queue)
 
 
-def _of_one_namespace(topic: str, queue: str) -> bool:
+def _same_namespace(topic: str, queue: str) -> bool:
     return topic.partition("/")[0] == queue.partition("/")[0]
 
 
 def checked_filter(state: State, text: bytes) -> filters.Filter:
     """Return the filter of a command. Raises ValueError, also while the machine version lacks one of its conditions."""
-    accepts = filter_of(text)
-    if accepts.since > state.cluster.version:
-        raise ValueError(FILTER_WAITS)
-    return accepts
+    message_filter = cached_filter(text)
+    if message_filter.since > state.cluster.version:
+        raise ValueError(FILTER_NEEDS_UPGRADE)
+    return message_filter
 
 
-def unknown(key: str) -> Refused:
+def unknown_topic(key: str) -> Refused:
     return Refused("unknown_topic", f"there is no topic {key}")
 
 
@@ -251,99 +251,101 @@ def not_subscribed(topic: str, queue: str) -> Refused:
     return Refused("unknown_subscription", f"{queue} is not subscribed to {topic}")
 
 
-@applies(DefineTopic)
+@handles(DefineTopic)
 def define(state: State, meta: Meta, command: DefineTopic) -> tuple[TopicDefined | Refused, list[Effect]]:
-    topics = state.of(Topics)
+    topics = state.component(Topics)
     if command.partitions is not None and not 1 <= command.partitions <= PARTITIONS_MAX:
         return Refused("invalid", f"partitions: must be a number from 1 to {PARTITIONS_MAX}"), []
-    before = topics.find(command.topic)
-    topic = before or topics.create(command.topic, meta.index)
+    existing = topics.find(command.topic)
+    topic = existing or topics.create(command.topic, meta.index)
     if topic is None:
         return Refused("too_many_topics", f"there are {TOPICS_MAX} topics already: delete some"), []
     if command.partitions is not None:
         topic.partitions = command.partitions
         topics.put(topic)
-    return TopicDefined(before is None, topic.published, topic.partitions), []
+    return TopicDefined(existing is None, topic.published, topic.partitions), []
 
 
-@applies(DeleteTopic)
+@handles(DeleteTopic)
 def delete(state: State, _meta: Meta, command: DeleteTopic) -> tuple[TopicDeleted | Refused, list[Effect]]:
-    topics = state.of(Topics)
+    topics = state.component(Topics)
     topic = topics.find(command.topic)
     if topic is None:
-        return unknown(command.topic), []
+        return unknown_topic(command.topic), []
     subscriptions = topics.delete(topic)
-    topics.notes.put(topic.key, {})
-    state.queues.remove_later(topic.number, records.NOTHING)
+    topics.metadata.put(topic.key, {})
+    state.queues.schedule_cleanup(topic.number, records.EMPTY)
     return TopicDeleted(subscriptions), []
 
 
-@applies(Subscribe, takes_names=True)
+@handles(Subscribe, accepts_partitioned=True)
 def subscribe(state: State, meta: Meta, command: Subscribe) -> tuple[TopicDefined | Refused, list[Effect]]:
     """Subscribe a queue, or change the filter of its subscription. Create the queue if it does not exist."""
-    topics = state.of(Topics)
+    topics = state.component(Topics)
     topic, queue = command.topic, command.queue
-    if (refused := refusal_of(state, command)) is not None:
+    if (refused := check_subscribe(state, command)) is not None:
         return refused, []
-    record, before = topics.find(topic), topics.subscription(topic, queue)
+    record, existing = topics.find(topic), topics.subscription(topic, queue)
     assert record is not None, topic
-    if before is None:
-        make_room(state, topic)
-    if state.queues.get(queue) is None and queue not in state.names:
+    if existing is None:
+        prune_subscriptions(state, topic)
+    if state.queues.get(queue) is None and queue not in state.partitioned:
         reply, _ = partitions.define(state, meta, DefineQueue(queue, DEFAULTS, partitions=record.partitions))
         if isinstance(reply, Refused):
             return reply, []
-    index = meta.index if before is None else before.created_index
-    topics.subscribe(topic, queue, SubscriptionRecord(filter_of(command.filter).text, index))
-    return TopicDefined(created=before is None), []
+    index = meta.index if existing is None else existing.created_index
+    topics.subscribe(topic, queue, SubscriptionRecord(cached_filter(command.filter).text, index))
+    return TopicDefined(created=existing is None), []
 
 
-def refusal_of(state: State, command: Subscribe) -> Refused | None:
+def check_subscribe(state: State, command: Subscribe) -> Refused | None:
     """Return why the queue cannot be subscribed to the topic with this filter."""
-    topics, topic, queue = state.of(Topics), command.topic, command.queue
-    if not _of_one_namespace(topic, queue):
+    topics, topic, queue = state.component(Topics), command.topic, command.queue
+    if not _same_namespace(topic, queue):
         return Refused("invalid", "topic and queue must be in the same namespace")
     try:
         checked_filter(state, command.filter)
     except ValueError as error:
         return Refused("invalid", f"filter: {error}")
     if topics.find(topic) is None:
-        return unknown(topic)
+        return unknown_topic(topic)
     if topics.subscription(topic, queue) is not None:
         return None
-    reached = [one for one, _ in topics.subscriptions(topic) if target_of(state, topic, one) is not None]
-    if max(len(reached), len(topics.topics_of(queue))) >= SUBSCRIPTIONS_MAX:
+    reachable = [other for other, _ in topics.subscriptions(topic) if target_queue(state, topic, other) is not None]
+    if max(len(reachable), len(topics.topics_of(queue))) >= SUBSCRIPTIONS_MAX:
         detail = f"a topic or a queue can have at most {SUBSCRIPTIONS_MAX} subscriptions: remove some"
         return Refused("too_many_subscriptions", detail)
     return None
 
 
-@applies(Unsubscribe, takes_names=True)
+@handles(Unsubscribe, accepts_partitioned=True)
 def unsubscribe(state: State, _meta: Meta, command: Unsubscribe) -> tuple[TopicDeleted | Refused, list[Effect]]:
-    topics = state.of(Topics)
+    topics = state.component(Topics)
     if topics.find(command.topic) is None:
-        return unknown(command.topic), []
+        return unknown_topic(command.topic), []
     if topics.subscription(command.topic, command.queue) is None:
         return not_subscribed(command.topic, command.queue), []
     topics.unsubscribe(command.topic, command.queue)
     return TopicDeleted(1), []
 
 
-@applies(DescribeTopic)
-def describe(state: State, meta: Meta, command: DescribeTopic) -> tuple[TopicDescribed | Refused, list[Effect]]:
-    key, topics = command.topic, state.of(Topics)
+@handles(DefineTopicWithMetadata)
+def define_with_metadata(
+    state: State, meta: Meta, command: DefineTopicWithMetadata
+) -> tuple[TopicDefinedWithMetadata | Refused, list[Effect]]:
+    key, topics = command.topic, state.component(Topics)
     if not command.create and topics.find(key) is None:
-        return unknown(key), []
-    notes = dict(topics.notes.of(key))
-    if not (command.create and notes):
-        notes = changed(notes, command.notes)
-        if len(records.encode(notes)) > NOTES_BYTES_MAX:
-            return Refused("too_large", f"The notes of a topic have at most {NOTES_BYTES_MAX:,} bytes"), []
+        return unknown_topic(key), []
+    metadata = dict(topics.metadata.get(key))
+    if not (command.create and metadata):
+        metadata = apply_changes(metadata, command.metadata)
+        if len(records.encode(metadata)) > METADATA_BYTES_MAX:
+            return Refused("too_large", f"The notes of a topic have at most {METADATA_BYTES_MAX:,} bytes"), []
     reply, effects = define(state, meta, command)
     if isinstance(reply, Refused):
         return reply, []
-    topics.notes.put(key, notes)
-    return TopicDescribed(notes), effects
+    topics.metadata.put(key, metadata)
+    return TopicDefinedWithMetadata(metadata), effects
 
 
 class TopicReads(Reads):
@@ -352,11 +354,11 @@ class TopicReads(Reads):
     __slots__ = ()
 
     def topic(self, key: str) -> TopicRecord | None:
-        return self._state.of(Topics).find(key)
+        return self._state.component(Topics).find(key)
 
-    def topic_notes(self, key: str) -> Notes:
+    def topic_metadata(self, key: str) -> Metadata:
         """Return the texts that clients keep with the topic."""
-        return self._state.of(Topics).notes.of(key)
+        return self._state.component(Topics).metadata.get(key)
 
     def topics(
         self, namespace: str, prefix: str = "", limit: int = 100, cursor: str | None = None
@@ -373,10 +375,10 @@ class TopicReads(Reads):
 
     def subscriptions(self, topic: str) -> list[tuple[str, SubscriptionRecord]]:
         """Return (queue key, subscription) of a topic, sorted by queue name."""
-        return list(self._state.of(Topics).subscriptions(topic))
+        return list(self._state.component(Topics).subscriptions(topic))
 
     def subscription(self, topic: str, queue: str) -> SubscriptionRecord | None:
-        return self._state.of(Topics).subscription(topic, queue)
+        return self._state.component(Topics).subscription(topic, queue)
 
 
 def _key(key: str) -> bytes:
@@ -395,25 +397,25 @@ def _pair(topic: str, queue: str) -> str:
     return f"{topic}\0{queue.partition('/')[2]}"
 
 
-def subscription_of_queue(queue: str, topic: str) -> bytes:
+def reverse_subscription_key(queue: str, topic: str) -> bytes:
     return b"%b\0%b\0%b" % (SUBSCRIPTION, queue.encode(), topic.partition("/")[2].encode())
 
 
-def _subscriptions_of(topic: str) -> tuple[bytes, bytes]:
+def _subscription_key_range(topic: str) -> tuple[bytes, bytes]:
     """Return the bounds of the topic's subscriptions."""
     low = b"%b%b\0" % (SUBSCRIPTION, topic.encode())
     return low, low[:-1] + b"\1"
 
 
-def subscriptions_of_queue(queue: str) -> tuple[bytes, bytes]:
+def reverse_subscription_key_range(queue: str) -> tuple[bytes, bytes]:
     low = b"%b\0%b\0" % (SUBSCRIPTION, queue.encode())
     return low, low[:-1] + b"\1"
 
 
-def subscribed_of(key: bytes) -> str:
+def subscribed_key(key: bytes) -> str:
     """Return the queue key in a key made by `subscription`.
 
-    For a key made by `subscription_of_queue`, without its first byte, return the topic key.
+    For a key made by `reverse_subscription_key`, without its first byte, return the topic key.
     """
     owner, _, name = key[1:].decode().partition("\0")
     return f"{owner.partition('/')[0]}/{name}"

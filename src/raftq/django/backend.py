@@ -14,16 +14,16 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from raftq.client import environment
-from raftq.client.calls import Patience
 from raftq.client.errors import NotFound
+from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
-from raftq.django.jobs import Job, change, new_result, of_message
+from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.tasks_api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, task_enqueued
-from raftq.outbox.task_rows import Destination, Instructions
+from raftq.outbox.task_rows import Destination, RelayInstructions
 from raftq.requests import DELAY_SECONDS_MAX
 
 #: A web server ends a request after 30 s or earlier. Before that, the client must say why the cluster does not answer.
-PATIENCE = Patience(timeout_seconds=10, attempt_seconds=3)
+CLIENT_TIMEOUTS = Patience(timeout_seconds=10, attempt_seconds=3)
 
 #: How long the row of a sent task is kept in addition to the time for results: the task may wait in its queue.
 SENT_SECONDS = 86_400.0
@@ -51,11 +51,11 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     def access(self) -> dict[str, Any]:
         """Return the arguments of the client."""
         urls = self.urls or environment.urls()
-        given = {name: getattr(self, name) for name in environment.Access._fields if getattr(self, name)}
+        overrides = {name: getattr(self, name) for name in environment.Access._fields if getattr(self, name)}
         return {
             "urls": urls if isinstance(urls, str) else ",".join(urls),
             **environment.access()._asdict(),
-            **given,
+            **overrides,
         }
 
     @property
@@ -63,15 +63,15 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
         """How long the row of a sent task is kept. It has the id of the result, which leads to the message."""
         return 0.0 if self.result_seconds is None else SENT_SECONDS + self.result_seconds
 
-    def instructions(self) -> Instructions:
+    def instructions(self) -> RelayInstructions:
         """Return what a relay without the project's settings needs to know about a task."""
         access = self.access() | {"urls": self.urls, "token": self.token}
-        return Instructions(Destination.of(access), self.keep_seconds)
+        return RelayInstructions(Destination.from_access(access), self.keep_seconds)
 
 
 @lru_cache
 def _client(_process: int, access: tuple[tuple[str, Any], ...]) -> Client:
-    return Client(**dict(access), patience=PATIENCE)
+    return Client(**dict(access), patience=CLIENT_TIMEOUTS)
 
 
 class RaftqBackend(BaseTaskBackend):
@@ -115,7 +115,7 @@ class RaftqBackend(BaseTaskBackend):
             # Tasks that several threads enqueue at once share a request.
             sent = self.client.queue(task.queue_name).enqueue(job, priority=message.priority, eta=message.eta)
             result_id = f"{task.queue_name}:{sent.id}"
-        change(result, id=result_id)
+        update_result(result, id=result_id)
         task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -135,4 +135,4 @@ class RaftqBackend(BaseTaskBackend):
             found = self.client.job(queue, message_id)
         except (NotFound, ValueError) as error:
             raise TaskResultDoesNotExist(result_id) from error
-        return of_message(found, result_id=result_id, queue=queue, backend=self.alias)
+        return result_from_message(found, result_id=result_id, queue=queue, backend=self.alias)

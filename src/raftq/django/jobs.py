@@ -19,7 +19,7 @@ from msgspec import structs
 
 import raftq
 from raftq.client import models
-from raftq.client.bodies import small
+from raftq.client.body_encoding import encode_limited
 from raftq.client.errors import one_line
 from raftq.client.models import NewMessage
 from raftq.client.worker.delivery import Rejected
@@ -74,34 +74,34 @@ def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 
-def change(result: TaskResult, **fields: Any) -> None:
+def update_result(result: TaskResult, **fields: Any) -> None:
     """Set fields of a result. It is frozen, and Django's own backends do the same."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
-def of_message(found: models.Job, *, result_id: str, queue: str, backend: str) -> TaskResult:
+def result_from_message(state: models.Job, *, result_id: str, queue: str, backend: str) -> TaskResult:
     """Return the result of a task from the state of its message.
 
     Raises TaskResultDoesNotExist if nothing says which task it was, because its dead letter was deleted."""
     try:
-        if found.state == "acked":
-            job, fields = _succeeded(msgspec.convert(found.result, Done))
+        if state.state == "acked":
+            job, fields = _succeeded_fields(msgspec.convert(state.result, Done))
         else:
-            job = msgspec.convert(found.body, Job)
-            letter = found.dead_letter if found.state == "dead" else None
-            fields = _live(found) if letter is None else _failed(found, letter)
+            job = msgspec.convert(state.body, Job)
+            dead_letter = state.dead_letter if state.state == "dead" else None
+            fields = _pending_fields(state) if dead_letter is None else _failed_fields(state, dead_letter)
     except msgspec.ValidationError as error:
         raise TaskResultDoesNotExist(result_id) from error
     value = fields.pop("_return_value", None)
     task = job.find_task(queue=queue, backend=backend)
     fields["last_attempted_at"] = fields.get("started_at")
-    result = new_result(task, job.args, job.kwargs, id=result_id, finished_at=moment(found.ended_at_ms), **fields)
-    change(result, _return_value=value)
+    result = new_result(task, job.args, job.kwargs, id=result_id, finished_at=to_datetime(state.ended_at_ms), **fields)
+    update_result(result, _return_value=value)
     return result
 
 
-def _succeeded(done: Done) -> tuple[Job, dict[str, Any]]:
+def _succeeded_fields(done: Done) -> tuple[Job, dict[str, Any]]:
     return done.job, {
         "status": TaskResultStatus.SUCCESSFUL,
         "enqueued_at": done.enqueued_at,
@@ -111,32 +111,32 @@ def _succeeded(done: Done) -> tuple[Job, dict[str, Any]]:
     }
 
 
-def _failed(found: models.Job, letter: models.DeadLetter) -> dict[str, Any]:
-    why = letter.reason.removeprefix("rejected: ")
-    attempts = letter.failures + (why != letter.reason)
+def _failed_fields(state: models.Job, dead_letter: models.DeadLetter) -> dict[str, Any]:
+    why = dead_letter.reason.removeprefix("rejected: ")
+    attempts = dead_letter.failures + (why != dead_letter.reason)
     return {
         "status": TaskResultStatus.FAILED,
-        "enqueued_at": moment(letter.enqueued_at_ms),
+        "enqueued_at": to_datetime(dead_letter.enqueued_at_ms),
         "worker_ids": [UNKNOWN_WORKER] * attempts,
-        "errors": [_read_error(found.nack_reason if why == "max_failures" and found.nack_reason else why)],
+        "errors": [_read_error(state.nack_reason if why == "max_failures" and state.nack_reason else why)],
     }
 
 
-def _live(found: models.Job) -> dict[str, Any]:
-    is_running = found.state == "leased"
+def _pending_fields(state: models.Job) -> dict[str, Any]:
+    is_running = state.state == "leased"
     return {
         "status": TaskResultStatus.RUNNING if is_running else TaskResultStatus.READY,
-        "enqueued_at": moment(found.enqueued_at_ms),
-        "started_at": moment(found.leased_at_ms),
-        "worker_ids": [UNKNOWN_WORKER] * found.failures + [found.worker or UNKNOWN_WORKER] * is_running,
-        "errors": [_read_error(found.nack_reason)] if found.nack_reason else [],
+        "enqueued_at": to_datetime(state.enqueued_at_ms),
+        "started_at": to_datetime(state.leased_at_ms),
+        "worker_ids": [UNKNOWN_WORKER] * state.failures + [state.worker or UNKNOWN_WORKER] * is_running,
+        "errors": [_read_error(state.nack_reason)] if state.nack_reason else [],
     }
 
 
-def done(job: Job, value: Any, result: TaskResult) -> Done:
+def build_done(job: Job, value: Any, result: TaskResult) -> Done:
     """Return what the queue keeps of a task that has returned `value`, without its arguments if they do not fit. Raises
     ValueError if the value does not fit."""
-    whole = Done(
+    complete = Done(
         job=job,
         value=value,
         enqueued_at=result.enqueued_at,
@@ -144,15 +144,15 @@ def done(job: Job, value: Any, result: TaskResult) -> Done:
         worker_ids=result.worker_ids,
     )
     try:
-        small(whole, RESULT_BYTES_MAX)
-        return whole
+        encode_limited(complete, RESULT_BYTES_MAX)
+        return complete
     except ValueError:
-        shorter = structs.replace(whole, job=structs.replace(job, args=[], kwargs={}))
-        small(shorter, RESULT_BYTES_MAX)
+        shorter = structs.replace(complete, job=structs.replace(job, args=[], kwargs={}))
+        encode_limited(shorter, RESULT_BYTES_MAX)
         return shorter
 
 
-def moment(wall_ms: int | None) -> datetime | None:
+def to_datetime(wall_ms: int | None) -> datetime | None:
     """Return a time of the cluster in the form of Django's `timezone.now()`."""
     if wall_ms is None:
         return None
@@ -161,16 +161,16 @@ def moment(wall_ms: int | None) -> datetime | None:
 
 
 def task_error(error: BaseException) -> TaskError:
-    return TaskError(exception_class_path=_path(error), traceback="".join(traceback.format_exception(error)))
+    return TaskError(exception_class_path=_class_path(error), traceback="".join(traceback.format_exception(error)))
 
 
-def reason(error: BaseException) -> str:
+def failure_reason(error: BaseException) -> str:
     """Return the error as the reason of a dead letter: its class, text and place in the program. A task that takes too
     long gets its TimeoutError from raftq."""
     text = one_line(error).removeprefix(type(error).__name__)
     frames = traceback.extract_tb(error.__traceback__)
     [last] = [frame for frame in frames if not frame.filename.startswith(_RAFTQ)][-1:] or frames[-1:]
-    return f"{_path(error).removeprefix('builtins.')}{text} ({last.filename}:{last.lineno} in {last.name})"
+    return f"{_class_path(error).removeprefix('builtins.')}{text} ({last.filename}:{last.lineno} in {last.name})"
 
 
 def _read_error(text: str) -> TaskError:
@@ -180,5 +180,5 @@ def _read_error(text: str) -> TaskError:
     return TaskError(exception_class_path=path, traceback=text)
 
 
-def _path(error: BaseException) -> str:
+def _class_path(error: BaseException) -> str:
     return f"{type(error).__module__}.{type(error).__qualname__}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from raftq.client.checks import check_attempts, check_seconds
+from raftq.client.validation import check_attempts, check_seconds
 from raftq.django.tasks_api import Task
 
 F = TypeVar("F", bound=Callable[..., Any] | Task)
@@ -26,17 +26,17 @@ def task_options(
     Raises TypeError and ValueError for an invalid value."""
     check_attempts(retries, timeout_seconds)
     check_seconds(backoff_seconds=backoff_seconds)
-    given = {"retries": retries, "backoff_seconds": backoff_seconds, "timeout_seconds": timeout_seconds}
+    options = {"retries": retries, "backoff_seconds": backoff_seconds, "timeout_seconds": timeout_seconds}
 
     def decorate(function: F) -> F:
         decorated = function.func if isinstance(function, Task) else function
-        setattr(decorated, _ATTRIBUTE, {name: value for name, value in given.items() if value is not None})
+        setattr(decorated, _ATTRIBUTE, {name: value for name, value in options.items() if value is not None})
         return function
 
     return decorate
 
 
-def options_of(task: Task) -> dict[str, Any]:
+def get_task_options(task: Task) -> dict[str, Any]:
     """Return the arguments of its `task_options`."""
     found: dict[str, Any] = getattr(task.func, _ATTRIBUTE, {})
     return found

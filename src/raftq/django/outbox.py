@@ -24,7 +24,7 @@ from raftq.outbox import task_rows
 HELD_SECONDS = 86_400.0
 
 
-def put(backend: str, instructions: task_rows.Instructions, queue: str, job: Job) -> str | None:
+def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:
     """Store the task and return the id of its result. Return None outside of transactions: it can be sent at once.
 
     The row belongs to the transaction of its database. If other databases have transactions, it also waits for these.
@@ -42,7 +42,7 @@ def put(backend: str, instructions: task_rows.Instructions, queue: str, job: Job
                 f"whether this one commits: call enqueue after transaction.commit({using}) and "
                 f"transaction.set_autocommit(True, {using})"
             )
-    row = OutboxTask(queue=queue, trace=dict(tracing.outgoing()))
+    row = OutboxTask(queue=queue, trace=dict(tracing.outgoing_attributes()))
     job.result_id = str(row.result_id)
     instructions.eta = job.run_after and job.run_after.astimezone()
     row.backend, row.job = task_rows.pack(backend, msgspec.to_builtins(job), instructions)
@@ -82,13 +82,13 @@ def find(result_id: str) -> OutboxTask:
         raise TaskResultDoesNotExist(result_id) from error
 
 
-def job_of(row: OutboxTask) -> Job:
+def unpack_job(row: OutboxTask) -> Job:
     return msgspec.convert(task_rows.unpack(row.job)[0], Job)
 
 
 def result(row: OutboxTask) -> TaskResult:
     """Return the result of a task that was not sent."""
-    job, backend = job_of(row), row.backend.removesuffix(task_rows.ESCAPED)
+    job, backend = unpack_job(row), row.backend.removesuffix(task_rows.ESCAPED)
     fields: dict[str, Any] = {"id": str(row.result_id), "enqueued_at": row.enqueued_at}
     if row.refusal:
         error = TaskError(exception_class_path="raftq.Refused", traceback=row.refusal)

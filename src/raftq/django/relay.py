@@ -15,12 +15,12 @@ from django.utils import timezone
 
 from raftq.client.log import Log
 from raftq.django.models import OutboxTask
-from raftq.django.outbox import job_of
+from raftq.django.outbox import unpack_job
 from raftq.outbox.connections import POSTGRES_DEFAULTS, Connection, begin_when_idle, check_writable
-from raftq.outbox.databases import catalog, in_other_schema
 from raftq.outbox.message_table import MessageTable
-from raftq.outbox.schema import DIALECTS, END_IF_IDLE, TABLE
-from raftq.outbox.sending import LIST_SECONDS, Outbox, Outcomes, Row, Table
+from raftq.outbox.relay_thread import LIST_SECONDS, Outbox, Outcomes, Row, Table
+from raftq.outbox.schema import DIALECTS, SET_IDLE_TIMEOUT, TABLE
+from raftq.outbox.table_discovery import other_schema_warning, read_catalog
 from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination
 from raftq.outbox.task_table import TaskTable
 
@@ -82,7 +82,7 @@ class ProjectOutbox(Outbox):
             self._takeovers[alias] = time.monotonic() + TAKEOVER_SECONDS
         if self._is_left_to_another(alias):
             return None
-        if not any(entry.name == TABLE and entry.is_visible for entry in catalog(connection)):
+        if not any(entry.name == TABLE and entry.is_visible for entry in read_catalog(connection)):
             return None
         table = MessageTable(connection, None, plain_only=True)
         table.name = f"{TABLE} of {connection.name}"
@@ -123,11 +123,11 @@ class ProjectOutbox(Outbox):
             return {}
         found = {}
         is_served = scope.has_messages and connection.alias in self._message_aliases
-        for entry in catalog(connection):
+        for entry in read_catalog(connection):
             if not entry.is_readable:
                 continue
             if not entry.is_visible:
-                warning = in_other_schema(entry)
+                warning = other_schema_warning(entry)
             elif entry.name == TABLE and (not is_served or self._is_left_to_another(connection.alias)):
                 warning = (
                     f"messages wait in {TABLE} of {connection.name}, and the relay of this worker does not send them: "
@@ -150,7 +150,7 @@ class ProjectOutbox(Outbox):
                 found[warning] = first
         return found
 
-    def advice(self, _error: Exception) -> str | None:
+    def handle_error(self, _error: Exception) -> str | None:
         """Return what helps if the table is missing."""
         self.close()
         alias = self._connection.alias
@@ -208,7 +208,7 @@ class _DjangoConnection(Connection):
             return list(cursor.fetchall()) if cursor.description else []
 
     @contextmanager
-    def sending(self) -> Iterator[None]:
+    def send_transaction(self) -> Iterator[None]:
         if self.dialect == "sqlite":
             check_writable(Path(self._wrapper.settings_dict["NAME"]))
             yield
@@ -219,7 +219,7 @@ class _DjangoConnection(Connection):
             yield
 
     @contextmanager
-    def writing(self) -> Iterator[None]:
+    def write_transaction(self) -> Iterator[None]:
         with ExitStack() as stack:
             if self.dialect == "sqlite":
                 wrapper = self._wrapper
@@ -255,7 +255,7 @@ class _Tasks(Table):
         if not expired.exists():  # in SQLite, even a DELETE of no rows takes the write lock
             return
         unsent = list(expired.filter(message_id="", refusal=""))
-        with self._connection.writing():
+        with self._connection.write_transaction():
             expired.delete()
         for row in unsent:
             _log.warning(
@@ -263,16 +263,16 @@ class _Tasks(Table):
             )
 
     @contextmanager
-    def oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
+    def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
         """Other relays wait for the locked rows, so the order stays. SQLite has no row locks, so two relays may send
         the same row: the queue knows its dedup id."""
         waiting = self._rows.filter(expires_at=None, queue=queue)
-        with self._connection.sending():
+        with self._connection.send_transaction():
             if self._connection.dialect == "postgresql":
-                self._connection.execute(f"SELECT {END_IF_IDLE}")
+                self._connection.execute(f"SELECT {SET_IDLE_TIMEOUT}")
             yield [_row(row) for row in waiting.order_by("number").select_for_update()[:count]]
 
-    def settle(self, outcomes: Outcomes) -> None:
+    def record_outcomes(self, outcomes: Outcomes) -> None:
         now = timezone.now()
         for row, refusal in outcomes.refused:
             row.key.refusal, row.key.expires_at = refusal, now + timedelta(seconds=REFUSED_SECONDS)
@@ -280,11 +280,11 @@ class _Tasks(Table):
             row.key.message_id = message_id
             row.key.expires_at = max(now, row.message.body.run_after or now) + timedelta(seconds=self._keep_seconds)
         settled = [row.key for row, _ in outcomes.refused + outcomes.sent]
-        with self._connection.writing():
+        with self._connection.write_transaction():
             self._rows.bulk_update(settled, ["message_id", "refusal", "expires_at"])
 
 
 def _row(stored: OutboxTask) -> Row:
-    job = job_of(stored)
+    job = unpack_job(stored)
     message = job.message(attributes=stored.trace, dedup_id=job.result_id)
     return Row(stored, str(stored.result_id), message, f"the task {stored}")

@@ -11,14 +11,24 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from raftq.client.delivery import Delivery
-from raftq.client.leases import Work
+from raftq.client.leases import WorkSpec
 from raftq.client.sync import SyncDelivery
-from raftq.client.worker import dead_letters
+from raftq.client.worker import queue_setup
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.handler import Handler, HandlerContext, Retries
 from raftq.django.backend import RaftqBackend
-from raftq.django.jobs import UNKNOWN_WORKER, Done, Job, change, done, moment, new_result, reason, task_error
-from raftq.django.options import options_of
+from raftq.django.jobs import (
+    UNKNOWN_WORKER,
+    Done,
+    Job,
+    build_done,
+    failure_reason,
+    new_result,
+    task_error,
+    to_datetime,
+    update_result,
+)
+from raftq.django.options import get_task_options
 from raftq.django.tasks_api import Task, TaskContext, TaskResultStatus, normalize_json, task_finished, task_started
 
 
@@ -26,9 +36,9 @@ class TaskHandler(Handler):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         #: Keyed by the name of the task.
-        self._options: dict[str, tuple[Retries, Work]] = {}
+        self._options: dict[str, tuple[Retries, WorkSpec]] = {}
 
-    async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, Work]:
+    async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
         assert self.parameters.body is not None
         try:
             name = self.parameters.body(delivery).task
@@ -41,28 +51,30 @@ class TaskHandler(Handler):
                 task = None
             if not isinstance(task, Task):
                 return self.retries, self.work
-            own = options_of(task)
+            own = get_task_options(task)
             retries = Retries(
                 own.get("retries", self.retries.maximum), own.get("backoff_seconds", self.retries.backoff_seconds)
             )
             if "retries" in own and self.dead_letter_queue is not None:
-                await dead_letters.ensure(context.client, delivery.queue, self.dead_letter_queue, retries.maximum)
-            self._options[name] = retries, Work(name, own.get("timeout_seconds", self.work.timeout_seconds))
+                await queue_setup.ensure_dead_letter_queue(
+                    context.client, delivery.queue, self.dead_letter_queue, retries.maximum
+                )
+            self._options[name] = retries, WorkSpec(name, own.get("timeout_seconds", self.work.timeout_seconds))
         return self._options[name]
 
 
-def call(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job: Job) -> Done | None:
+def run_task_once(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job: Job) -> Done | None:
     """Call the task, and return what the queue keeps of it. If it fails in its last attempt, raise Rejected with the
     `reason`."""
     task = job.find_task(queue=queue, backend=backend.alias)
-    now = moment(time.time_ns() // 1_000_000)  # like the time of its end, which the cluster counts in milliseconds
+    now = to_datetime(time.time_ns() // 1_000_000)  # like the time of its end, which the cluster counts in milliseconds
     result = new_result(
         task,
         job.args,
         job.kwargs,
         id=job.result_id or f"{queue}:{delivery.id}",
         status=TaskResultStatus.RUNNING,
-        enqueued_at=moment(delivery.enqueued_at_ms),
+        enqueued_at=to_datetime(delivery.enqueued_at_ms),
         started_at=now,
         last_attempted_at=now,
         worker_ids=[*[UNKNOWN_WORKER] * delivery.failures, f"{socket.gethostname()}:{os.getpid()}"],
@@ -73,19 +85,19 @@ def call(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job: Job) ->
         value = task.call(*context, *result.args, **result.kwargs)
         try:
             value = normalize_json(value)
-            kept = done(job, value, result) if backend.supports_get_result else None
-        except (TypeError, ValueError) as wrong:  # another attempt would do the work again, and return the same
+            stored = build_done(job, value, result) if backend.supports_get_result else None
+        except (TypeError, ValueError) as invalid:  # another attempt would do the work again, and return the same
             raise Rejected(
-                f"the task did its work, but its return value is not JSON of up to 64 KiB: {wrong}"
-            ) from wrong
+                f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
+            ) from invalid
     except Exception as error:
-        retries = options_of(task).get("retries", backend.settings.retries)
+        retries = get_task_options(task).get("retries", backend.settings.retries)
         if delivery.failures < retries and not isinstance(error, Rejected):
             raise
-        change(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
+        update_result(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
         result.errors.append(task_error(error))
         task_finished.send(type(backend), task_result=result)
-        raise Rejected(reason(error)) from error
-    change(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+        raise Rejected(failure_reason(error)) from error
+    update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
     task_finished.send(type(backend), task_result=result)
-    return kept
+    return stored

@@ -13,15 +13,15 @@ from django.core.exceptions import ImproperlyConfigured
 from raftq.client.client import AsyncClient
 from raftq.client.log import Log
 from raftq.client.sync import Client, SyncDelivery
-from raftq.client.worker.processes.messages import Key
-from raftq.client.worker.processes.program import ChildProgram
-from raftq.client.worker.run import Served
+from raftq.client.worker.processes.messages import HandlerKey
+from raftq.client.worker.processes.worker_import import ChildProgram
+from raftq.client.worker.run_loop import QueueBinding
 from raftq.client.worker.worker import Worker
 from raftq.django.backend import RaftqBackend
 from raftq.django.jobs import Job
-from raftq.django.task_handler import TaskHandler, call
+from raftq.django.task_handler import TaskHandler, run_task_once
 from raftq.django.tasks_api import task_backends
-from raftq.outbox.sending import PATIENCE, Relay
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, Relay
 
 _log = Log("raftq.worker")
 
@@ -48,7 +48,7 @@ class TaskWorker(Worker):
                 f"QUEUES of the backend {unnamed[0]} is empty, so any name is valid: name the queues of this worker"
             )
         chosen = queues or sorted({queue for each in self._backends for queue in each.queues})
-        self._handle(chosen)
+        self._register_handlers(chosen)
         owners = {queue: self._owner(queue) for queue in chosen}
         clients: dict[Any, AsyncClient] = {}
         by_queue: dict[str, AsyncClient] = {}
@@ -62,18 +62,18 @@ class TaskWorker(Worker):
                 own = [queue for queue, owner in owners.items() if owner is backend]
                 by_queue |= dict.fromkeys(own, clients[key])
                 _log.info("running the tasks of %s, at %s", ", ".join(own), access["urls"])
-                await stack.enter_async_context(_relaying(backend, served, until_empty))
+                await stack.enter_async_context(_running_relay(backend, served, until_empty))
             self.urls = next(iter(clients.values()))
             self._clients = by_queue if len(clients) > 1 else {}
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
 
-    def child_program(self, keys: Iterable[Key]) -> ChildProgram:
+    def child_program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
         """Return the handlers, which this worker otherwise creates when it runs."""
-        self._handle([queue for queue, _ in keys])
+        self._register_handlers([queue for queue, _ in keys])
         return super().child_program(keys)
 
-    def _chosen(self, queues: Sequence[str]) -> list[Served]:
-        return [each._replace(client=self._clients.get(each.queue)) for each in super()._chosen(queues)]
+    def _select_bindings(self, queues: Sequence[str]) -> list[QueueBinding]:
+        return [each._replace(client=self._clients.get(each.queue)) for each in super()._select_bindings(queues)]
 
     def _owner(self, queue: str) -> RaftqBackend:
         """Return the backend to which the queue belongs. Raises ValueError."""
@@ -90,13 +90,13 @@ class TaskWorker(Worker):
             )
         raise ValueError(f"{queue} is not in QUEUES of the backends {names}")
 
-    def _handle(self, queues: Sequence[str]) -> None:
+    def _register_handlers(self, queues: Sequence[str]) -> None:
         for queue in sorted({*queues} - self._handled):
             backend = self._owner(queue)
             self._handled.add(queue)
 
             def run_task(delivery: SyncDelivery, job: Job, *, queue: str = queue, own: RaftqBackend = backend) -> Any:
-                return call(own, queue, delivery, job)
+                return run_task_once(own, queue, delivery, job)
 
             options = backend.settings
             self.handler(
@@ -111,8 +111,8 @@ class TaskWorker(Worker):
 
 def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
     """Raises ImproperlyConfigured."""
-    every = {name: task_backends[name] for name in task_backends.settings}
-    ours = {name: backend for name, backend in every.items() if isinstance(backend, RaftqBackend)}
+    all_backends = {name: task_backends[name] for name in task_backends.settings}
+    ours = {name: backend for name, backend in all_backends.items() if isinstance(backend, RaftqBackend)}
     if not ours:
         raise ImproperlyConfigured("TASKS has no backend of raftq: add raftq.django.RaftqBackend")
     if unknown := [alias for alias in aliases if alias not in ours]:
@@ -121,15 +121,17 @@ def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
 
 
 @asynccontextmanager
-async def _relaying(backend: RaftqBackend, served: Sequence[RaftqBackend], until_empty: bool) -> AsyncIterator[None]:
+async def _running_relay(
+    backend: RaftqBackend, served: Sequence[RaftqBackend], until_empty: bool
+) -> AsyncIterator[None]:
     """Send the rows of the outbox, if the project has one. served: all backends of this worker."""
     if not apps.is_installed("raftq.django"):
         yield
         return
     from raftq.django.relay import ProjectOutbox, WorkerScope  # its model needs the application
 
-    options, every = backend.settings, _backends(())
-    main = next((each for each in every if each.alias == "default"), every[0])
+    options, all_backends = backend.settings, _backends(())
+    main = next((each for each in all_backends if each.alias == "default"), all_backends[0])
     relays_messages = main.settings.relay_messages and main.alias in [each.alias for each in served]
     outbox = ProjectOutbox(
         backend.alias,
@@ -139,7 +141,7 @@ async def _relaying(backend: RaftqBackend, served: Sequence[RaftqBackend], until
         if backend is served[0]
         else None,
     )
-    with Client(**options.access(), patience=PATIENCE) as client:
+    with Client(**options.access(), patience=CLIENT_TIMEOUTS) as client:
         relay = Relay(outbox, client)
         if until_empty:
             await asyncio.to_thread(relay.send_waiting)

@@ -11,8 +11,8 @@ sends it, or one of the commands `raftq worker --outbox URL` and `raftq outbox r
 
 from __future__ import annotations
 
-from raftq.outbox.relaying import relay
+from raftq.outbox.insert_message import enqueue
 from raftq.outbox.schema import add_table, statements
-from raftq.outbox.storing import enqueue
+from raftq.outbox.worker_relay import relay
 
 __all__ = ["add_table", "enqueue", "relay", "statements"]

@@ -41,13 +41,13 @@ class Connection(ABC):
         """Return the rows of a statement, whose placeholders are `%s`."""
 
     @abstractmethod
-    def sending(self) -> AbstractContextManager[object]:
+    def send_transaction(self) -> AbstractContextManager[object]:
         """Enclose reading, sending and settling some rows. In PostgreSQL this is a READ COMMITTED transaction, since
         rows must be read as they are after a lock was taken. In SQLite a transaction would block all writers, so this
         only raises PermissionError if the file is read-only."""
 
     @abstractmethod
-    def writing(self) -> AbstractContextManager[object]:
+    def write_transaction(self) -> AbstractContextManager[object]:
         """Enclose changes of rows, within `sending`."""
 
     @abstractmethod
@@ -62,7 +62,7 @@ class PostgresConnection(Connection):
         self._parameters: dict[str, Any] = POSTGRES_DEFAULTS | parameters
         self._connection: Any = None
 
-    def _connected(self) -> Any:
+    def _connect(self) -> Any:
         if self._connection is None or self._connection.closed:
             import psycopg
 
@@ -71,14 +71,14 @@ class PostgresConnection(Connection):
         return self._connection
 
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
-        cursor = self._connected().execute(sql, parameters)
+        cursor = self._connect().execute(sql, parameters)
         return list(cursor.fetchall()) if cursor.description else []
 
-    def sending(self) -> AbstractContextManager[object]:
-        transaction: AbstractContextManager[object] = self._connected().transaction()
+    def send_transaction(self) -> AbstractContextManager[object]:
+        transaction: AbstractContextManager[object] = self._connect().transaction()
         return transaction
 
-    def writing(self) -> AbstractContextManager[object]:
+    def write_transaction(self) -> AbstractContextManager[object]:
         return nullcontext()
 
     def close(self) -> None:
@@ -95,7 +95,7 @@ class SqliteConnection(Connection):
         self.name, self._file = str(file), file
         self._connection: sqlite3.Connection | None = None
 
-    def _connected(self) -> sqlite3.Connection:
+    def _connect(self) -> sqlite3.Connection:
         if self._connection is None:
             if not self._file.exists():  # sqlite3 would create an empty one
                 raise FileNotFoundError(f"there is no database {self._file.absolute()}")
@@ -103,15 +103,15 @@ class SqliteConnection(Connection):
         return self._connection
 
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
-        return self._connected().execute(sql.replace("%s", "?"), parameters).fetchall()
+        return self._connect().execute(sql.replace("%s", "?"), parameters).fetchall()
 
-    def sending(self) -> AbstractContextManager[object]:
+    def send_transaction(self) -> AbstractContextManager[object]:
         check_writable(self._file)
         return nullcontext()
 
     @contextmanager
-    def writing(self) -> Iterator[None]:
-        connection = self._connected()
+    def write_transaction(self) -> Iterator[None]:
+        connection = self._connect()
         begin_when_idle(connection, lambda: connection.execute("BEGIN EXCLUSIVE"))
         with connection:
             yield

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from raftq.client.errors import one_line
 from raftq.client.log import Log
 from raftq.outbox.connections import Connection
-from raftq.outbox.messages import from_json
-from raftq.outbox.schema import CODEC_SUFFIX, END_IF_IDLE, TABLE, qualified
-from raftq.outbox.sending import Outcomes, Row, Table
+from raftq.outbox.message_json import from_json
+from raftq.outbox.relay_thread import Outcomes, Row, Table
+from raftq.outbox.schema import CODEC_SUFFIX, SET_IDLE_TIMEOUT, TABLE, qualified_name
 
 #: A request has no more messages after this size. By default, nodes take up to 8 MiB.
 BATCH_BYTES = 4 << 20
@@ -40,7 +40,7 @@ class MessageTable(Table):
         self._plain_only = plain_only
         self.name = f"{schema}.{TABLE}" if schema else TABLE
         self._connection, self._schema = connection, schema
-        self._table = qualified(schema, TABLE).replace("%", "%%")
+        self._table = qualified_name(schema, TABLE).replace("%", "%%")
 
     def queues(self) -> list[str]:
         held = self.waiting_for_codec() if self._plain_only else {}
@@ -61,17 +61,17 @@ class MessageTable(Table):
         return None if number is None else int(number)
 
     @contextmanager
-    def oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
+    def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
         """In PostgreSQL, one relay serves a queue at a time, so that the order stays. Relays that skip locked rows
         would change it. In SQLite, two relays may send the same row: the queue knows its dedup id."""
-        with self._connection.sending():
+        with self._connection.send_transaction():
             yield self._read(queue, count) if self._connection.dialect == "sqlite" or self._lock(queue) else None
 
     def _lock(self, queue: str) -> bool:
         [(is_ours, _)] = self._connection.execute(
-            f"SELECT pg_try_advisory_xact_lock(hashtextextended(%s, %s::regclass::oid::bigint)), {END_IF_IDLE}",
+            f"SELECT pg_try_advisory_xact_lock(hashtextextended(%s, %s::regclass::oid::bigint)), {SET_IDLE_TIMEOUT}",
             queue,
-            qualified(self._schema, TABLE),
+            qualified_name(self._schema, TABLE),
         )
         if is_ours:
             # Fails in a read-only database and without the privilege. Rows that cannot be deleted must not be sent.
@@ -96,7 +96,7 @@ class MessageTable(Table):
             try:
                 message = from_json(text, float(age_seconds))
             except Exception as error:  # a person or another program has written it
-                with self._connection.writing():
+                with self._connection.write_transaction():
                     self._refuse(number, one_line(error))
                 _log.error("the row %s of %s is not a message, and stays there: %s", key, self.name, one_line(error))
                 continue
@@ -107,8 +107,8 @@ class MessageTable(Table):
     def _refuse(self, number: int, reason: str) -> None:
         self._connection.execute(f"UPDATE {self._table} SET refusal = %s WHERE number = %s", reason, number)
 
-    def settle(self, outcomes: Outcomes) -> None:
-        with self._connection.writing():
+    def record_outcomes(self, outcomes: Outcomes) -> None:
+        with self._connection.write_transaction():
             for row, reason in outcomes.refused:
                 self._refuse(row.key, reason)
             if outcomes.sent:

@@ -19,8 +19,8 @@ INDEX = f"{TABLE}_waiting"
 #: Ends the id of a row for a handler whose worker has a codec. To relays of 0.4.0, it is an id like any other.
 CODEC_SUFFIX = "-codec"
 #: Lets PostgreSQL end the transaction of a relay whose machine has disappeared, with its locks.
-END_IF_IDLE = "set_config('idle_in_transaction_session_timeout', '30s', true)"
-MISSING = f"the table {TABLE} is missing: create it with a migration. `raftq outbox sql` prints the SQL"
+SET_IDLE_TIMEOUT = "set_config('idle_in_transaction_session_timeout', '30s', true)"
+TABLE_MISSING_TEXT = f"the table {TABLE} is missing: create it with a migration. `raftq outbox sql` prints the SQL"
 
 #: Types of the columns `number` and `enqueued_at`, by dialect.
 _TYPES = {
@@ -74,21 +74,21 @@ def add_table(metadata: MetaData) -> None:
 
 
 @lru_cache
-def insert(dialect: str, *places: str, table: str = TABLE) -> str:
+def insert_statement(dialect: str, *placeholders: str, table: str = TABLE) -> str:
     """Return the SQL that stores an id, a queue and a message, with these places for them.
 
     It does not wake the relay, which polls. A transaction with NOTIFY holds a server-wide lock until it is durable, so
     commits would wait for each other, and it cannot be prepared for a two-phase commit."""
     _check(dialect)
-    return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(places)}, {_NOW[dialect]})"
+    return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(placeholders)}, {_NOW[dialect]})"
 
 
-def qualified(schema: str | None, table: str) -> str:
+def qualified_name(schema: str | None, table: str) -> str:
     """Return the name of a table for SQL."""
     return table if schema is None else '"{}".{}'.format(schema.replace('"', '""'), table)
 
 
-def is_missing(error: BaseException) -> bool:
+def is_table_missing(error: BaseException) -> bool:
     """Return whether the table is missing. The error is that of any driver, perhaps within one of SQLAlchemy."""
     causes = [error, getattr(error, "orig", None), error.__cause__]
     if any("42P01" in (getattr(each, "sqlstate", None), getattr(each, "pgcode", None)) for each in causes):

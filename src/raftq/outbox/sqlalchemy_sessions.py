@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from raftq.outbox.schema import TABLE, added_tables, qualified
+from raftq.outbox.schema import TABLE, added_tables, qualified_name
 
 _ADVICE = (
     "pass the connection of the rows that the message belongs to, such as "
@@ -20,7 +20,7 @@ _ADVICE = (
 _engines: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 
 
-def connection_of(session: Any) -> Any:
+def outbox_connection(session: Any) -> Any:
     """Return the connection to which the session routes an INSERT into the outbox. Raises ValueError if the session
     writes to another database. If it does so later in this transaction, its flush or commit raises the error."""
     from sqlalchemy import event
@@ -88,12 +88,12 @@ def _check_again(session: Any, *_: object) -> None:
         _check_atomic(session, engine)
 
 
-def table_of(connection: Any) -> str:
+def outbox_table_name(connection: Any) -> str:
     """Return the name of the table for SQL: the one that `search_path` finds, else the one that `add_table` has defined
     in a schema. Raises ValueError if there are several of these."""
     translated = connection.get_execution_options().get("schema_translate_map") or {}
     schemas = {translated.get(schema, schema) for schema in {each.schema for each in added_tables} or {None}}
-    names = tuple(sorted(qualified(schema, TABLE) for schema in schemas if schema))
+    names = tuple(sorted(qualified_name(schema, TABLE) for schema in schemas if schema))
     if not names or connection.dialect.name != "postgresql":
         return TABLE
     # The result is cached only if the program defines the table in one schema.

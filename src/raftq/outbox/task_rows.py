@@ -1,6 +1,6 @@
 """The format of Django's tasks in the table `raftq_outboxtask`, for programs and relays with or without Django.
 
-The column `job` has the body of the message. Its key `relay` has the `Instructions`, which older relays ignore.
+The column `job` has the body of the message. Its key `relay` has the `RelayInstructions`, which older relays ignore.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
     token_hash: str | None = None
 
     @classmethod
-    def of(cls, access: Mapping[str, Any]) -> Destination:
+    def from_access(cls, access: Mapping[str, Any]) -> Destination:
         """access: arguments of a client."""
         urls, namespace, token = access.get("urls") or (), access.get("namespace"), access.get("token")
         return cls(
@@ -48,7 +48,7 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
 
-class Instructions(msgspec.Struct, omit_defaults=True):
+class RelayInstructions(msgspec.Struct, omit_defaults=True):
     """What a relay cannot learn from the job or without the project's settings."""
 
     destination: Destination
@@ -66,7 +66,7 @@ def priority(task_priority: int) -> int:
     return (task_priority + 100) * 10 // 201
 
 
-def pack(backend: str, job: dict[str, Any], instructions: Instructions) -> tuple[str, dict[str, Any]]:
+def pack(backend: str, job: dict[str, Any], instructions: RelayInstructions) -> tuple[str, dict[str, Any]]:
     """Return the columns `backend` and `job`. Raises ValueError for arguments that are not JSON."""
     args, kwargs = job.get("args", []), job.get("kwargs", {})
     text = json.dumps([args, kwargs], allow_nan=False)
@@ -78,12 +78,12 @@ def pack(backend: str, job: dict[str, Any], instructions: Instructions) -> tuple
     return backend, job | {"relay": json.loads(msgspec.json.encode(instructions))}
 
 
-def unpack(column: Mapping[str, Any]) -> tuple[dict[str, Any], Instructions | None]:
+def unpack(column: Mapping[str, Any]) -> tuple[dict[str, Any], RelayInstructions | None]:
     """Return the job as it was enqueued. Rows of raftq 0.4.0 and older have no instructions."""
     job = dict(column)
     if "relay" not in job:
         return job, None
-    instructions = msgspec.convert(job.pop("relay"), Instructions)
+    instructions = msgspec.convert(job.pop("relay"), RelayInstructions)
     if instructions.arguments is not None:
         arguments = zip(("args", "kwargs"), json.loads(instructions.arguments), strict=True)
         job |= {name: value for name, value in arguments if value}

@@ -12,9 +12,9 @@ from uuid import UUID
 from raftq.client.models import NewMessage
 from raftq.outbox import task_rows
 from raftq.outbox.connections import Connection
-from raftq.outbox.schema import END_IF_IDLE, qualified
-from raftq.outbox.sending import Outcomes, Row, Table
-from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination, Instructions
+from raftq.outbox.relay_thread import Outcomes, Row, Table
+from raftq.outbox.schema import SET_IDLE_TIMEOUT, qualified_name
+from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination, RelayInstructions
 
 
 class TaskTable(Table):
@@ -25,7 +25,7 @@ class TaskTable(Table):
     def __init__(self, connection: Connection, schema: str | None, destination: Destination) -> None:
         self.name = f"{schema}.{TASK_TABLE}" if schema else TASK_TABLE
         self._connection, self._destination = connection, destination
-        self._table = qualified(schema, TASK_TABLE).replace("%", "%%")
+        self._table = qualified_name(schema, TASK_TABLE).replace("%", "%%")
         #: Served backend -> how long its rows are kept.
         self._keep_seconds: dict[str, float] = {}
 
@@ -45,7 +45,7 @@ class TaskTable(Table):
                 self._keep_seconds.pop(backend, None)
         return sorted({queue for backend, queue, _ in waiting if self.serves(backend.removesuffix(ESCAPED))})
 
-    def _instructions(self, number: int) -> Instructions | None:
+    def _instructions(self, number: int) -> RelayInstructions | None:
         found = self._connection.execute(f"SELECT CAST(job AS text) FROM {self._table} WHERE number = %s", number)
         return task_rows.unpack(json.loads(found[0][0]))[1] if found else None
 
@@ -63,13 +63,13 @@ class TaskTable(Table):
         return {backend.removesuffix(ESCAPED): number for backend, number in found}
 
     @contextmanager
-    def oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
+    def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
         """In PostgreSQL, other relays wait for the locked rows. The lock also fails if they could not be marked."""
         backends = [backend + suffix for backend in self._keep_seconds for suffix in ("", ESCAPED)]
         has_row_locks = self._connection.dialect == "postgresql"
-        with self._connection.sending():
+        with self._connection.send_transaction():
             if has_row_locks:
-                self._connection.execute(f"SELECT {END_IF_IDLE}")
+                self._connection.execute(f"SELECT {SET_IDLE_TIMEOUT}")
             found = self._connection.execute(
                 f"SELECT number, backend, result_id, CAST(job AS text), CAST(trace AS text) FROM {self._table} "
                 f"WHERE expires_at IS NULL AND queue = %s AND backend IN ({', '.join(['%s'] * len(backends))}) "
@@ -80,9 +80,9 @@ class TaskTable(Table):
             )
             yield [_row(*columns) for columns in found]
 
-    def settle(self, outcomes: Outcomes) -> None:
+    def record_outcomes(self, outcomes: Outcomes) -> None:
         now = datetime.now(UTC)
-        with self._connection.writing():
+        with self._connection.write_transaction():
             for row, refusal in outcomes.refused:
                 self._mark(row, "refusal", refusal, now + timedelta(seconds=REFUSED_SECONDS))
             for row, message_id in outcomes.sent:

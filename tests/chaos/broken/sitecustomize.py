@@ -7,7 +7,7 @@ import json
 import os
 from functools import partial
 
-from raftq.chaos.simulation import rewriting
+from raftq.chaos.simulation import import_hook
 
 
 def _replaced(module: str, source: str) -> str:
@@ -19,4 +19,4 @@ def _replaced(module: str, source: str) -> str:
 
 
 _EDITS = json.loads(os.environ["BROKEN"])
-rewriting.install({module: partial(_replaced, module) for module, _, _ in _EDITS})
+import_hook.install({module: partial(_replaced, module) for module, _, _ in _EDITS})

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from raftq.client.files.reading import FileReader, ReadState
-from raftq.client.files.source import Limits
-from raftq.client.files.writing import FileWriter, Written
-from tests.client.files.crashes import Crash, Crasher
-from tests.client.nodes import Node
+from raftq.client.files.file_to_queue import FileWriter, WriteResult
+from raftq.client.files.queue_to_file import FileReader, ReadState
+from raftq.client.files.source_file import Limits
+from tests.client.fake_nodes import Node
+from tests.client.files.crash_injection import Crash, Crasher
 
 #: Small limits, so that a short file has many batches and long lines.
 LIMITS = Limits(batch_lines=3, line_bytes=40, part_bytes=16)
@@ -37,7 +37,7 @@ class Mover:
 
     async def write(
         self, queue: str, path: Path, crasher: Crasher | None = None, *, again: bool = False, **options: Any
-    ) -> Written:
+    ) -> WriteResult:
         crasher = crasher or Crasher()
         options = {"limits": LIMITS, "save_seconds": 0.0} | options
         async with crasher.client(self.node.url) as client:

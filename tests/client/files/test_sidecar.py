@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from raftq.client.errors import FileInUse, FileRefused
-from raftq.client.files.reading import ReadState
+from raftq.client.files.file_to_queue import WriteState
+from raftq.client.files.queue_to_file import ReadState
 from raftq.client.files.sidecar import Sidecar
-from raftq.client.files.writing import WriteState
-from tests.client.files.crashes import Crash, Crasher
+from tests.client.files.crash_injection import Crash, Crasher
 
 
 class State(msgspec.Struct):

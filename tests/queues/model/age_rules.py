@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 from msgspec.structs import replace
 
-from raftq.queues.ages import AGES_VERSION
-from raftq.queues.commands import Enqueue, Nack, PurgeQueue, QueueSettings, SetUpQueue, Slots
+from raftq.queues.commands import DefineQueueWithOptions, Enqueue, Nack, PurgeQueue, QueueSettings, Slots
+from raftq.queues.message_age import AGES_VERSION
 from raftq.replication.commands import SetVersion
-from tests.queues.model.drawn import small
+from tests.queues.model.strategies import small
 
 QUEUE = "default/a"
 #: Delay, number and group key of new messages, or another action, and the time that passes afterwards.
@@ -42,7 +42,7 @@ class AgeRules(RuleBasedStateMachine):
         self.do(SetVersion(version))
         self.do(PurgeQueue(QUEUE))
         settings = QueueSettings(retention_ms=1_000, dead_letter_queue="default/dead", max_leased_per_group=per_group)
-        self.do(SetUpQueue(QUEUE, settings, options={"fair": fair}))
+        self.do(DefineQueueWithOptions(QUEUE, settings, options={"fair": fair}))
         for step, ms in steps:
             if step == "upgrade":
                 self.do(SetVersion(AGES_VERSION))

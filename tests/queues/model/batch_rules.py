@@ -9,23 +9,23 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule
 
-from raftq.queues import packing, records
+from raftq.queues import message_format, records
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
+    AppliedOption,
     CancelMessage,
-    Chosen,
     CloseBatch,
     CreateBatch,
     DefineQueue,
     DeleteMessage,
     DeleteQueue,
-    EnqueueWith,
+    EnqueuePart,
+    EnqueueWithOptions,
+    FollowUp,
     InBatch,
-    Later,
     MessageOption,
     Nack,
-    Part,
     PurgeQueue,
     QueueSettings,
     Redrive,
@@ -33,16 +33,16 @@ from raftq.queues.commands import (
     RequestKey,
     Slots,
 )
-from raftq.queues.features.batches.backlog import BACKLOG_VERSION
-from raftq.queues.features.batches.then import SentWhen
+from raftq.queues.features.batches.follow_up_backlog import BACKLOG_VERSION
+from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.replication.commands import SetVersion
-from tests.queues.model.drawn import ATTRIBUTES, KEPT_MS, QUEUES, REQUESTS, parts, results_of, small
+from tests.queues.model.strategies import ATTRIBUTES, KEPT_MS, QUEUES, REQUESTS, parts, results_of, small
 
 NAMES = st.sampled_from(["default/x", "default/x", "default/y"])
 #: What happens to some parts of a batch.
 WORK = ["ack", "ack", "ack", "result", "reject", "nack", "cancel", "delete", "redrive", "add", "then", "wait"]
 WORKS = st.lists(st.tuples(st.sampled_from(WORK), st.integers(0, 3)), min_size=2, max_size=12)
-WHENS = [None, None, SentWhen("succeeded"), SentWhen("failed"), SentWhen("always")]
+WHENS = [None, None, SendCondition("succeeded"), SendCondition("failed"), SendCondition("always")]
 
 
 def raw(option: MessageOption) -> msgspec.Raw:
@@ -50,15 +50,17 @@ def raw(option: MessageOption) -> msgspec.Raw:
 
 
 @st.composite
-def later(draw: st.DrawFn, options: Any, whens: list[SentWhen | None]) -> Later:
-    message = packing.pack_message(
+def later(draw: st.DrawFn, options: Any, whens: list[SendCondition | None]) -> FollowUp:
+    message = message_format.pack_message(
         draw(st.sampled_from([b"1", b"then" * 20])),
         group=draw(st.sampled_from([b"", b"", b"a", b"b"])),
         attributes=next(draw(ATTRIBUTES)),
     )
-    part = Part(draw(st.sampled_from([0, 0, 9])), draw(st.sampled_from([0, 0, None, 600])), packing.pack([message]))
+    part = EnqueuePart(
+        draw(st.sampled_from([0, 0, 9])), draw(st.sampled_from([0, 0, None, 600])), message_format.pack([message])
+    )
     chosen = [raw(option) for option in (draw(options), draw(st.sampled_from(whens))) if option is not None]
-    return Later(draw(QUEUES), part, chosen, draw(st.booleans()))
+    return FollowUp(draw(QUEUES), part, chosen, draw(st.booleans()))
 
 
 @cache
@@ -84,25 +86,25 @@ class BatchRules(RuleBasedStateMachine):
 
     def batches(self, data: st.DataObject) -> tuple[str, ...]:
         """Return the names of all batches, and sometimes one that does not exist."""
-        names = [batch.given.batch for batch in self.model.batches.known if batch.given.batch]
+        names = [batch.definition.batch for batch in self.model.batches.stored if batch.definition.batch]
         is_wrong = not names or data.draw(st.sampled_from([False] * 9 + [True]))
         return *names, *(["default/none"] if is_wrong else [])
 
     @property
     def has_when(self) -> bool:
-        return bool(self.model.version >= SentWhen.since)
+        return bool(self.model.version >= SendCondition.since)
 
-    def chosen(self, given: list[Part], data: st.DataObject) -> list[Chosen]:
+    def chosen(self, given: list[EnqueuePart], data: st.DataObject) -> list[AppliedOption]:
         """Return one option for all messages, or up to two for some of them each."""
         options = options_of(self.batches(data), self.has_when)
         if data.draw(st.booleans()):
-            return [Chosen(raw(data.draw(options)))]
-        count = sum(len(packing.unpack(part.blob)) for part in given)
+            return [AppliedOption(raw(data.draw(options)))]
+        count = sum(len(message_format.unpack(part.blob)) for part in given)
         which = data.draw(st.lists(st.sampled_from([0, 1, 2]), min_size=count, max_size=count))
         positions = [[at for at, one in enumerate(which) if one == option] for option in (1, 2)]
-        return [Chosen(raw(data.draw(options)), some) for some in positions if some]
+        return [AppliedOption(raw(data.draw(options)), some) for some in positions if some]
 
-    @precondition(lambda self: self.model.version >= EnqueueWith.since - 1)
+    @precondition(lambda self: self.model.version >= EnqueueWithOptions.since - 1)
     @rule(
         name=NAMES,
         open_ms=st.sampled_from([700, 5_000, 600_000, 600_000, 0]),
@@ -116,33 +118,33 @@ class BatchRules(RuleBasedStateMachine):
         for _ in range(1 + dead_ends):
             self.do(command)
 
-    @precondition(lambda self: self.model.batches.known)
+    @precondition(lambda self: self.model.batches.stored)
     @rule(name=NAMES)
     def close_batch(self, name: str) -> None:
         self.do(CloseBatch(name))
 
-    @precondition(lambda self: self.model.version >= EnqueueWith.since - 1)
+    @precondition(lambda self: self.model.version >= EnqueueWithOptions.since - 1)
     @rule(queue=QUEUES, given=parts(), data=st.data(), request=REQUESTS, auto_create=st.booleans())
     def enqueue_with_options(
-        self, queue: str, given: list[Part], data: st.DataObject, request: RequestKey | None, auto_create: bool
+        self, queue: str, given: list[EnqueuePart], data: st.DataObject, request: RequestKey | None, auto_create: bool
     ) -> None:
-        self.do(EnqueueWith(queue, given, request, auto_create, self.chosen(given, data)))
+        self.do(EnqueueWithOptions(queue, given, request, auto_create, self.chosen(given, data)))
 
     @initialize(works=st.lists(WORKS, max_size=1), data=st.data())
     def a_batch_was_worked_on(self, works: list[Any], data: st.DataObject) -> None:
         for steps in works:
-            self.do(SetVersion(data.draw(st.sampled_from([BACKLOG_VERSION, EnqueueWith.since]))))
+            self.do(SetVersion(data.draw(st.sampled_from([BACKLOG_VERSION, EnqueueWithOptions.since]))))
             self.do(CreateBatch("default/x", data.draw(then_of((), self.has_when)), 600_000, 1_000))
             self.a_batch_is_worked_on(steps, data)
 
-    @precondition(lambda self: self.model.version >= EnqueueWith.since)
+    @precondition(lambda self: self.model.version >= EnqueueWithOptions.since)
     @rule(steps=WORKS, data=st.data())
     def a_batch_is_worked_on(self, steps: list[tuple[str, int]], data: st.DataObject) -> None:
         """Create a batch with parts, end them in many ways, and then all that are left."""
         given = QueueSettings(dead_letter_queue="default/dead", paused=False, max_failures=1)
         self.do(DefineQueue("default/a", given, True, ["dead_letter_queue", "paused", "max_failures"]))
         keep_ms, dead_ends = data.draw(st.sampled_from([0, 1_000])), data.draw(st.booleans())
-        name = f"default/z{len(self.model.batches.known)}"
+        name = f"default/z{len(self.model.batches.stored)}"
         self.do(CreateBatch(name, data.draw(then_of(self.batches(data), self.has_when)), 600_000, keep_ms, dead_ends))
         self.add_parts(InBatch(name), 3)
         if data.draw(st.booleans()):
@@ -160,7 +162,7 @@ class BatchRules(RuleBasedStateMachine):
         self.do(CloseBatch(name))
 
     def add_parts(self, option: InBatch, count: int) -> None:
-        self.do(EnqueueWith("default/a", small(b"part", count), options=[Chosen(raw(option))]))
+        self.do(EnqueueWithOptions("default/a", small(b"part", count), options=[AppliedOption(raw(option))]))
 
     def work(self, name: str, what: str, which: int, data: st.DataObject) -> None:
         queue = "default/dead" if which == 3 else "default/a"
@@ -189,19 +191,21 @@ class BatchRules(RuleBasedStateMachine):
 
     def same_batches(self, view: Any) -> None:
         """Compare what clients see of batches."""
-        named = sorted([batch for batch in self.model.batches.known if batch.given.batch], key=lambda b: b.given.batch)
-        shown = [batch.shown() for batch in named]
+        named = sorted(
+            [batch for batch in self.model.batches.stored if batch.definition.batch], key=lambda b: b.definition.batch
+        )
+        shown = [batch.info() for batch in named]
         assert view.batches("default")[0] == shown
-        assert view.batches("default", undone=True)[0] == [state for state in shown if state.state != "done"]
+        assert view.batches("default", unfinished=True)[0] == [state for state in shown if state.state != "done"]
         letters = set()
         for queue in self.model.queues.values():
             for message in queue.messages:
                 name = self.model.batches.name_of(message.part)
-                assert view.batch_of(queue.place_of(message)) == name
-                letters |= {(name, queue.key)} if packing.extension_of(message.data).dead else set()
+                assert view.batch_of(queue.id_of(message)) == name
+                letters |= {(name, queue.key)} if message_format.extension_of(message.data).dead else set()
         for batch in named:
-            assert view.batch(batch.given.batch) == batch.shown()
-            dead_in = {queue for name, queue in letters if name == batch.given.batch}
-            assert set(view.letters_in(batch.number)) == dead_in
+            assert view.batch(batch.definition.batch) == batch.info()
+            dead_in = {queue for name, queue in letters if name == batch.definition.batch}
+            assert set(view.dead_letter_queues_of_batch(batch.number)) == dead_in
             assert view.batch_results(batch.number, 0, 1_000) == batch.results()
             assert view.batch_results(batch.number, 1, 2) == batch.results()[1:3]

@@ -9,9 +9,9 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 from msgspec.structs import replace
 
 from raftq.queues.commands import (
-    DefineEndingSchedule,
     DefineQueue,
     DefineSchedule,
+    DefineScheduleWithRepeat,
     PauseQueue,
     PauseSchedule,
     QueueSettings,
@@ -19,9 +19,9 @@ from raftq.queues.commands import (
     Schedule,
     Tick,
 )
-from raftq.queues.features.held_ids import PREFIXES
+from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.replication.commands import SetVersion
-from tests.queues.model.drawn import QUEUES, small
+from tests.queues.model.strategies import QUEUES, small
 
 VERSIONS = st.sampled_from([PauseQueue.since - 1, PauseQueue.since, PauseQueue.since])
 ACTIONS = ["pause", "pause", "resume", "define", "define", "define paused"]
@@ -61,4 +61,4 @@ class PauseRules(RuleBasedStateMachine):
                 self.do(Tick(name, due_ms, due_ms + 100, due_ms))
             else:
                 fields = name, replace(given, paused=action == "define paused"), now_ms
-                self.do(DefineSchedule(*fields) if repeat is None else DefineEndingSchedule(*fields, repeat))
+                self.do(DefineSchedule(*fields) if repeat is None else DefineScheduleWithRepeat(*fields, repeat))

@@ -11,8 +11,8 @@ from raftq.replication import entries
 from raftq.replication.state_machine import Meta
 from raftq.storage.database import Database
 from raftq.storage.digest import digest
-from raftq.storage.overlay import Overlay
-from tests.storage.data import save
+from raftq.storage.write_overlay import Overlay
+from tests.storage.data_folders import save
 
 Outcome = tuple[Reply, list[Effect]]
 
@@ -58,13 +58,13 @@ class Replica:
     def commit(self) -> None:
         """Write the changes. The overlay learns of the commit later, as in a node."""
         self.land()
-        save(self._database, self.overlay.take().items(), applied=self.applied)
+        save(self._database, self.overlay.begin_flush().items(), applied=self.applied)
         self._committing = True
 
     def land(self) -> None:
         if self._committing:
             self._committing = False
-            self.overlay.landed()
+            self.overlay.end_flush()
 
     def digest(self) -> tuple[int, str]:
         self.commit()

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule
 
-from raftq.queues.commands import DEAD_LETTERS, Part, PublishWith, SubscribeLasting
-from tests.queues.model.drawn import FILTERS, QUEUES, TOPICS, parts
+from raftq.queues.commands import DEAD_LETTERS, EnqueuePart, PublishWithOptions, SubscribeDurable
+from tests.queues.model.strategies import FILTERS, QUEUES, TOPICS, parts
 
 #: Notes of a subscription: `x` is also the note for which `publish_seen` removes attributes.
 NOTES = st.dictionaries(st.sampled_from(["x", DEAD_LETTERS]), st.sampled_from([None, "default/b", "other/a"]))
@@ -22,7 +22,7 @@ WIDE_FILTERS = st.sampled_from(
 class TopicRules(RuleBasedStateMachine):
     """The rules of a machine that has `do` and `model`."""
 
-    @precondition(lambda self: self.model.version >= SubscribeLasting.since - 1)
+    @precondition(lambda self: self.model.version >= SubscribeDurable.since - 1)
     @rule(
         topic=TOPICS,
         queue=QUEUES,
@@ -34,9 +34,9 @@ class TopicRules(RuleBasedStateMachine):
     def subscribe_lasting(
         self, topic: str, queue: str, accepts: bytes, notes: dict[str, str | None], create: bool, changes_filter: bool
     ) -> None:
-        self.do(SubscribeLasting(topic, queue, accepts, notes, create, changes_filter))
+        self.do(SubscribeDurable(topic, queue, accepts, notes, create, changes_filter))
 
-    @precondition(lambda self: self.model.version >= PublishWith.since)
+    @precondition(lambda self: self.model.version >= PublishWithOptions.since)
     @rule(topic=TOPICS, given=parts(), seen=st.dictionaries(st.integers(0, 3), st.sampled_from([b'{"c":["red","b"]}'])))
-    def publish_seen(self, topic: str, given: list[Part], seen: dict[int, bytes]) -> None:
-        self.do(PublishWith(topic, given, note="x", attribute="c", seen=seen))
+    def publish_seen(self, topic: str, given: list[EnqueuePart], seen: dict[int, bytes]) -> None:
+        self.do(PublishWithOptions(topic, given, metadata_name="x", attribute="c", filter_attributes=seen))

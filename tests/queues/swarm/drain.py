@@ -6,19 +6,19 @@ from collections import Counter
 
 from raftq.queues import commands as c
 from raftq.queues import keys
-from raftq.queues.features.batches.batches import COUNTED
-from raftq.queues.features.id_skips import ID_SKIP
-from raftq.queues.features.limits.ring import RING, TURNS
-from raftq.queues.features.limits.rounds import ROUND
-from raftq.queues.features.redrives import PAST, REDRIVE
+from raftq.queues.features.batches.batches import BATCH_COUNTERS
+from raftq.queues.features.groups.fair_rotation import ROTATION, TURNS
+from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
+from raftq.queues.features.ids_after_restore import ID_SKIP
+from raftq.queues.features.redrives import REDRIVE, REDRIVE_HISTORY
 from raftq.queues.features.tokens import TOKENS
-from raftq.queues.views import QueueInfo
+from raftq.queues.views.view import QueueInfo
 from tests.queues.swarm.replicas import Replicas
 
 #: Tables that may have records of a queue without messages.
-_OF_EMPTY_QUEUES = {keys.FORGOTTEN, REDRIVE, PAST}
+_OF_EMPTY_QUEUES = {keys.DEDUP_FLOOR, REDRIVE, REDRIVE_HISTORY}
 #: Keys that stay when everything was deleted.
-_PERMANENT = {keys.CLUSTER, COUNTED, ID_SKIP, TOKENS}
+_PERMANENT = {keys.CLUSTER, BATCH_COUNTERS, ID_SKIP, TOKENS}
 _YEAR_MS = 365 * 86_400_000
 #: Bounds that turn an endless loop into a failure.
 _ROUNDS_MAX, _STEPS_MAX = 30, 10_000
@@ -40,8 +40,8 @@ def consume(replicas: Replicas, *, from_version_10: bool) -> None:
     running = [batch for batch in view.batches("default", limit=1_000)[0] if batch.ended_ms is None]
     assert not running, f"batches never end: {running}"
     _pass_time(replicas, _YEAR_MS)
-    surplus_turns = {RING, TURNS, ROUND} if from_version_10 else set()
-    tables = set(keys.of_queues()) - _OF_EMPTY_QUEUES - surplus_turns
+    surplus_turns = {ROTATION, TURNS, FAIR_SCHEDULE} if from_version_10 else set()
+    tables = set(keys.per_queue_tables()) - _OF_EMPTY_QUEUES - surplus_turns
     left = Counter(key[:1] for key in replicas.tables.values if key[:1] in tables)
     assert not left, f"empty queues have records in the tables {dict(left)}"
 
@@ -55,7 +55,7 @@ def _consume_queue(replicas: Replicas, key: str) -> None:
     replicas.do(c.CancelRedrive(key))
     only, unlimited = ["paused", "retention_ms", "dead_letter_queue"], dict.fromkeys(["rate", "group_rate"])
     for name in (key.partition(".")[0], key):  # partitions get their settings from their name
-        replicas.do(c.SetUpQueue(name, c.QueueSettings(), False, only, options=unlimited))
+        replicas.do(c.DefineQueueWithOptions(name, c.QueueSettings(), False, only, options=unlimited))
     for _ in range(_STEPS_MAX):
         if not replicas.do(c.Lease(key, 1_000, settle=True)).ranges and not replicas.leader.view().ready(key):
             return

@@ -16,7 +16,7 @@ def enqueue(load: Workload, kind: Any) -> Any:
     return kind(load.queue(), messages.parts(load), load.request(), not load.uses("no auto_create"))
 
 
-@generates(c.EnqueueWith, weight=12, essential=True)
+@generates(c.EnqueueWithOptions, weight=12, essential=True)
 def enqueue_with(load: Workload, kind: Any) -> Any:
     parts, options = messages.parts_with_options(load)
     return kind(load.queue(), parts, load.request(), options=options)
@@ -45,7 +45,7 @@ def _slots(load: Workload) -> tuple[HeldLease, list[int]]:
 
 @generates(c.Ack, weight=5, essential=True)
 @generates(c.Reject, weight=5)
-@generates(c.AckWithResults, c.Nack, c.NackWithReason, c.NackBehind, c.Release, c.ReleaseLater, weight=2)
+@generates(c.AckWithResults, c.Nack, c.NackWithReason, c.NackToTail, c.Release, c.ReleaseLater, weight=2)
 @generates(c.Extend, c.ExtendAndReport, c.ExtendLate)
 def settle(load: Workload, kind: Any) -> Any:
     if not load.leases:

@@ -7,11 +7,11 @@ from typing import get_args
 
 import msgspec
 
-from raftq.queues import commands, packing
-from raftq.queues.commands import Chosen, InBatch, Later, MessageOption, Part
-from raftq.queues.features.batches.then import FailureMessageAhead, SentWhen
-from raftq.queues.features.expirations import Expires
-from raftq.queues.features.held_ids import PREFIXES, HoldsId
+from raftq.queues import commands, message_format
+from raftq.queues.commands import AppliedOption, EnqueuePart, FollowUp, InBatch, MessageOption
+from raftq.queues.features.batches.follow_ups import FailureMessageAhead, SendCondition
+from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.requests import When
 from tests.queues.swarm.workload import Workload
 
@@ -19,21 +19,25 @@ from tests.queues.swarm.workload import Workload
 _CHAIN_MAX = 2
 
 
-def part(load: Workload, count: int = 1) -> Part:
+def part(load: Workload, count: int = 1) -> EnqueuePart:
     """Return messages without ids."""
     messages = [_message(load) for _ in range(count)]
     if load.uses("senders"):
-        messages = packing.signed(messages, "producer")
-    return Part(load.maybe("priorities", 0, 1, 9) or 0, load.maybe("delays", 0, 50, 2_000), packing.pack(messages))
+        messages = message_format.with_sender(messages, "producer")
+    return EnqueuePart(
+        load.maybe("priorities", 0, 1, 9) or 0, load.maybe("delays", 0, 50, 2_000), message_format.pack(messages)
+    )
 
 
 def _message(load: Workload) -> bytes:
     body = b'"%b"' % (b"x" * 3_000) if load.random.random() < 0.02 else b'{"n":%d}' % load.random.randrange(4)
     group = b"" if load.uses("no group") and load.pick(True, False) else load.group().encode()
-    return packing.pack_message(body, group=group, attributes=load.maybe("attributes", b'{"a":1}', b'{"a":2}') or b"")
+    return message_format.pack_message(
+        body, group=group, attributes=load.maybe("attributes", b'{"a":1}', b'{"a":2}') or b""
+    )
 
 
-def parts(load: Workload, *, held_ids: bool = False) -> list[Part]:
+def parts(load: Workload, *, held_ids: bool = False) -> list[EnqueuePart]:
     """Return the parts of one request. held_ids: each message has a dedup id that it holds."""
     counts = [load.random.randint(1, load.bulk_max) for _ in range(load.pick(1, 1, 1, 2))]
     found, first = [], 0
@@ -55,30 +59,30 @@ def _ids(load: Workload, feature: str, count: int) -> list[str | None] | None:
     return ids if any(ids) else None
 
 
-def parts_with_options(load: Workload, *, published: bool = False) -> tuple[list[Part], list[Chosen]]:
+def parts_with_options(load: Workload, *, published: bool = False) -> tuple[list[EnqueuePart], list[AppliedOption]]:
     """Return the parts of one request, and options for all or some of its messages."""
     options = [one for one in _options(load, 0) if not (published and isinstance(one, InBatch))]
     found = parts(load, held_ids=HoldsId() in options)
-    count = sum(packing.count(one.blob) for one in found)
+    count = sum(message_format.count(one.blob) for one in found)
     chosen = []
     for option in options:
         first = 0 if isinstance(option, HoldsId) else load.pick(0, 0, load.random.randrange(count))
-        chosen.append(Chosen(_raw(option), list(range(first, count)) if first else None))
+        chosen.append(AppliedOption(_raw(option), list(range(first, count)) if first else None))
     return found, chosen
 
 
-def then(load: Workload, depth: int = 0) -> list[Later]:
+def then(load: Workload, depth: int = 0) -> list[FollowUp]:
     """Return the messages that follow a batch (depth 0) or a message."""
     if depth >= _CHAIN_MAX or not load.uses("then"):
         return []
     return [
-        Later(load.queue(), part(load), list(map(_raw, _options(load, depth + 1))), depth > 0 and load.uses("piped"))
+        FollowUp(load.queue(), part(load), list(map(_raw, _options(load, depth + 1))), depth > 0 and load.uses("piped"))
         for _ in range(load.pick(1, 1, 2))
     ]
 
 
 def _in_batch(load: Workload, depth: int) -> InBatch | None:
-    running = [one.key for one in load.view.batches("default", undone=True)[0] if one.ended_ms is None]
+    running = [one.key for one in load.view.batches("default", unfinished=True)[0] if one.ended_ms is None]
     batch = load.pick(*running) if running and not load.uses("no batch") else None
     following = then(load, depth + 1)
     return InBatch(batch, following) if batch or following else None
@@ -89,7 +93,7 @@ OPTIONS: dict[type[MessageOption], Callable[[Workload, int], MessageOption | Non
     InBatch: _in_batch,
     Expires: lambda load, _depth: load.maybe("expiration", Expires(1), Expires(100), Expires(3_000)),
     HoldsId: lambda load, depth: None if depth else load.maybe("held ids", HoldsId()),
-    SentWhen: lambda load, depth: load.maybe("when", *map(SentWhen, get_args(When))) if depth else None,
+    SendCondition: lambda load, depth: load.maybe("when", *map(SendCondition, get_args(When))) if depth else None,
     FailureMessageAhead: lambda _load, _depth: None,  # the state machine adds it
 }
 

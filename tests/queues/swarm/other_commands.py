@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.queues import commands as c
-from raftq.queues.features.schedules import ticks
+from raftq.queues.features.schedules import tick_proposer
 from tests.queues.swarm import messages
 from tests.queues.swarm.queue_commands import FILTERS
 from tests.queues.swarm.workload import Workload, generates
@@ -17,9 +17,9 @@ def _topic(load: Workload) -> str:
     return load.pick(TOPIC, TOPIC, TOPIC, "default/other")
 
 
-@generates(c.DefineTopic, c.DescribeTopic, weight=0.5)
+@generates(c.DefineTopic, c.DefineTopicWithMetadata, weight=0.5)
 def define_topic(load: Workload, kind: Any) -> Any:
-    fields = {"notes": load.notes(), "create": load.pick(True, False)} if kind is c.DescribeTopic else {}
+    fields = {"notes": load.notes(), "create": load.pick(True, False)} if kind is c.DefineTopicWithMetadata else {}
     return kind(_topic(load), load.maybe("topic partitions", 2), **fields)
 
 
@@ -28,10 +28,10 @@ def delete_topic(load: Workload, kind: Any) -> Any:
     return kind(_topic(load))
 
 
-@generates(c.Subscribe, c.SubscribeLasting)
+@generates(c.Subscribe, c.SubscribeDurable)
 def subscribe(load: Workload, kind: Any) -> Any:
     notes = load.notes() | {c.DEAD_LETTERS: load.pick(None, load.queue())}
-    lasting = (notes, load.pick(True, True, False), load.pick(True, False)) if kind is c.SubscribeLasting else ()
+    lasting = (notes, load.pick(True, True, False), load.pick(True, False)) if kind is c.SubscribeDurable else ()
     return kind(_topic(load), load.queue(), load.pick(*FILTERS, b'{"$body":{"n":[1,2]}}'), *lasting)
 
 
@@ -45,22 +45,22 @@ def publish(load: Workload, kind: Any) -> Any:
     return kind(_topic(load), messages.parts(load), load.request(), *(("raw", "a") if kind is not c.Publish else ()))
 
 
-@generates(c.PublishWith)
+@generates(c.PublishWithOptions)
 def publish_with(load: Workload, kind: Any) -> Any:
     parts, options = messages.parts_with_options(load, published=True)
-    return kind(_topic(load), parts, load.request(), options=options, seen=load.pick({}, {0: b'{"a":1}'}))
+    return kind(_topic(load), parts, load.request(), options=options, filter_attributes=load.pick({}, {0: b'{"a":1}'}))
 
 
 def schedule_key(load: Workload) -> str:
     return load.pick("default/often", "default/seldom")
 
 
-@generates(c.DefineSchedule, c.DefineEndingSchedule, weight=0.5)
+@generates(c.DefineSchedule, c.DefineScheduleWithRepeat, weight=0.5)
 def define_schedule(load: Workload, kind: Any) -> Any:
     interval_ms, target = load.pick(100, 5_000), load.pick((load.queue(), None), (None, _topic(load)))
     missed, paused = load.pick("skip", "one"), load.pick(False, False, True)
     given = c.Schedule(None, "UTC", interval_ms, *target, messages.part(load), missed, paused)
-    repeat = [load.pick(1, 3)] if kind is c.DefineEndingSchedule else []
+    repeat = [load.pick(1, 3)] if kind is c.DefineScheduleWithRepeat else []
     return kind(schedule_key(load), given, load.replicas.wall_ms + interval_ms, *repeat)
 
 
@@ -79,7 +79,7 @@ def delete_or_pause_schedule(load: Workload, kind: Any) -> Any:
 def tick(load: Workload, _kind: Any) -> Any:
     now_ms = load.replicas.wall_ms
     due = load.replicas.leader.schedules_due(now_ms, 2)
-    return ticks.tick(load.pick(*due), now_ms) if due else None
+    return tick_proposer.build_tick(load.pick(*due), now_ms) if due else None
 
 
 def _token_id(load: Workload) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.queues import commands as c
-from raftq.queues.features.id_skips import SkipIds
+from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from tests.queues.swarm.workload import Workload, generates
 
@@ -40,7 +40,7 @@ def _options(load: Workload, queue: str) -> dict[str, int | None]:
     return options
 
 
-@generates(c.SetUpQueue, weight=6, essential=True)
+@generates(c.DefineQueueWithOptions, weight=6, essential=True)
 def set_up(load: Workload, kind: Any) -> Any:
     """Most changes of a busy queue are of one setting or option."""
     queue = load.queue()
@@ -57,16 +57,16 @@ def set_up(load: Workload, kind: Any) -> Any:
     return define(load, kind, queue)
 
 
-@generates(c.DefineQueue, c.DescribeQueue, c.DescribeNewQueue)
+@generates(c.DefineQueue, c.DefineQueueWithMetadata, c.DefineQueueWithInitialOptions)
 def define(load: Workload, kind: Any, queue: str | None = None) -> Any:
     queue = queue or load.queue()
     only = load.pick(None, load.random.sample(c.QueueSettings.__struct_fields__, 3))
     fields: dict[str, Any] = {"partitions": 2 if queue == "default/parted" else None}
-    if issubclass(kind, c.DescribeQueue):
+    if issubclass(kind, c.DefineQueueWithMetadata):
         fields |= {"notes": load.notes(), "only_new": load.pick(False, False, True)}
-    if kind is c.SetUpQueue:
+    if kind is c.DefineQueueWithOptions:
         fields["options"] = _options(load, queue)
-    elif kind is c.DescribeNewQueue and "parted" not in queue:
+    elif kind is c.DefineQueueWithInitialOptions and "parted" not in queue:
         fields["options"] = load.pick({}, {"fair": 1})
     return kind(queue, _settings(load, queue), only is None or load.pick(True, False), only, **fields)
 

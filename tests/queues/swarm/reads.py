@@ -9,18 +9,18 @@ def read_all(load: Workload) -> None:
     view = load.view
     for info in view.queues("default")[0]:
         key = info.key
-        view.upcoming(key).size(0, 30, 1 << 20)
+        view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
         if view.partitions(key) is None:
             _read_queue(load, key)
     for batch in view.batches("default")[0]:
-        view.letters_in(batch.number)
+        view.dead_letter_queues_of_batch(batch.number)
         view.batch_results(batch.number, 0, 10)
     for _, *place in load.message_ids[-5:]:
-        for read in (view.batch_of, view.end, view.job, view.moved_to, view.state_of, view.story):
+        for read in (view.batch_of, view.outcome, view.job, view.moved_to, view.state_of, view.history):
             read((place[0], place[1], place[2]))
-    view.all_holders(10)
-    view.tallies("default")
+    view.all_active_leases(10)
+    view.counters_page("default")
 
 
 def _read_queue(load: Workload, key: str) -> None:
@@ -28,9 +28,9 @@ def _read_queue(load: Workload, key: str) -> None:
     for state in ("ready", "delayed", "any"):
         _, cursor = view.peek(key, state, 5)
         view.peek(key, state, 20, cursor)
-    for read in (view.leased, view.groups, view.holders, view.held_messages):
+    for read in (view.leased, view.groups, view.active_leases, view.leased_message_infos):
         read(key, 10)
-    view.standing(key, 1)
+    view.diagnostics(key, 1)
     view.largest_group(key)
     view.oldest_of_group(key, load.group())
     view.redrives(key)

@@ -13,7 +13,7 @@ from raftq.queues import commands
 from raftq.queues.commands import Command, QueueCommand
 from raftq.queues.machine import Machine
 from raftq.queues.replies import Leased
-from raftq.queues.views import Delivery
+from raftq.queues.views.view import Delivery
 from raftq.replication.state_machine import Meta
 
 #: The longest key that LMDB stores.
@@ -63,7 +63,7 @@ class Replicas:
             outcomes.append((reply, deliveries))
         for machine in (self.leader, self._follower):
             machine.end_entry(Meta(self.index, 0, 1, self.lease_ms, self.wall_ms))
-            machine.take_ended()
+            machine.take_completed()
         ours, theirs = self.tables.values, self._follower_tables.values
         assert ours == theirs, f"the replicas differ: {sorted(ours.items() ^ theirs.items())[:4]}"
         return outcomes

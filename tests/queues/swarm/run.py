@@ -50,7 +50,7 @@ class Run:
     def _run(self) -> None:
         random, replicas, load = self._random, self.replicas, self.load
         self._apply([SetVersion(OLD_VERSION if self._switch_at else c.VERSION_MAX)])
-        self._apply([queue_commands.define(load, c.SetUpQueue, queue) for queue in load.queues])  # type: ignore[call-arg]
+        self._apply([queue_commands.define(load, c.DefineQueueWithOptions, queue) for queue in load.queues])  # type: ignore[call-arg]
         self._apply([c.DefineTopic(other_commands.TOPIC)])
         for at in range(ENTRIES):
             if at and at == self._switch_at:
@@ -90,7 +90,7 @@ class Run:
             expired = self.replicas.do(c.Expire(self._random.choice([2, 3])))
             if not expired.more:
                 break
-            if expired.forgotten and self._random.random() < audit_rate:
+            if expired.records_removed and self._random.random() < audit_rate:
                 self._audit()
             if self._random.random() < 0.15:
                 self._step()

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.chaos.simulation.reference import turn_audit
+from raftq.chaos.simulation.reference import fair_queue_audit
 from raftq.queues import commands
-from raftq.queues.command import children
-from raftq.queues.features.limits import fair
+from raftq.queues.command_base import tagged_subclasses
+from raftq.queues.features.groups import fair_queues
 from tests.queues.swarm import limits, messages
 from tests.queues.swarm.run import Run
 from tests.queues.swarm.workload import GENERATORS
@@ -36,7 +36,7 @@ def test_every_command_is_generated_and_accepted() -> None:
 
 
 def test_every_message_option_is_generated() -> None:
-    assert set(children(commands.MessageOption)) == messages.OPTIONS.keys()
+    assert set(tagged_subclasses(commands.MessageOption)) == messages.OPTIONS.keys()
 
 
 def test_every_limit_is_shrunk_or_known_to_split_no_work() -> None:
@@ -45,10 +45,10 @@ def test_every_limit_is_shrunk_or_known_to_split_no_work() -> None:
 
 
 def test_a_shrunk_limit_applies_where_it_was_imported_and_is_restored() -> None:
-    before = fair.LINE_MAX
+    before = fair_queues.MAIN_LIST_MAX
     with limits.shrunk({"limits.fair.LINE_MAX": 2}):
-        assert (fair.LINE_MAX, turn_audit.LINE_MAX) == (2, 2)
-    assert (before, before) == (fair.LINE_MAX, turn_audit.LINE_MAX)
+        assert (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX) == (2, 2)
+    assert (before, before) == (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX)
 
 
 def test_a_seed_always_gives_the_same_run() -> None:

@@ -18,15 +18,31 @@ class Theme(NamedTuple):
 
 
 _NONE = Theme({}, {})
-_BUSY_FAIR_QUEUES = Theme({c.SetUpQueue: 3}, {"not fair": 0.1, "no group limit": 0.2, "no group": 0.1})
+_BUSY_FAIR_QUEUES = Theme({c.DefineQueueWithOptions: 3}, {"not fair": 0.1, "no group limit": 0.2, "no group": 0.1})
 _FAILING_BATCHES = Theme(
-    {c.CreateBatch: 2, c.EnqueueWith: 1, c.LeaseBy: 2, c.Reject: 6, c.SetUpQueue: 4, c.Enqueue: 0, c.Publish: 0}
+    {
+        c.CreateBatch: 2,
+        c.EnqueueWithOptions: 1,
+        c.LeaseBy: 2,
+        c.Reject: 6,
+        c.DefineQueueWithOptions: 4,
+        c.Enqueue: 0,
+        c.Publish: 0,
+    }
     | dict.fromkeys([c.Ack, c.CloseBatch, c.DeleteQueue, c.PurgeQueue, c.PurgeQueueAndIds, c.Redrive], 0.2),
     dict.fromkeys(["no batch", "no dead letters", "dead letters end parts", "workers get dead letters"], 0)
     | dict.fromkeys(["ack at once", "expiration", "only again", "pause", "rate", "retention"], 0),
 )
 _FAILING_CHAINS = Theme(
-    {c.CreateBatch: 1, c.EnqueueWith: 2, c.Reject: 3, c.CancelMessage: 2, c.Redrive: 1, c.Enqueue: 0, c.Publish: 0},
+    {
+        c.CreateBatch: 1,
+        c.EnqueueWithOptions: 2,
+        c.Reject: 3,
+        c.CancelMessage: 2,
+        c.Redrive: 1,
+        c.Enqueue: 0,
+        c.Publish: 0,
+    },
     {"then": 0.8, "when": 0.5, "no batch": 0.5, "no dead letters": 0.3, "workers get dead letters": 0.4},
 )
 THEMES = (_NONE, _NONE, _BUSY_FAIR_QUEUES, _FAILING_BATCHES, _FAILING_CHAINS)

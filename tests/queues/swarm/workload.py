@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, NamedTuple, TypeVar
 
-from raftq.queues.commands import Command, Delivered, RequestKey
+from raftq.queues.commands import Command, DeliveredMessage, RequestKey
 from raftq.queues.replies import Enqueued, Leased, Refused
-from raftq.queues.views import Delivery, View
+from raftq.queues.views.view import Delivery, View
 from tests.queues.swarm.replicas import Replicas
 
 T = TypeVar("T")
@@ -18,7 +18,7 @@ class HeldLease(NamedTuple):
     queue: str
     reply: Leased
     #: By slot.
-    messages: list[Delivered]
+    messages: list[DeliveredMessage]
 
 
 class MessageId(NamedTuple):
@@ -82,7 +82,7 @@ class Workload:
         if isinstance(reply, Enqueued):
             self.message_ids += [MessageId(command.queue, *one[:3]) for one in reply.messages()]
         elif deliveries and not reply.repeated:
-            messages = [Delivered(one.priority, one.number, one.deliveries) for one in deliveries if one]
+            messages = [DeliveredMessage(one.priority, one.number, one.deliveries) for one in deliveries if one]
             self.leases.append(HeldLease(command.queue, reply, messages))
 
 

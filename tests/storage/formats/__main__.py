@@ -21,42 +21,44 @@ import lmdb
 import msgspec
 
 from raftq.node import identity
-from raftq.queues import commands, packing
+from raftq.queues import commands, message_format
 from raftq.queues.commands import (
     DEAD_LETTERS,
     VERSION_MAX,
     Ack,
     AckWithResults,
+    AppliedOption,
     Backoff,
     CancelMessage,
     CancelMessageBy,
     CancelRedrive,
-    Chosen,
     CloseBatch,
     Command,
     CreateBatch,
     CreateToken,
-    DefineEndingSchedule,
     DefineQueue,
+    DefineQueueWithInitialOptions,
+    DefineQueueWithMetadata,
+    DefineQueueWithOptions,
     DefineSchedule,
+    DefineScheduleWithRepeat,
     DefineTopic,
+    DefineTopicWithMetadata,
     DeleteMessage,
     DeleteQueue,
     DeleteSchedule,
     DeleteTopic,
-    Delivered,
-    DescribeNewQueue,
-    DescribeQueue,
-    DescribeTopic,
+    DeliveredMessage,
     Enqueue,
-    EnqueueWith,
+    EnqueuePart,
+    EnqueueWithOptions,
     Expire,
     Extend,
     ExtendAndReport,
     ExtendLate,
+    FollowUp,
     Grant,
     InBatch,
-    Later,
     Lease,
     LeaseBy,
     LeaseGroups,
@@ -64,14 +66,13 @@ from raftq.queues.commands import (
     ManageMessages,
     MessageOption,
     Nack,
-    NackBehind,
+    NackToTail,
     NackWithReason,
-    Part,
     PauseQueue,
     PauseSchedule,
     Publish,
     PublishStripped,
-    PublishWith,
+    PublishWithOptions,
     PurgeQueue,
     PurgeQueueAndIds,
     QueueSettings,
@@ -83,26 +84,25 @@ from raftq.queues.commands import (
     ResumeSchedule,
     RevokeToken,
     Schedule,
-    SetUpQueue,
     SkipIds,
     Slots,
     Subscribe,
-    SubscribeLasting,
+    SubscribeDurable,
     Transact,
     Unsubscribe,
 )
-from raftq.queues.features.batches.then import SentWhen
-from raftq.queues.features.expirations import Expires
-from raftq.queues.features.held_ids import PREFIXES, HoldsId
+from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.message_ttl import Expires
+from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
-from raftq.queues.replicated import QueueMachine
+from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.dependencies import Dependencies
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage import digest, snapshot
 from raftq.storage.environment import Environment
-from raftq.storage.overlay import Overlay
+from raftq.storage.write_overlay import Overlay
 from tests.storage.formats import views
 
 CLUSTER, NODE, ADDRESS = "c1", "n1", "127.0.0.1:27701"
@@ -196,10 +196,12 @@ class Story:
         await self._do(DefineQueue(JOBS, settings))
         await self._do(DefineQueue(JOBS, QueueSettings(max_messages=900), create=False, only=["max_messages"]))
         await self._do(DefineQueue(KEPT, QueueSettings(retention_ms=5 * MINUTE_MS, dead_letter_queue=DEAD)))
-        await self._do(DescribeQueue(RED, QueueSettings(), notes={"tag.team": "red", "Policy": "{}"}))
-        await self._do(DescribeQueue(RED, QueueSettings(), create=False, only=["paused"], notes={"Policy": None}))
+        await self._do(DefineQueueWithMetadata(RED, QueueSettings(), metadata={"tag.team": "red", "Policy": "{}"}))
+        await self._do(
+            DefineQueueWithMetadata(RED, QueueSettings(), create=False, only=["paused"], metadata={"Policy": None})
+        )
         for only_new in (False, True):
-            await self._do(DescribeQueue("default/noted", QueueSettings(), partitions=2, only_new=only_new))
+            await self._do(DefineQueueWithMetadata("default/noted", QueueSettings(), partitions=2, only_new=only_new))
         await self._do(DefineQueue(INVOICES, QueueSettings(paused=True, delay_ms=100, dedup_window_ms=MINUTE_MS)))
         await self._do(Enqueue(JOBS, [_part("leased when the cluster was restored")]))
         await self._lease(JOBS, 1)
@@ -241,11 +243,11 @@ class Story:
         await self._do(Subscribe(EVENTS, GONE))
         await self._do(Unsubscribe(EVENTS, GONE))
         both = [_part("red", attributes=b'{"color":"red"}'), _part("blue", attributes=b'{"color":"blue"}')]
-        both = [msgspec.structs.replace(part, positions=[at]) for at, part in enumerate(both)]
+        both = [msgspec.structs.replace(part, request_indexes=[at]) for at, part in enumerate(both)]
         await self._do(Publish(EVENTS, both, RequestKey("publish-1", 60 * MINUTE_MS)))
         await self._do(DeleteTopic(OLD_EVENTS))
-        await self._do(DescribeTopic(EVENTS, 3, notes={"DisplayName": "Events", "Policy": "{}"}))
-        await self._do(DescribeTopic(EVENTS, notes={"Policy": None}, create=False))
+        await self._do(DefineTopicWithMetadata(EVENTS, 3, metadata={"DisplayName": "Events", "Policy": "{}"}))
+        await self._do(DefineTopicWithMetadata(EVENTS, metadata={"Policy": None}, create=False))
         await self._do(Subscribe(EVENTS, JOBS, b'{"color":[{"suffix":"lue"},{"anything_but":{"prefix":"b"}}]}'))
         await self._do(PublishStripped(EVENTS, both, RequestKey("publish-2", 60 * MINUTE_MS), "tag.team", "color"))
 
@@ -299,7 +301,7 @@ class Story:
         whole = LeaseGroups(GROUPED, 2, 10 * MINUTE_MS, again, max_bytes=1_000, groups=["customer 2"])
         leased = await self._do(whole)
         assert sum(taken.count for taken in leased.ranges) == 2, leased
-        await self._do(msgspec.structs.replace(whole, only_again=True))
+        await self._do(msgspec.structs.replace(whole, replay_only=True))
         await self._do(LeaseGroups(GROUPED, 1, settle=True))
         await self._do(Release(GROUPED, leased.queue_number, [Slots(leased.lease_id, [0])]))
 
@@ -340,12 +342,14 @@ class Story:
         await self._do(DefineSchedule("default/minutely", every, int((WALL + self._clock.ahead) * 1000)))
         await self._pass(1)
         await self._do(DefineSchedule("default/minutely", msgspec.structs.replace(every, paused=True), None))
-        await self._do(DefineEndingSchedule("default/thrice", every, int((WALL + self._clock.ahead) * 1000), repeat=3))
+        await self._do(
+            DefineScheduleWithRepeat("default/thrice", every, int((WALL + self._clock.ahead) * 1000), repeat=3)
+        )
         await self._do(DefineTopic(EVENTS, partitions=2))
         await self._do(Enqueue(GROUPED, [_part(*"abcdef", group=b"customer 3")], auto_create=False))
         leased = await self._do(Lease(GROUPED, 1, request=again, max_bytes=1_000, groups=["customer 3"]))
         held = [Slots(leased.lease_id, [0])]
-        await self._do(Lease(GROUPED, 1, request=again, only_again=True))
+        await self._do(Lease(GROUPED, 1, request=again, replay_only=True))
         await self._do(Extend(GROUPED, leased.queue_number, held, MINUTE_MS, again))
         await self._do(Nack(GROUPED, leased.queue_number, held, 0, again))
         for settle in (Release, Reject):
@@ -370,7 +374,7 @@ class Story:
             again = RequestKey(customer, 60 * MINUTE_MS)
             command = kind(GROUPED, 2, 10 * MINUTE_MS, again, 100_000, groups=[customer], worker="wörker 1")
             leased = await self._do(command)
-            await self._do(msgspec.structs.replace(command, only_again=True))
+            await self._do(msgspec.structs.replace(command, replay_only=True))
             await self._do(Extend(GROUPED, leased.queue_number, [Slots(leased.lease_id, [0])], 10 * MINUTE_MS))
             await self._do(kind(GROUPED, 1, settle=True))
 
@@ -378,9 +382,11 @@ class Story:
         """Queues that keep how messages ended: acked with results, dead, redriven and cancelled; and work that goes
         on."""
         settings = QueueSettings(lease_ms=10 * MINUTE_MS, dead_letter_queue="default/failed", max_failures=1)
-        await self._do(SetUpQueue(WORK, settings, options={"result_ms": MINUTE_MS}))
-        await self._do(SetUpQueue(WORK, settings, create=False, only=[], options={"result_ms": MONTH_MS}))
-        await self._do(SetUpQueue("default/works", settings, partitions=2, options={"result_ms": MINUTE_MS}))
+        await self._do(DefineQueueWithOptions(WORK, settings, options={"result_ms": MINUTE_MS}))
+        await self._do(DefineQueueWithOptions(WORK, settings, create=False, only=[], options={"result_ms": MONTH_MS}))
+        await self._do(
+            DefineQueueWithOptions("default/works", settings, partitions=2, options={"result_ms": MINUTE_MS})
+        )
         await self._do(Enqueue(WORK, [_part(*(f"work {at}" for at in range(12)), sender="shop")]))
         number, lease = await self._lease(WORK, 10)
         again = RequestKey("work-1", 60 * MINUTE_MS)
@@ -405,7 +411,7 @@ class Story:
         """A queue with rate limits, whose window has leases of two group keys. One of them is at its limit."""
         settings = QueueSettings(lease_ms=10 * MINUTE_MS, max_leased_per_group=5)
         options = {"rate": 9, "group_rate": 2, "rate_ms": 60 * MINUTE_MS}
-        await self._do(SetUpQueue("default/slow", settings, options=options))
+        await self._do(DefineQueueWithOptions("default/slow", settings, options=options))
         for group, count in ((b"customer 1", 4), (b"customer 2", 1)):
             await self._do(Enqueue("default/slow", [_part(*"abcd"[:count], group=group)]))
         await self._lease("default/slow", 3)
@@ -425,12 +431,12 @@ class Story:
         """Messages that expire, and that hold their dedup ids."""
         await self._do(DefineTopic("default/offers"))
         await self._do(Subscribe("default/offers", "default/offered"))
-        options = [Chosen(_raw(option)) for option in (Expires(MINUTE_MS), HoldsId())]
+        options = [AppliedOption(_raw(option)) for option in (Expires(MINUTE_MS), HoldsId())]
         for until in PREFIXES.values():
             parts = [msgspec.structs.replace(_part("a", "b", "a"), dedup_ids=[f"{until}1", None, f"{until}1"])]
             again = RequestKey(f"offers-{until}", 60 * MINUTE_MS)
-            await self._do(EnqueueWith("default/offered", parts, again, False, options))
-            await self._do(PublishWith("default/offers", parts, again, "tag.team", "color", options))
+            await self._do(EnqueueWithOptions("default/offered", parts, again, False, options))
+            await self._do(PublishWithOptions("default/offers", parts, again, "tag.team", "color", options))
         await self._lease("default/offered", 1)
 
     async def _lasting(self) -> None:
@@ -440,22 +446,28 @@ class Story:
         await self._do(DefineQueue("default/undelivered", QueueSettings()))
         notes: dict[str, str | None] = {DEAD_LETTERS: "default/undelivered", "sns.news": "raw"}
         filtered = b'{"$or":[{"color":["red"]},{"$body":{"size":[{"numeric":[">",1]}]}}]}'
-        await self._do(SubscribeLasting(topic, missing, filtered, notes))
-        await self._do(SubscribeLasting(topic, missing, notes={"sns.news": None}, create=False, filters=False))
+        await self._do(SubscribeDurable(topic, missing, filtered, notes))
+        await self._do(
+            SubscribeDurable(topic, missing, metadata={"sns.news": None}, create=False, replaces_filter=False)
+        )
         many = b'{"size":[%b]}' % b",".join(b"%d" % size for size in range(150))
-        await self._do(SubscribeLasting(topic, "default/undelivered", many, {"sns.news": "raw"}))
-        await self._do(PublishWith(topic, [_part("a", "b")], seen={1: b'{"color":["red","blue"]}'}))
+        await self._do(SubscribeDurable(topic, "default/undelivered", many, {"sns.news": "raw"}))
+        await self._do(PublishWithOptions(topic, [_part("a", "b")], filter_attributes={1: b'{"color":["red","blue"]}'}))
 
     async def _in_batches(self) -> None:
         """One batch with parts and a dead letter, one that has ended and keeps results, and one that has failed."""
         dead = QueueSettings(lease_ms=10 * MINUTE_MS, dead_letter_queue="default/failed", max_failures=1)
         await self._do(DefineQueue("default/parts", dead))
-        summary = Later("default/summary", _part("summary"), [_raw(Expires(60 * MINUTE_MS))])
+        summary = FollowUp("default/summary", _part("summary"), [_raw(Expires(60 * MINUTE_MS))])
         for name, open_ms, dead_ends in (("done", MINUTE_MS, False), ("open", MONTH_MS, False), ("failed", 1, True)):
             await self._do(CreateBatch(f"default/{name}", [summary], open_ms, 60 * MINUTE_MS, dead_ends))
-        chained = Later("default/next", _part("null"), [_raw(InBatch("default/open"))], takes_result=True)
+        chained = FollowUp("default/next", _part("null"), [_raw(InBatch("default/open"))], takes_result=True)
         for option in (InBatch("default/done"), InBatch("default/open", [chained]), InBatch(None, [chained])):
-            await self._do(EnqueueWith("default/parts", [_part("a", "b", "c")], options=[Chosen(_raw(option), [0, 1])]))
+            await self._do(
+                EnqueueWithOptions(
+                    "default/parts", [_part("a", "b", "c")], options=[AppliedOption(_raw(option), [0, 1])]
+                )
+            )
         number, lease = await self._lease("default/parts", 5)
         acked, results = [Slots(lease, [0, 1, 3])], [[b'{"rows":3}', b"", b"7"]]
         await self._do(AckWithResults("default/parts", number, acked, results=results))
@@ -465,8 +477,10 @@ class Story:
 
     async def _backlog(self) -> None:
         """One ack ends so many chains that a later step sends the last messages."""
-        chain = InBatch(None, [Later("default/followers", _part("next"))] * 10)
-        await self._do(EnqueueWith("default/chains", [_part(*["first"] * 22)], options=[Chosen(_raw(chain))]))
+        chain = InBatch(None, [FollowUp("default/followers", _part("next"))] * 10)
+        await self._do(
+            EnqueueWithOptions("default/chains", [_part(*["first"] * 22)], options=[AppliedOption(_raw(chain))])
+        )
         number, lease = await self._lease("default/chains", 22)
         await self._do(Ack("default/chains", number, [Slots(lease, list(range(22)))]))
         await self._pass(0)
@@ -475,9 +489,11 @@ class Story:
 
     async def _failed_chains(self) -> None:
         """Chains with a failure message after their second step: one continues, one stops, and one waits."""
-        apology = Later("default/apologies", _part("sorry"), [_raw(SentWhen("failed"))])
-        chain = InBatch(None, [Later("default/parcels", _part("ship"), [_raw(InBatch(None, [apology]))])])
-        await self._do(EnqueueWith("default/charges", [_part("a", "b", "c")], options=[Chosen(_raw(chain))]))
+        apology = FollowUp("default/apologies", _part("sorry"), [_raw(SendCondition("failed"))])
+        chain = InBatch(None, [FollowUp("default/parcels", _part("ship"), [_raw(InBatch(None, [apology]))])])
+        await self._do(
+            EnqueueWithOptions("default/charges", [_part("a", "b", "c")], options=[AppliedOption(_raw(chain))])
+        )
         number, lease = await self._lease("default/charges", 2)
         await self._do(Ack("default/charges", number, [Slots(lease, [0])]))
         await self._do(Reject("default/charges", number, [Slots(lease, [1])]))
@@ -485,17 +501,19 @@ class Story:
     async def _fair(self) -> None:
         """A queue whose groups take turns, with a message behind others, and one that becomes fair later."""
         settings, fair = QueueSettings(lease_ms=10 * MINUTE_MS), {"fair": 1}
-        await self._do(DescribeNewQueue("default/fair", settings, options=fair))
-        await self._do(DescribeNewQueue("default/fair", settings, False, ["paused"], options=fair))
-        await self._do(DescribeNewQueue("default/rated", settings, partitions=2, only_new=True, options={"rate": 9}))
+        await self._do(DefineQueueWithInitialOptions("default/fair", settings, options=fair))
+        await self._do(DefineQueueWithInitialOptions("default/fair", settings, False, ["paused"], options=fair))
+        await self._do(
+            DefineQueueWithInitialOptions("default/rated", settings, partitions=2, only_new=True, options={"rate": 9})
+        )
         for group, count in ((b"customer 1", 6), (b"customer 2", 2), (b"", 1)):
             await self._do(Enqueue("default/fair", [_part(*"abcdef"[:count], group=group)]))
         number, lease = await self._lease("default/fair", 3)
         again = RequestKey("fair-1", 60 * MINUTE_MS)
-        await self._do(NackBehind("default/fair", number, [Slots(lease, [0])], 0, again))
+        await self._do(NackToTail("default/fair", number, [Slots(lease, [0])], 0, again))
         await self._do(Release("default/fair", number, [Slots(lease, [1])]))
         await self._do(Enqueue("default/line", [_part("first", "second", group=b"customer 1")]))
-        await self._do(SetUpQueue("default/line", settings, options=fair))
+        await self._do(DefineQueueWithOptions("default/line", settings, options=fair))
 
     async def _aged(self) -> None:
         """Messages whose delay has ended, ahead of an older one that was released."""
@@ -526,7 +544,7 @@ class Story:
         await self._do(Enqueue("default/uploads", [_part("first", "second")]))
         number, lease = await self._lease("default/uploads", 2, 1_000)
         await self._pass(2)
-        again, second = RequestKey("late-1", 60 * MINUTE_MS), Delivered(priority=0, number=2, deliveries=1)
+        again, second = RequestKey("late-1", 60 * MINUTE_MS), DeliveredMessage(priority=0, number=2, deliveries=1)
         given = ExtendLate(
             "default/uploads", number, [Slots(lease, [1])], 10 * MINUTE_MS, again, [[second]], "worker 1"
         )
@@ -546,17 +564,19 @@ def _part(
     dedup_ids: Iterable[str] | None = None,
     replace_keys: Iterable[str] | None = None,
     sender: str | None = None,
-) -> Part:
-    messages = [packing.pack_message(msgspec.json.encode(body), attributes=attributes, group=group) for body in bodies]
-    messages = messages if sender is None else packing.signed(messages, sender)
+) -> EnqueuePart:
+    messages = [
+        message_format.pack_message(msgspec.json.encode(body), attributes=attributes, group=group) for body in bodies
+    ]
+    messages = messages if sender is None else message_format.with_sender(messages, sender)
     ids, replaced = (None if given is None else list(given) for given in (dedup_ids, replace_keys))
-    return Part(priority, delay_ms, packing.pack(messages), None, ids, replaced)
+    return EnqueuePart(priority, delay_ms, message_format.pack(messages), None, ids, replaced)
 
 
 async def make(folder: Path) -> None:
     """Create the data folder as a stopped node leaves it."""
     environment = Environment(folder)
-    owner = identity.begin(environment, CLUSTER, NODE)
+    owner = identity.record_start(environment, CLUSTER, NODE)
     config = ReplicaConfig(
         node_id=NODE,
         cluster_id=CLUSTER,

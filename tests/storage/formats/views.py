@@ -11,8 +11,8 @@ from typing import Any
 
 import msgspec
 
-from raftq.queues.features.stories import StoryRecord
-from raftq.queues.views import Peeked, QueueInfo, View
+from raftq.queues.features.message_history import HistoryRecord
+from raftq.queues.views.view import PeekedMessage, QueueInfo, View
 
 STATES = ("ready", "delayed", "leased")
 DATA, BACKUP, EXPECTED = "data.mdb", "backup.raftq", "expected.json"
@@ -48,13 +48,13 @@ def of_view(view: View) -> dict[str, Any]:
         "schedules": [each for namespace in namespaces(view) for each in view.schedules(namespace, limit=1000)[0]],
         "subscriptions": {key: dict(view.subscriptions(key)) for key in topics},
     }
-    notes = {key: dict(view.notes(key)) for key in queues if view.notes(key)}
+    notes = {key: dict(view.metadata(key)) for key in queues if view.metadata(key)}
     if notes:  # since machine version 6
         found["notes"] = notes
-    topic_notes = {key: dict(view.topic_notes(key)) for key in topics if view.topic_notes(key)}
+    topic_notes = {key: dict(view.topic_metadata(key)) for key in topics if view.topic_metadata(key)}
     if topic_notes:  # since machine version 7
         found["topic_notes"] = topic_notes
-    holders = {key: view.holders(key, 1000) for key in queues if view.holders(key, 1)}
+    holders = {key: view.active_leases(key, 1000) for key in queues if view.active_leases(key, 1)}
     if holders:  # since machine version 8
         found["holders"] = holders
     ended = {key: _ended(view, info) for key, info in queues.items()}
@@ -80,7 +80,7 @@ def _ended(view: View, queue: QueueInfo) -> dict[str, Any]:
     found = {}
     for priority, number in product(range(10), range(1, queue.enqueued + 1)):
         place = queue.number, priority, number
-        known = view.end(place), view.job(place)
+        known = view.outcome(place), view.job(place)
         if any(known):
             found[f"{priority}-{number}"] = known
     return found
@@ -91,13 +91,13 @@ def _stories(view: View, queue: QueueInfo) -> dict[str, Any]:
     found = {}
     for priority, number in product(range(10), range(1, queue.enqueued + 1)):
         place = queue.number, priority, number
-        known = view.story(place), view.told(place), view.moved_to(place)
-        if known != (StoryRecord(), None, None):
+        known = view.history(place), view.finished_history(place), view.moved_to(place)
+        if known != (HistoryRecord(), None, None):
             found[f"{priority}-{number}"] = known
     return found
 
 
-def _page(view: View, key: str, state: Any) -> list[Peeked]:
+def _page(view: View, key: str, state: Any) -> list[PeekedMessage]:
     found, cursor = view.peek(key, state, 1000)
     assert cursor is None
     for message in found:

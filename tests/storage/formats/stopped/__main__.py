@@ -1,7 +1,7 @@
 """Record data folders whose log makes 0.4.0 raise at each start.
 
 Run `PYTHON -m tests.storage.formats.stopped FOLDER` with the Python of an installation of 0.4.0. Each story ends in an
-exception of the state machine. `tests/node/test_stopped_data.py` starts today's code on the folders. A recorded folder
+exception of the state machine. `tests/node/test_upgrade_after_crash_loop.py` starts today's code on the folders. A recorded folder
 is never created again.
 """
 
@@ -21,8 +21,8 @@ import msgspec
 
 from raftq.node import identity
 from raftq.queues import commands as c
-from raftq.queues import packing
-from raftq.queues.replicated import QueueMachine
+from raftq.queues import message_format
+from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.commands import SetVersion
 from raftq.replication.dependencies import Dependencies
 from raftq.replication.raft_replica import RaftReplica
@@ -38,7 +38,7 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.environment, self.ahead_seconds = Environment(folder), 0
         self.failed = asyncio.get_running_loop().create_future()
-        owner, address = identity.begin(self.environment, "c1", "n1"), "127.0.0.1:27701"
+        owner, address = identity.record_start(self.environment, "c1", "n1"), "127.0.0.1:27701"
         config = ReplicaConfig(
             node_id="n1",
             cluster_id="c1",
@@ -68,14 +68,18 @@ class Node:
 Story = Callable[[Node], Awaitable[None]]
 
 
-def _part(count: int) -> c.Part:
+def _part(count: int) -> c.EnqueuePart:
     """Return messages with the bodies 0, 1, ..., each in a group of its own."""
-    return c.Part(0, None, packing.pack([packing.pack_message(b"%d" % at, group=b"%03d" % at) for at in range(count)]))
+    return c.EnqueuePart(
+        0,
+        None,
+        message_format.pack([message_format.pack_message(b"%d" % at, group=b"%03d" % at) for at in range(count)]),
+    )
 
 
 async def surplus_turn(node: Node) -> None:
     """The last group is emptied before a changed limit reaches it. Then a lease reaches its turn."""
-    await node.do(c.SetUpQueue(JOBS, c.QueueSettings(max_leased_per_group=1), options={"fair": 1}))
+    await node.do(c.DefineQueueWithOptions(JOBS, c.QueueSettings(max_leased_per_group=1), options={"fair": 1}))
     enqueued = await node.do(c.Enqueue(JOBS, [_part(GROUPS)]))
     await node.at_once(
         c.DefineQueue(JOBS, c.QueueSettings(max_leased_per_group=2)),
@@ -88,8 +92,8 @@ async def surplus_turn(node: Node) -> None:
 async def missing_count(node: Node) -> None:
     """A step removes one of two counts of a failed batch's dead letters. Then one of those dead letters is deleted."""
     await node.do(c.CreateBatch("default/import", [], 1_000, 0))
-    option = c.Chosen(msgspec.Raw(c.encode(c.InBatch("default/import"))))
-    await node.do(c.EnqueueWith(JOBS, [_part(5)], options=[option]))
+    option = c.AppliedOption(msgspec.Raw(c.encode(c.InBatch("default/import"))))
+    await node.do(c.EnqueueWithOptions(JOBS, [_part(5)], options=[option]))
     for queue, count in (("default/dead1", 2), ("default/dead2", 1)):
         await node.do(c.DefineQueue(JOBS, c.QueueSettings(dead_letter_queue=queue)))
         leased = await node.do(c.Lease(JOBS, count))

@@ -10,7 +10,7 @@ from django.core.management.base import BaseCommand, CommandError
 
 from raftq.cli.main import run
 from raftq.cli.worker import worker
-from raftq.node.exits import Fatal
+from raftq.node.exit_codes import Fatal
 
 OPTIONS = [each for each in worker.params if isinstance(each, click.Option)]
 

@@ -1,0 +1,184 @@
+"""Writes and parses names, message ids and receipts. No other module knows their form.
+
+A message id is `{queue number}-{priority}-{number}`, a receipt `{queue number}.{lease id}.{slot}`. Clients do not look
+into them. Each queue has a number of its own, also after an earlier queue with the same name was deleted. So an old id
+or receipt never refers to a message of a new queue.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from contextvars import ContextVar
+from difflib import get_close_matches
+from functools import lru_cache
+from string import ascii_letters, digits
+
+from raftq.api.http import headers, problems
+from raftq.queues.commands import QueueKey, Slots
+from raftq.queues.replies import Leased
+from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
+
+NAMESPACE = "default"
+_NAME_CHARACTERS = frozenset(ascii_letters + digits + "._-")
+
+#: Pattern of the names in a grant, and of the namespace of a token.
+NAMES_PATTERN = (
+    rf"^(?!\.\.?$)([A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}|[A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX - 1}}}\*)$"
+)
+NAMESPACES_PATTERN = rf"^(?!\.\.?$)([A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}|\*)$"
+#: Pattern of a message id.
+MESSAGE_ID_PATTERN = r"^(0|[1-9][0-9]{0,17})-[0-9]-(0|[1-9][0-9]{0,17})$"
+#: Numbers in ids and receipts are lower.
+_U63 = 1 << 63
+_NUMBER = "(0|[1-9][0-9]{0,18})"
+_MESSAGE_ID = re.compile(f"{_NUMBER}-([0-9])-{_NUMBER}").fullmatch
+_LEASE = re.compile(rf"{_NUMBER}\.{_NUMBER}").fullmatch
+_HEADER = headers.NAMESPACE.lower()
+#: Similarity, as `difflib` measures it, from which another header counts as a misspelt `_HEADER`.
+_TYPO_SIMILARITY = 0.85
+
+
+#: Namespace of the request that this context serves. Only this module makes keys, so all have this namespace.
+current_namespace: ContextVar[str] = ContextVar("namespace", default=NAMESPACE)
+
+
+def set_namespace(namespace: str) -> None:
+    """Set the namespace of this context. Raises Problem 422."""
+    current_namespace.set(checked_name(headers.NAMESPACE, namespace))
+
+
+def check_headers(header_names: Iterable[str]) -> None:
+    """Raises Problem 422 for a misspelt Raftq-Namespace: the request would use the queues of another namespace."""
+    for name in header_names:
+        plain = name.lower()
+        if plain.startswith("raftq") and plain != _HEADER and get_close_matches(plain, [_HEADER], 1, _TYPO_SIMILARITY):
+            raise problems.invalid(name, f"is not a header of raftq: did you mean {headers.NAMESPACE}?")
+
+
+def namespace() -> str:
+    return current_namespace.get()
+
+
+def queue_key(name: str, field: str = "queue") -> QueueKey:
+    """Return the key of a queue in the context's namespace. Raises Problem 422 for an invalid name.
+
+    A name has 1 to 128 characters of A-Z a-z 0-9 . _ - but is not `.` or `..`, which clients resolve in a path.
+    `field` is the name of the field in the problem."""
+    try:
+        return _key(current_namespace.get(), name)
+    except ValueError:
+        raise problems.invalid(field, _explain_invalid_name(name)) from None
+
+
+@lru_cache(8192)
+def _key(namespace: str, name: str) -> QueueKey:
+    """Raises ValueError for an invalid name."""
+    if not is_name(name):
+        raise ValueError
+    return f"{namespace}/{name}"
+
+
+@lru_cache(8192)
+def checked_name(field: str, name: str) -> str:
+    """Return `name`. Raises Problem 422 for an invalid name: see `queue_key`."""
+    if not is_name(name):
+        raise problems.invalid(field, _explain_invalid_name(name))
+    return name
+
+
+def _explain_invalid_name(text: str) -> str:
+    rule = f"a name has 1 to {NAME_CHARACTERS_MAX} characters of A-Z a-z 0-9 . _ -"
+    if not text:
+        return f"{rule}, but this one is empty. Does the URL have an extra slash?"
+    if len(text) > NAME_CHARACTERS_MAX:
+        return f"{rule}, but this one has {len(text):,}"
+    wrong = next((character for character in text if character not in _NAME_CHARACTERS), None)
+    return f"{rule}, but not {text!r}" if wrong is None else f"{rule}, but {text!r} contains {wrong!r}"
+
+
+def is_name(text: str) -> bool:
+    return 0 < len(text) <= NAME_CHARACTERS_MAX and _NAME_CHARACTERS.issuperset(text) and text not in (".", "..")
+
+
+def queue_name(key: QueueKey) -> str:
+    return key.partition("/")[2]
+
+
+def split_key(key: QueueKey) -> tuple[str, str]:
+    """Return namespace and name."""
+    namespace, _, name = key.partition("/")
+    return namespace, name
+
+
+def checked_id(field: str, value: str) -> str:
+    """Return a request id, dedup id, replace key or group key. Raises Problem 422 for an invalid one."""
+    if not value or len(value) > ID_BYTES_MAX or len(value.encode()) > ID_BYTES_MAX:
+        raise problems.invalid(field, f"give 1 to {ID_BYTES_MAX} bytes of text")
+    return value
+
+
+def message_id(queue_number: int, priority: int, number: int) -> str:
+    return f"{queue_number}-{priority}-{number}"
+
+
+def checked_message_id(field: str, text: str) -> tuple[int, int, int]:
+    """Return (queue number, priority, number). Raises Problem 422."""
+    position = parse_message_id(text)
+    if position is None:
+        raise problems.invalid(field, f"{text[:60]!r} is not a message id: send the id as it was given, as 1-0-7")
+    return position
+
+
+def receipt(leased: Leased, slot: int) -> str:
+    return f"{leased.queue_number}.{leased.lease_id}.{slot}"
+
+
+def parse_message_id(text: str) -> tuple[int, int, int] | None:
+    """Return (queue number, priority, number); None when `text` is not a message id."""
+    match = _MESSAGE_ID(text)
+    if match is None:
+        return None
+    queue_number, priority, number = map(int, match.groups())
+    return None if max(queue_number, number) >= _U63 else (queue_number, priority, number)
+
+
+#: Text of a slot -> slot. A lease holds at most 1,000 messages.
+_SLOTS = {str(slot): slot for slot in range(1000)}
+
+
+def parse_receipts(receipts: Sequence[str]) -> dict[int, list[Slots]]:
+    """Return queue number -> leases with their slots, in the order of `receipts`, which must be distinct.
+    Raises Problem 422 for the first malformed receipt."""
+    queues: dict[int, list[Slots]] = {}
+    leases: dict[str, list[int]] = {}
+    for receipt in receipts:
+        lease, _, slot = receipt.rpartition(".")
+        try:
+            slots = leases.get(lease)
+            if slots is None:
+                slots = leases[lease] = _add_lease(queues, lease)
+            slots.append(_SLOTS[slot])
+        except (KeyError, ValueError) as error:
+            field = f"receipts[{receipts.index(receipt)}]"
+            raise problems.invalid(field, _explain_invalid_receipt(receipt)) from error
+    return queues
+
+
+def _explain_invalid_receipt(text: str) -> str:
+    if parse_message_id(text) is not None:
+        return f"{text} is a message id: send the receipt that the lease gave"
+    if text.strip("\"' \r\n") != text:
+        return f"{text[:60]!r} has quotes or blanks around the receipt: leave them out"
+    return f"{text[:60]!r} is not a receipt: send the whole receipt as the lease gave it, as 1.7.0"
+
+
+def _add_lease(queues: dict[int, list[Slots]], lease: str) -> list[int]:
+    """Parse `{queue number}.{lease id}`, add the lease, and return its list of slots. Raises ValueError."""
+    match = _LEASE(lease)
+    queue_number, lease_id = map(int, match.groups()) if match is not None else (_U63, _U63)
+    if max(queue_number, lease_id) >= _U63:
+        raise ValueError(lease)
+    slots = Slots(lease_id, [])
+    queues.setdefault(queue_number, []).append(slots)
+    return slots.slots

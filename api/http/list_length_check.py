@@ -1,0 +1,68 @@
+"""Refuses a large request with too many items before it is decoded: 8 MB can hold 700,000 messages, which take 200 ms.
+
+The check itself ends at the first item too many.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Any
+
+import msgspec
+from msgspec.structs import astuple
+
+from raftq.api.http.problems import Problem
+from raftq.api.http.responses import JSON
+
+#: Requests up to this size need no check.
+UNCHECKED_BYTES = 1024 * 1024
+#: No list of messages, receipts or results may be longer, whatever the settings.
+_ITEMS_MAX = 1000
+_TOO_LONG = "Expected `array` of at most length"
+
+
+def _array(length_max: int) -> Any:
+    """Return the type of an array that msgspec stops reading after `length_max` items."""
+    fields = [(f"item_{number}", msgspec.Raw, msgspec.Raw()) for number in range(length_max)]
+    return msgspec.defstruct("_Items", fields, array_like=True, forbid_unknown_fields=True, gc=False)
+
+
+_Items: Any = _array(_ITEMS_MAX)
+#: A transaction may have an operation for each of its messages, and one for each of its receipts.
+_Operations: Any = _array(2 * _ITEMS_MAX)
+
+
+class _Lists(msgspec.Struct, gc=False):
+    messages: _Items | None = None
+    receipts: _Items | None = None
+    results: _Items | None = None
+    operations: _Operations | None = None
+
+
+#: Decoders of a request, and of an operation in a transaction.
+_json = msgspec.json.Decoder(_Lists), msgspec.json.Decoder(dict[str, _Lists])
+_msgpack = msgspec.msgpack.Decoder(_Lists), msgspec.msgpack.Decoder(dict[str, _Lists])
+
+
+def check(data: bytes | msgspec.Raw, content_type: str) -> None:
+    """Raises Problem 413 for a list that is too long. Other errors are left to the decoder of the request."""
+    request, operation = _json if content_type is JSON else _msgpack
+    items = 0
+    try:
+        for raw_operation in _present(request.decode(data).operations):
+            for lists in operation.decode(raw_operation).values():
+                items += len(_present(lists.messages)) + len(_present(lists.receipts))
+            if items > 2 * _ITEMS_MAX:  # a transaction may have as many messages, and as many receipts
+                raise _too_long()
+    except (msgspec.MsgspecError, RecursionError) as error:
+        if str(error).startswith(_TOO_LONG):
+            raise _too_long() from None
+
+
+def _present(items: _Items | None) -> list[msgspec.Raw]:
+    return [] if items is None else list(takewhile(len, astuple(items)))
+
+
+def _too_long() -> Problem:
+    detail = f"The request has too many items: a request takes at most {_ITEMS_MAX:,} messages or receipts."
+    return Problem("too-large", detail)

@@ -1,0 +1,52 @@
+"""Writes, parses and digests the text of a token: `rq_<id>_<secret>`.
+
+The id is public, and names the token in lists, logs and answers. The secret is shown once, to the client that creates
+the token. A cluster keeps only its SHA-256 digest. No slow hash is necessary: unlike a password, a secret of 256 random
+bits cannot be guessed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import secrets
+from typing import NamedTuple
+
+_ID_BYTES = 6
+_SECRET_BYTES = 32
+#: 43 characters of base64url hold 32 bytes.
+_TEXT = re.compile(r"rq_([0-9a-f]{12})_([A-Za-z0-9_-]{43})", re.ASCII)
+_IN_TEXT = re.compile(r"rq_([0-9a-f]{12})_[A-Za-z0-9_-]+", re.ASCII)
+
+
+class Token(NamedTuple):
+    id: str
+    secret: str
+
+    def __repr__(self) -> str:
+        """Leave the secret out, so that no log reveals it by mistake."""
+        return f"Token(id={self.id!r})"
+
+
+def new() -> Token:
+    return Token(secrets.token_hex(_ID_BYTES), secrets.token_urlsafe(_SECRET_BYTES))
+
+
+def text(token: Token) -> str:
+    return f"rq_{token.id}_{token.secret}"
+
+
+def parse(text: str) -> Token | None:
+    """Return None when the text is not a token."""
+    match = _TEXT.fullmatch(text)
+    return Token(match[1], match[2]) if match else None
+
+
+def digest(secret: str) -> bytes:
+    """Return the 32 bytes that a cluster keeps of a secret."""
+    return hashlib.sha256(secret.encode("ascii")).digest()
+
+
+def redacted(text: str) -> str:
+    """Replace the secret of each token in the text, also of a token that was cut short."""
+    return _IN_TEXT.sub(r"rq_\1_***", text)

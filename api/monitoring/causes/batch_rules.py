@@ -1,0 +1,56 @@
+"""Rules for batches: which causes hold, given their state. They read no clock and no tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from raftq.api.http import identifiers
+from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_time, make_finding
+from raftq.queues.replies import BatchState
+
+
+def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> Iterator[Finding]:
+    """letters_in: keys of the queues that have its dead letters."""
+    if batch.state == "failed":
+        yield _failed_cause(batch, now_ms)
+        return
+    if dead_letter_queues:  # they may have been purged a moment ago
+        yield _waiting_cause(batch, dead_letter_queues)
+    if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
+        yield _open_cause(batch, batch.fails_ms, now_ms)
+
+
+def _waiting_cause(batch: BatchState, dead_letter_queues: Sequence[str]) -> Finding:
+    queues = [identifiers.queue_name(key) for key in dead_letter_queues]
+    return make_finding(
+        "waiting-batch",
+        batch.key,
+        None,
+        level="stuck" if batch.state == "closed" and batch.dead == batch.left else "look",
+        batch=identifiers.queue_name(batch.key),
+        waiting=batch.dead,
+        letters=format_count(batch.dead, "dead letter", "dead letters"),
+        queues=" and ".join(f"`{queue}`" for queue in queues),
+        dead_letter_queue=queues[0],
+    )
+
+
+def _open_cause(batch: BatchState, fails_ms: int, now_ms: int) -> Finding:
+    return make_finding(
+        "open-batch",
+        batch.key,
+        batch.created_ms,
+        batch=identifiers.queue_name(batch.key),
+        parts=format_count(batch.parts, "part", "parts"),
+        since=format_time(batch.created_ms, now_ms),
+        length=format_duration(fails_ms - now_ms),
+    )
+
+
+def _failed_cause(batch: BatchState, now_ms: int) -> Finding:
+    assert batch.ended_ms is not None, batch
+    length = format_duration(batch.ended_ms - batch.created_ms)
+    since = format_time(batch.ended_ms, now_ms)
+    return make_finding(
+        "failed-batch", batch.key, batch.ended_ms, batch=identifiers.queue_name(batch.key), length=length, since=since
+    )

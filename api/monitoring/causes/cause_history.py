@@ -1,0 +1,213 @@
+"""The causes of the last days, with the time that each held: what was wrong last night.
+
+Every node asks the leader twice a minute what is wrong, and keeps that in a file of its own. So each of them knows the
+past, whichever node led. Invariants: memory does not grow with the number of queues, and a cause that comes and goes is
+one row.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from time import monotonic
+from typing import Any, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from raftq.api.http import identifiers
+from raftq.api.http.response_schemas import Action
+from raftq.api.interfaces import Node
+from raftq.api.monitoring.causes.cause_types import Cause, Finding
+from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.replication.replica import ReplicaError
+
+#: Causes that are kept.
+CAUSES_MAX: Final = 1_000
+#: Causes of one type that have a row each. One more row stands for all others.
+ROWS_PER_TYPE_MAX: Final = 10
+#: A cause that returns within this time goes on.
+_RECURRENCE_MS: Final = 600_000
+#: One that was missing for a shorter time has not ended: a node was restarted, say.
+_GAP_MS: Final = 90_000
+_POLL_INTERVAL_MS: Final = 30_000
+#: Pause between two looks, in times of the last one's duration.
+_PAUSE_FACTOR: Final = 50
+#: How old the file may be, in milliseconds.
+_SAVE_INTERVAL_MS: Final = 300_000
+
+SubjectKind = Literal["queue", "schedule", "batch", "node"]
+_SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "schedule", "batch", "node")
+
+
+class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """A cause, and when it held. Nodes keep it and send it to each other, so later versions may add fields."""
+
+    type: str
+    stuck: bool
+    kind: str
+    namespace: str | None
+    name: str
+    text: str
+    since_ms: int
+    #: When it was seen last.
+    until_ms: int
+    is_over: bool = False
+    #: How often it has begun.
+    times: int = 1
+    #: Others of its type that this row stands for.
+    others: int = 0
+
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """Return the fields that stay the same while the cause holds."""
+        return (self.type, True) if self.others else (self.type, self.kind, self.namespace, self.name)
+
+
+def to_past_cause(finding: Finding, now_ms: int) -> PastCause | None:
+    """Return what is kept of a cause. None: the activity has it already."""
+    cause = finding.cause
+    if cause.type == "paused":
+        return None
+    kind, name = _subject(cause)
+    return PastCause(
+        type=cause.type,
+        stuck=cause.level == "stuck",
+        kind=kind,
+        namespace=None if finding.key is None else identifiers.split_key(finding.key)[0],
+        name=name,
+        text=cause.text,
+        since_ms=cause.since_ms or now_ms,
+        until_ms=now_ms,
+    )
+
+
+def _subject(cause: Cause) -> tuple[SubjectKind, str]:
+    for kind in _SUBJECT_KINDS:
+        if (name := getattr(cause, kind)) is not None:
+            return kind, name
+    return "node", "all"  # the clocks of the cluster
+
+
+def condense(causes: Iterable[PastCause]) -> list[PastCause]:
+    """Return the causes of each type that began first, and one row for its others. Some may be condensed already."""
+    by_type: dict[str, list[PastCause]] = {}
+    for cause in sorted(causes, key=lambda cause: (cause.others > 0, cause.since_ms, cause.name)):
+        by_type.setdefault(cause.type, []).append(cause)
+    rows = []
+    for same_type in by_type.values():
+        rows += same_type[:ROWS_PER_TYPE_MAX]
+        if rest := same_type[ROWS_PER_TYPE_MAX:]:
+            rows.append(
+                replace(
+                    rest[0],
+                    others=len(rest) - 1 + sum(cause.others for cause in rest),
+                    until_ms=max(cause.until_ms for cause in rest),
+                    is_over=all(cause.is_over for cause in rest),
+                )
+            )
+    return rows
+
+
+class SavedCauses(msgspec.Struct):
+    causes: list[PastCause]
+
+
+class CauseHistory:
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._file = None if node.folder is None else MonitoringFile(node.folder / "causes.msgpack", SavedCauses)
+        saved = None if self._file is None else self._file.read()
+        #: `row` of a cause -> its latest period.
+        self._latest: dict[tuple[object, ...], PastCause] = {}
+        self._causes: list[PastCause] = []
+        for cause in [] if saved is None else saved.causes:
+            self._add(cause)
+        self._saved_ms = 0
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, find: Callable[[], Awaitable[list[PastCause]]]) -> None:
+        """find: returns the causes that hold now, `condensed`. Raises ReplicaError."""
+        self._task = asyncio.create_task(self._poll(find))
+
+    async def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+            await self._save()
+
+    async def _poll(self, find: Callable[[], Awaitable[list[PastCause]]]) -> None:
+        elapsed = 0.0
+        while True:
+            # All nodes look at the same time, so that the leader searches once.
+            next_ms = _POLL_INTERVAL_MS - self._node.replica.wall_ms() % _POLL_INTERVAL_MS
+            await asyncio.sleep(max(next_ms / 1000, _PAUSE_FACTOR * elapsed))
+            started = monotonic()
+            with suppress(ReplicaError):  # such as while a snapshot replaces the tables
+                if self.record(await find()) or self._node.replica.wall_ms() - self._saved_ms >= _SAVE_INTERVAL_MS:
+                    await self._save()
+            elapsed = monotonic() - started
+
+    def record(self, causes: Iterable[PastCause]) -> bool:
+        """Take in the causes that hold now. Return whether one has begun or ended."""
+        changed, active = False, set()
+        for cause in causes:
+            active.add(cause.identity)
+            previous = self._latest.get(cause.identity)
+            if previous is None or (previous.is_over and cause.until_ms - previous.until_ms > _RECURRENCE_MS):
+                self._add(cause)
+                changed = True
+                continue
+            if previous.is_over:
+                previous.is_over = False
+                previous.times += cause.until_ms - previous.until_ms > _GAP_MS
+                changed = True
+            previous.text, previous.until_ms, previous.stuck = cause.text, cause.until_ms, previous.stuck or cause.stuck
+            previous.others = max(previous.others, cause.others)
+        for identity, cause in self._latest.items():
+            if not cause.is_over and identity not in active:
+                cause.is_over = changed = True
+        return changed
+
+    def _add(self, cause: PastCause) -> None:
+        self._causes.append(cause)
+        self._latest[cause.identity] = cause
+        if len(self._causes) > CAUSES_MAX:
+            self._evict()
+
+    def _evict(self) -> None:
+        """Forget the oldest cause of the most frequent type, so that many queues do not hide a full disk."""
+        [(most_frequent, _)] = Counter(cause.type for cause in self._causes).most_common(1)
+        oldest = next(cause for cause in self._causes if cause.type == most_frequent)
+        self._causes.remove(oldest)
+        if self._latest.get(oldest.identity) is oldest:
+            del self._latest[oldest.identity]
+
+    def between(self, since_ms: int, until_ms: int, queue: str | None = None) -> list[PastCause]:
+        """Return the causes that began or ended in this time, or kept work stuck throughout; with a queue key, those of
+        that queue."""
+
+        def counts(cause: PastCause) -> bool:
+            if cause.since_ms > until_ms or (cause.is_over and cause.until_ms < since_ms):
+                return False
+            changed = cause.since_ms >= since_ms or (cause.is_over and cause.until_ms <= until_ms)
+            return (cause.stuck or changed) and (queue is None or queue == f"{cause.namespace}/{cause.name}")
+
+        return condense(filter(counts, self._causes))
+
+    async def _save(self) -> None:
+        self._saved_ms = self._node.replica.wall_ms()
+        if self._file is not None:
+            await asyncio.to_thread(self._file.write, SavedCauses([replace(cause) for cause in self._causes]))
+
+
+def as_action(cause: PastCause) -> Action:
+    """Return the cause as a row of the activity, which nobody did."""
+    changes: dict[str, Any] = {"text": cause.text, "ended_at_ms": cause.until_ms if cause.is_over else None}
+    if cause.times > 1:
+        changes["times"] = cause.times
+    if cause.others:
+        changes["others"] = cause.others
+    return Action(cause.since_ms, "-", None, cause.type, cause.kind, cause.namespace, cause.name, changes)

@@ -1,0 +1,341 @@
+"""Causes: why work is stuck, each in one sentence.
+
+`KINDS` is the table of all types. Rules find out which of them hold (`queue_causes`, `node_causes`), and `make` turns a
+row and its facts into a cause. All surfaces show the same text.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Final, Literal, NamedTuple, get_args
+
+import msgspec
+
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+
+Level = Literal["stuck", "look"]
+CauseType = Literal[
+    "no-consumer",
+    "silent-worker",
+    "long-lease",
+    "blocked-group",
+    "failing-message",
+    "all-delayed",
+    "paused",
+    "full",
+    "group-limit",
+    "large-group",
+    "rate-limit",
+    "dead-letters",
+    "slow-consumers",
+    "failing-schedule",
+    "waiting-batch",
+    "open-batch",
+    "failed-batch",
+    "silent-node",
+    "no-majority",
+    "disk",
+    "lagging-node",
+    "clock",
+]
+
+_DAY_MS = 86_400_000
+#: Characters of a user's text in a sentence.
+_QUOTED_MAX = 100
+
+
+class CauseTemplate(NamedTuple):
+    """One type of cause. Names in braces are facts."""
+
+    level: Level
+    #: The sentence, and the one for tokens without the scope `read`, which see no group key, message id or reason.
+    text: str
+    redacted_text: str
+    help: str
+    #: When the cause appears, for the documents.
+    condition: str
+
+
+class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
+    """Why work is stuck, or deserves a look. A fact that a cause does not have is left out."""
+
+    type: CauseType
+    #: stuck: work waits until a person acts. look: it may be as you want it.
+    level: Level
+    text: str
+    #: Advice, with the commands that help.
+    help: str
+    #: When it began. null if that is unknown.
+    since_ms: Milliseconds | None
+    #: One line that says what fails in all queues. Causes with a headline come first.
+    headline: str | None = None
+    queue: str | None = None
+    schedule: str | None = None
+    batch: str | None = None
+    node: str | None = None
+    worker: str | None = None
+    #: Id of the message, and its group key. Only for tokens with `read`, like the reason.
+    message: str | None = None
+    group: str | None = None
+    #: Why the message failed last.
+    reason: str | None = None
+    #: Messages that it keeps waiting.
+    waiting: Count | None = None
+
+
+class Finding(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A cause as clients with the scope `read` see it, and as others do."""
+
+    #: Key of the queue, schedule or batch. None for a cause of the whole cluster.
+    key: str | None
+    cause: Cause
+    redacted: Cause
+
+
+#: Facts that need the scope `read`.
+_SENSITIVE_FACTS: Final = ("message", "group", "reason")
+
+TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
+    "no-consumer": CauseTemplate(
+        "stuck",
+        "No consumer has asked for messages of `{queue}` {since}. {wait}.",
+        "",
+        "Start a worker. `raftq queues consumers {queue}` lists those that have asked.",
+        "messages could be leased for 5 minutes, and no consumer asked. If workers come only now and then: for twice "
+        "the longest wait so far. Never for dead letters, and only if all nodes answered",
+    ),
+    "silent-worker": CauseTemplate(
+        "stuck",
+        "`{worker}` has leased {leased} of `{queue}` since {since}, and has not extended or asked since{seen}.",
+        "",
+        "Restart that worker. `raftq leases end {queue} --worker {worker}` gives its messages to others. It may still "
+        "be running, so the work may be done twice.",
+        "for half of its lease, and at least 5 minutes, a worker neither extends the lease nor asks for messages",
+    ),
+    "long-lease": CauseTemplate(
+        "look",
+        "`{worker}` has worked on {message} of `{queue}` since {since}. {usual}. {wait}.",
+        "`{worker}` has worked on a message of `{queue}` since {since}. {usual}. {wait}.",
+        "Its handler may hang: look at the log of that worker, and restart it. `raftq leases end {queue} --worker "
+        "{worker}` gives its messages to others. It may still be running, so the work may be done twice.",
+        "a worker that is alive needs 10 times as long for a message as others of the queue, and "
+        "at least 5 minutes, while other messages wait. If you ask about the queue, after 1 minute. It is stuck once "
+        "all messages in work take so long",
+    ),
+    "blocked-group": CauseTemplate(
+        "stuck",
+        "{message} blocks the group `{group}`: `{worker}` has leased it since {since}, {until}. {wait}.",
+        "A message of `{queue}` blocks its group: `{worker}` has leased it since {since}, {until}. {wait}.",
+        "Restart that worker. `raftq leases end {queue} --group {group}` gives the message to others. It may still be "
+        "running, so the work may be done twice.",
+        "a silent worker, or one that takes long, as above, holds a message of a group that has reached "
+        "`max_leased_per_group`, and others of the group wait",
+    ),
+    "failing-message": CauseTemplate(
+        "look",
+        "{message} has failed {failures}{last}. {next}.",
+        "A message of `{queue}` has failed {failures}. {next}.",
+        "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. With `max_failures` "
+        "and a dead-letter queue, such messages leave the queue by themselves.",
+        "a message has failed 10 times, or you ask about a queue that can give no other message until its next attempt",
+    ),
+    "all-delayed": CauseTemplate(
+        "look",
+        "{all} delayed. {next}.",
+        "",
+        "Wait, or make them ready now: `raftq messages ready {queue} ID...`",
+        "you ask about a queue in which no message is ready or leased",
+    ),
+    "paused": CauseTemplate(
+        "look",
+        "`{queue}` {paused}. {wait}.",
+        "",
+        "`raftq queues resume {queue}` lets consumers lease again.",
+        "messages wait in a queue that is paused",
+    ),
+    "full": CauseTemplate(
+        "look",
+        "`{queue}` is full: it has {has} of at most {most}, and refuses more.",
+        "",
+        "Start more workers, or raise the limit with `raftq queues set {queue}`.",
+        "the queue has reached `max_messages` or `max_bytes`",
+    ),
+    "group-limit": CauseTemplate(
+        "look",
+        "All {ready} ready messages of `{queue}` wait for others of their groups: at most {most} of a group can be "
+        "leased at once.{first}",
+        "All {ready} ready messages of `{queue}` wait for others of their groups: at most {most} of a group can be "
+        "leased at once.",
+        "Wait until those are done. More workers do not help; more group keys do.",
+        "you ask about a queue whose ready messages all have groups that have reached `max_leased_per_group`",
+    ),
+    "large-group": CauseTemplate(
+        "look",
+        "`{group}` has {has} of the {ready} waiting messages. The {others} served in turn.",
+        "A group has {has} of the {ready} waiting messages of `{queue}`. The {others} served in turn.",
+        "Nothing: the other groups do not wait for it. More workers empty the queue earlier.",
+        "you ask about a fair queue with up to 500 groups, and one has more than half of its messages",
+    ),
+    "rate-limit": CauseTemplate(
+        "look",
+        "`{queue}` is at its rate limit: at most {most} leased in {window}. {wait}.",
+        "",
+        "Wait. More workers do not help. `raftq queues set {queue}` can raise the limit.",
+        "you ask about a queue whose rate limit lets no message be leased now",
+    ),
+    "dead-letters": CauseTemplate(
+        "look",
+        "`{queue}` has {letters}{reasons}.",
+        "`{queue}` has {letters}.",
+        "Fix the reason, then `raftq queues redrive {queue}`, with `--to QUEUE` if their own queue was deleted. Or "
+        "purge the queue.",
+        "a queue holds dead letters",
+    ),
+    "slow-consumers": CauseTemplate(
+        "look",
+        "{come} messages a second come in, {acked} are acked: `{queue}` grows by {growth} a minute.",
+        "",
+        "Start more workers, or let each one take more at once.",
+        "in each of the last 5 minutes, more messages came than were acked, and the queue grew by 10 or more, and "
+        "still grows",
+    ),
+    "failing-schedule": CauseTemplate(
+        "stuck",
+        "`{schedule}` has failed {failures}: {failure}.",
+        "",
+        "Fix what it says, then the next tick enqueues its message. `raftq schedules run {schedule}` does so at once.",
+        "the last tick of a schedule was refused",
+    ),
+    "waiting-batch": CauseTemplate(
+        "stuck",
+        "`{batch}` waits for {letters} in {queues}.",
+        "",
+        "Fix the reason, then `raftq queues redrive {dead_letter_queue}`. Or delete them there: the batch then counts "
+        "them as lost.",
+        "a part of a batch is a dead letter. The batch is stuck once it is closed and its other parts have ended, and "
+        "deserves a look until then",
+    ),
+    "open-batch": CauseTemplate(
+        "look",
+        "`{batch}` has been open since {since}, with {parts}. It fails in {length} unless its program closes it.",
+        "",
+        "Look at that program. If it has ended, run it again: the same definition continues the batch. Or, if no part "
+        "is missing, `raftq batches close {batch}`.",
+        "a batch was not closed in half of its `open_seconds`",
+    ),
+    "failed-batch": CauseTemplate(
+        "look",
+        "`{batch}` failed at {since}: its program did not close it within {length}. What should follow was not sent.",
+        "",
+        "Look at that program, and run it again with another name for the batch.",
+        "a batch was not closed within its `open_seconds`, in the last day",
+    ),
+    "silent-node": CauseTemplate(
+        "stuck",
+        "`{node}` has not answered for {length}{stopped}.",
+        "",
+        "Start it again, or look at its machine. If it is lost, replace it: `raftq cluster replace {node} NEW`.",
+        "a node is down or hangs for 10 seconds; for 2 minutes if it was stopped in an orderly way, as for an upgrade, "
+        "or had yet to be upgraded",
+    ),
+    "no-majority": CauseTemplate(
+        "stuck",
+        "`{node}` has seen no leader for {length}{others}. Nothing is enqueued, leased or acked.",
+        "",
+        "Start the nodes that are down: more than half of them must reach each other. If they run, read their logs.",
+        "the node that you ask has seen no leader for 5 seconds",
+    ),
+    "disk": CauseTemplate(
+        "look",
+        "`{node}` has {state}.",
+        "",
+        "Ack or delete messages, purge a queue, free other files there, or use a larger disk.",
+        "the free disk of a node has been near its reserve for 5 minutes; at once, and as stuck, when the "
+        "cluster refuses enqueues",
+    ),
+    "lagging-node": CauseTemplate(
+        "look",
+        "`{node}` is {entries} behind the leader, and has not {did} for {length}.",
+        "",
+        "Look at the load, the disk and the network of its machine. Restart it if it is well otherwise.",
+        "a node that answers is behind, and does not come nearer for a minute, or catch up within 5",
+    ),
+    "clock": CauseTemplate(
+        "look",
+        "{state}.",
+        "",
+        "{advice}",
+        "a clock has been more than a second off for 5 minutes, or cluster time more than a minute ahead",
+    ),
+}
+assert set(TEMPLATES) == set(get_args(CauseType))
+
+
+def make_finding(
+    kind: CauseType, key: str | None, since_ms: int | None, *, level: Level | None = None, **facts: Any
+) -> Finding:
+    """Return the cause. Facts that are fields of `Cause` become its fields; all can be named in the texts."""
+    template = TEMPLATES[kind]
+    redacted_text = template.redacted_text or template.text
+    variants = [
+        Cause(
+            type=kind,
+            level=level or template.level,
+            text=text.format_map(visible_facts),
+            help=template.help.format_map(_ShellQuotedFacts(visible_facts)),
+            since_ms=since_ms,
+            **{name: value for name, value in visible_facts.items() if name in Cause.__struct_fields__},
+        )
+        for text, visible_facts in (
+            (template.text, facts),
+            (redacted_text, {name: value for name, value in facts.items() if name not in _SENSITIVE_FACTS}),
+        )
+    ]
+    return Finding(key, *variants)
+
+
+class _ShellQuotedFacts(dict[str, Any]):
+    """Facts as they stand in a command of the shell. One that is missing is a placeholder, such as GROUP."""
+
+    def __getitem__(self, name: str) -> str:
+        fact = str(super().__getitem__(name))
+        return fact if name == "advice" else shlex.quote(fact)
+
+    def __missing__(self, name: str) -> str:
+        return name.upper()
+
+
+def format_time(ms: int, now_ms: int) -> str:
+    """Return the time of day in UTC, with the date if that was more than a day ago or is as far ahead."""
+    when = datetime.fromtimestamp(ms / 1000, UTC)
+    return f"{when:%H:%M} UTC" if abs(now_ms - ms) < _DAY_MS else f"{when.day} {when:%B %H:%M} UTC"
+
+
+def format_count(count: int, singular: str, plural: str) -> str:
+    """Return `1 message waits` or `1,961 messages wait`."""
+    return f"{count:,} {singular if count == 1 else plural}"
+
+
+def format_list(names: Sequence[str]) -> str:
+    """Return `a, b and c`."""
+    *first, last = names
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def format_duration(ms: int) -> str:
+    """Return a duration in its two largest units, such as `5 h 40 min`."""
+    seconds = max(round(ms / 1000), 1)
+    for unit, size, subunit, subunit_size in (("days", 86400, "h", 3600), ("h", 3600, "min", 60), ("min", 60, "s", 1)):
+        if seconds >= size:
+            whole, rest = divmod(seconds, size)
+            name = "day" if unit == "days" and whole == 1 else unit
+            return f"{whole} {name}" + (f" {rest // subunit_size} {subunit}" if rest >= subunit_size else "")
+    return f"{seconds} s"
+
+
+def shorten(text: str) -> str:
+    """Return the first line of a text from a user, as a part of a sentence."""
+    line = text.strip().partition("\n")[0]
+    return line if len(line) <= _QUOTED_MAX else f"{line[: _QUOTED_MAX - 1]}…"

@@ -1,0 +1,99 @@
+"""Joins the memories that all nodes have of the consumers of a queue."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftq.api.interfaces import Node
+from raftq.api.monitoring.peer_client import query_peers
+from raftq.api.state.consumer_records import ActivePeriod, ConsumerTracker, usual_wait
+
+#: A node that has been away for this time has taken no request that shows a worker to be alive.
+LONG_SILENCE_SECONDS: Final = 300.0
+
+
+class ConsumerActivity(NamedTuple):
+    """Requests of consumers for a queue, as the nodes remember them. Wall times."""
+
+    last_request_ms: int | None
+    #: Earlier requests are unknown.
+    known_since_ms: int
+    #: How long messages have waited before, until consumers came back.
+    usual_wait_ms: int
+    #: All nodes have answered.
+    complete: bool
+    #: Worker -> its last request. None while a node does not answer that workers may have asked lately.
+    workers: Mapping[str, int] | None
+
+
+#: For rules that do not need to know about consumers.
+UNKNOWN_ACTIVITY: Final = ConsumerActivity(None, 0, 0, complete=False, workers=None)
+
+
+class NodeActivity(msgspec.Struct, array_like=True):
+    """Consumers of some queues, as one node remembers them. Wall times in seconds."""
+
+    since: float
+    #: Queue key -> visits of consumers.
+    visits: dict[str, list[ActivePeriod]]
+    #: Queue key -> worker -> its last request.
+    workers: dict[str, dict[str, float]]
+
+
+def local_activity(consumers: ConsumerTracker, queues: Iterable[str]) -> NodeActivity:
+    keys = [key for key in queues if consumers.active_periods(key)]
+    visits = {key: consumers.active_periods(key) for key in keys}
+    return NodeActivity(consumers.since, visits, {key: consumers.last_request_times(key) for key in keys})
+
+
+async def query_consumer_activity(
+    node: Node, consumers: ConsumerTracker, keys: Sequence[str]
+) -> dict[str, ConsumerActivity]:
+    """Ask all nodes for the consumers of these queues. `consumers` are those of this node."""
+    view = node.replica.stale()
+    names = {key: view.names(key) for key in keys}
+    wanted = sorted({name for queue_keys in names.values() for name in queue_keys})
+    responses = await query_peers(node, "asked", msgspec.msgpack.encode(wanted))
+    per_node = [local_activity(consumers, wanted)]
+    per_node += [msgspec.msgpack.decode(data, type=NodeActivity) for data in responses.payloads]
+    long_silent = {
+        peer.id for peer in node.replica.status().peers if (peer.silent_seconds or 0) >= LONG_SILENCE_SECONDS
+    }
+    complete, has_recent_requests = not responses.silent, long_silent.issuperset(responses.silent)
+    known = {name for activity in per_node for name in activity.visits}
+    unknown = _merge(
+        per_node, (), complete, has_recent_requests
+    )  # the same for all queues that no consumer has asked for
+    return {
+        key: unknown if known.isdisjoint(names[key]) else _merge(per_node, names[key], complete, has_recent_requests)
+        for key in keys
+    }
+
+
+def _merge(
+    per_node: Sequence[NodeActivity], keys: Sequence[str], complete: bool, has_recent_requests: bool
+) -> ConsumerActivity:
+    """Join what the nodes remember of a queue. lately: they know of all requests of the last minutes."""
+    visits = [visit for activity in per_node for key in keys for visit in activity.visits.get(key, ())]
+    workers: dict[str, int] = {}
+    for activity in per_node:
+        for key in keys:
+            for worker, request_time in activity.workers.get(key, {}).items():
+                workers[worker] = max(workers.get(worker, 0), _to_ms(request_time))
+    last = max((visit.ended for visit in visits), default=None)
+    since = max(activity.since for activity in per_node)
+    usual_ms = _to_ms(usual_wait(visits, since))
+    return ConsumerActivity(
+        None if last is None else _to_ms(last),
+        _to_ms(since),
+        usual_ms,
+        complete,
+        workers if has_recent_requests else None,
+    )
+
+
+def _to_ms(seconds: float) -> int:
+    return round(seconds * 1000)

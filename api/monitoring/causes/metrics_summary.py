@@ -1,0 +1,66 @@
+"""The causes in short, for metrics: which types there are, at what level, and in which queues.
+
+All scrapes within a few seconds get the same summary, and none waits for a slow search, which continues in the
+background.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+from time import monotonic
+from typing import NamedTuple
+
+from raftq.api.monitoring.causes.cause_types import CauseType, Finding, Level
+from raftq.replication.replica import ReplicaError
+
+#: For this time, a summary is not made again.
+_CACHE_SECONDS = 10.0
+#: An older summary is not shown, if no search has succeeded since.
+_AGE_SECONDS_MAX = 120.0
+
+
+class CauseLabels(NamedTuple):
+    """A cause without its texts and facts."""
+
+    #: Key of the queue. None for schedules and nodes.
+    queue: str | None
+    type: CauseType
+    level: Level
+
+
+def to_labels(findings: Iterable[Finding]) -> list[CauseLabels]:
+    return [
+        CauseLabels(None if finding.cause.queue is None else finding.key, finding.cause.type, finding.cause.level)
+        for finding in findings
+    ]
+
+
+class CauseSummary:
+    def __init__(self) -> None:
+        self._labels: list[CauseLabels] = []
+        self._refreshed_at = float("-inf")
+        self._refresh_task: asyncio.Task[None] | None = None
+
+    async def get(
+        self, find: Callable[[], Awaitable[list[CauseLabels]]], wait_seconds: float
+    ) -> list[CauseLabels] | None:
+        """Return the causes that are known after at most `wait_seconds`. None: they are unknown."""
+        if self._refresh_task is None and monotonic() - self._refreshed_at >= _CACHE_SECONDS:
+            self._refresh_task = asyncio.create_task(self._refresh(find))
+        if self._refresh_task is not None:
+            await asyncio.wait([self._refresh_task], timeout=wait_seconds)
+        return self._labels if monotonic() - self._refreshed_at < _AGE_SECONDS_MAX else None
+
+    async def close(self) -> None:
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
+            await asyncio.gather(self._refresh_task, return_exceptions=True)
+
+    async def _refresh(self, find: Callable[[], Awaitable[list[CauseLabels]]]) -> None:
+        try:
+            with suppress(ReplicaError):  # such as while a snapshot replaces the tables
+                self._labels, self._refreshed_at = await find(), monotonic()
+        finally:
+            self._refresh_task = None

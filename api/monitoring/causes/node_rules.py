@@ -1,0 +1,92 @@
+"""Rules for nodes: which causes hold, given what this node knows of the cluster. They read no clock.
+
+The leader knows all nodes. Without a leader, each node can only say that, and which nodes it does not reach. The
+thresholds of disks and clocks are those of the alerts in `deploy/prometheus/alerts.yml`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
+from raftq.replication.replica import MemberProblem, PeerStatus, Status
+
+#: A node that crashes and is started again at once is no cause.
+SILENT_SECONDS: Final = 10.0
+#: The same for one that stops in an orderly way, or may do so: for an upgrade, say.
+STOPPING_SECONDS: Final = 120.0
+#: Elections take less.
+LEADERLESS_SECONDS: Final = 5.0
+#: Kind of trouble -> for how long the leader must see it.
+_GRACE_SECONDS: Final = {
+    "disk-low": 0.0,
+    "disk-near": 300.0,
+    "clock": 300.0,
+    "ahead": 300.0,
+    "lag": 60.0,
+    "behind": 300.0,
+}
+
+
+def find(status: Status, now_ms: int) -> Iterator[Finding]:
+    """Yield the causes. `now_ms` is the cluster's wall time."""
+    if status.leaderless_seconds > LEADERLESS_SECONDS:
+        yield _no_majority_cause(status, now_ms)
+    if status.leader is None:
+        return
+    for peer in status.peers:
+        grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
+        if not peer.reachable and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
+            yield _silent_node_cause(peer, peer.silent_seconds, now_ms)
+    for issue in status.troubles:
+        if issue.seconds >= _GRACE_SECONDS[issue.kind]:
+            yield _health_cause(issue, now_ms)
+
+
+def _no_majority_cause(status: Status, now_ms: int) -> Finding:
+    missing = [f"`{peer.id}`" for peer in status.peers if not peer.reachable]
+    others = f", and does not reach {format_list(missing)}" if missing else ", although it reaches all others"
+    duration_ms = round(1000 * status.leaderless_seconds)
+    since_ms = now_ms - duration_ms
+    text, node = "The cluster has no leader", status.node_id
+    return make_finding(
+        "no-majority", None, since_ms, headline=text, node=node, length=format_duration(duration_ms), others=others
+    )
+
+
+def _silent_node_cause(peer: PeerStatus, seconds: float, now_ms: int) -> Finding:
+    duration_ms = round(1000 * seconds)
+    stopped = ", since it was stopped" if peer.stopping else ""
+    return make_finding(
+        "silent-node", None, now_ms - duration_ms, node=peer.id, length=format_duration(duration_ms), stopped=stopped
+    )
+
+
+def _health_cause(issue: MemberProblem, now_ms: int) -> Finding:
+    node, amount, duration_ms = issue.node, issue.amount, round(1000 * issue.seconds)
+    since_ms, length = now_ms - duration_ms, format_duration(duration_ms)
+    match issue.kind:
+        case "disk-low":
+            state = f"{issue.text}, so the cluster refuses enqueues"
+            headline = f"New messages are refused: the disk of {node} is full"
+            return make_finding("disk", None, since_ms, level="stuck", node=node, state=state, headline=headline)
+        case "disk-near":
+            state = f"{amount >> 20:,} MiB of free disk. Below its reserve, the cluster refuses enqueues"
+            return make_finding("disk", None, since_ms, node=node, state=state)
+        case "lag" | "behind":
+            entries, did = (
+                format_count(amount, "entry", "entries"),
+                "come nearer" if issue.kind == "lag" else "caught up",
+            )
+            return make_finding("lagging-node", None, since_ms, node=node, entries=entries, did=did, length=length)
+        case "clock":
+            off = f"{format_duration(abs(amount))} {'ahead of' if amount > 0 else 'behind'}"
+            state = f"The clock of `{node}` is {off} the cluster's, so `{node}` cannot lead"
+            return make_finding("clock", None, since_ms, node=node, state=state, advice="Set it, and let NTP keep it.")
+        case "ahead":
+            state = (
+                f"Cluster time is {format_duration(amount)} ahead of the nodes' clocks, because these were ahead. Until they "
+                "have caught up, delays, retries and schedules take up to twice as long"
+            )
+            return make_finding("clock", None, since_ms, state=state, advice="Nothing is to be done.")

@@ -1,0 +1,312 @@
+"""Rules for queues and schedules: which causes hold, given the facts. They read no clock and no tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+
+from raftq.api.http import identifiers
+from raftq.api.monitoring.causes import worker_rules
+from raftq.api.monitoring.causes.cause_types import (
+    Finding,
+    format_count,
+    format_duration,
+    format_time,
+    make_finding,
+    shorten,
+)
+from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
+from raftq.api.monitoring.causes.worker_rules import LeaseFacts, Workload
+from raftq.api.monitoring.failure_reasons import ReasonCount
+from raftq.queues.features.groups.group_reads import LargestGroup
+from raftq.queues.features.schedules.schedules import ScheduleRecord
+from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, QueueDiagnostics
+
+#: A queue is stuck when its messages have waited for this time without a consumer.
+NO_CONSUMER_MS: Final = 300_000
+#: Consumers may pause for this time between two requests.
+_POLL_GAP_MS: Final = 30_000
+#: A message that has failed this often deserves a look.
+FAILURES_MIN: Final = 10
+#: Minutes in each of which a queue with slow consumers grows, and by how many messages in all of them.
+GROWING_MINUTES: Final = 5
+_GROWTH_MIN: Final = 10
+_REASONS_MAX: Final = 3
+
+
+class MinuteStats(NamedTuple):
+    """Messages of a queue within a minute, and the number that was ready at its end."""
+
+    enqueued: int
+    acked: int
+    ready: int
+
+
+class QueueFacts(msgspec.Struct, frozen=True, gc=False):
+    queue: QueueDiagnostics
+    now_ms: int
+    asked: ConsumerActivity
+    #: The oldest leases, if they are old enough for `worker_causes` or the client asks about this queue only.
+    held: Sequence[LeaseFacts]
+    #: How long messages are usually leased. None: none was acked lately, or `held` is empty.
+    usual_ms: int | None
+    #: When the queue was paused, if that is known.
+    paused_ms: int | None
+    #: Reasons of its dead letters, the most frequent first.
+    reasons: Sequence[ReasonCount]
+    #: The last minutes, the oldest first.
+    minutes: Sequence[MinuteStats]
+    #: True if the client asks about this queue only. Then causes are named that are too young or too harmless for the
+    #: list of all.
+    named: bool
+    #: The group with most messages of a fair queue, if the client asks about this queue only.
+    largest: LargestGroup | None = None
+
+
+def find(facts: QueueFacts) -> Iterator[Finding]:
+    queue = facts.queue
+    waiting = 0 if queue.settings.paused else queue.ready - queue.blocked
+    workload = Workload(facts.usual_ms, waiting, queue.oldest_ready_ms)
+    worker_findings = list(
+        worker_rules.find(queue.key, facts.held, facts.asked, workload, facts.now_ms, detailed=facts.named)
+    )
+    yield from worker_findings
+    if queue.settings.paused:
+        if queue.ready or facts.named:
+            yield _paused_cause(facts)
+    elif queue.holds_dead_letters:
+        yield _dead_letters_cause(facts)
+    elif not worker_findings:
+        yield from _backlog_causes(facts)
+    if (full := _full_cause(facts)) is not None:
+        yield full
+    nothing_else_available = queue.ready == queue.blocked and not queue.leased
+    if queue.failing is not None and (nothing_else_available or queue.failing.failures >= FAILURES_MIN):
+        yield _failing_message_cause(facts, queue.failing)
+
+
+def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
+    """Yield why messages are not leased, or not fast enough."""
+    queue = facts.queue
+    if facts.largest is not None:
+        yield _large_group_cause(facts, facts.largest)
+    if queue.rate is not None:
+        if facts.named:
+            yield _rate_limit_cause(facts, queue.rate)
+        return
+    if queue.ready > queue.blocked and not queue.leased:
+        missing = _no_consumer_cause(facts)
+        if missing is not None:
+            yield missing
+            return
+    if facts.named and queue.delayed and not queue.ready and not queue.leased and queue.failing is None:
+        yield _all_delayed_cause(facts)
+    if facts.named and queue.blocked and queue.blocked == queue.ready:
+        yield _group_limit_cause(facts)
+    if (slow := _slow_consumers_cause(facts)) is not None:
+        yield slow
+
+
+def _group_limit_cause(facts: QueueFacts) -> Finding:
+    """Name the group whose message is leased for the longest time."""
+    queue, first = facts.queue, ""
+    for lease, waiting in facts.held:
+        if waiting:
+            message = identifiers.message_id(lease.queue_number, lease.priority, lease.number)
+            since = format_time(lease.since_ms, facts.now_ms)
+            first = f" `{lease.group}` waits for {message}, which `{lease.worker}` has leased since {since}."
+            break
+    limit = queue.settings.max_leased_per_group
+    return make_finding(
+        "group-limit", queue.key, None, queue=_queue_name(facts), ready=f"{queue.ready:,}", most=limit, first=first
+    )
+
+
+def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
+    return make_finding(
+        "large-group",
+        facts.queue.key,
+        None,
+        queue=_queue_name(facts),
+        group=largest.group,
+        has=f"{largest.ready:,}",
+        ready=f"{facts.queue.ready:,}",
+        others="other group is" if largest.others == 1 else f"other {largest.others:,} groups are",
+    )
+
+
+def has_old_backlog(queue: QueueDiagnostics, now_ms: int) -> bool:
+    """Return whether a ready message has waited for so long that there should be a cause."""
+    return queue.oldest_ready_ms is not None and now_ms - queue.oldest_ready_ms >= NO_CONSUMER_MS
+
+
+def _rate_limit_cause(facts: QueueFacts, rate: ExhaustedRateLimit) -> Finding:
+    waiting, window_ms = facts.queue.ready, rate.window_ms
+    limit = format_count(rate.limit, "message", "messages") + (" of a group" if rate.per_group else "")
+    return make_finding(
+        "rate-limit",
+        facts.queue.key,
+        None,
+        queue=_queue_name(facts),
+        waiting=waiting,
+        most=f"{limit} {'is' if rate.limit == 1 else 'are'}",
+        window=format_duration(window_ms) if window_ms >= 60_000 else f"{window_ms / 1000:g} s",
+        wait=_format_waiting(waiting),
+    )
+
+
+def _queue_name(facts: QueueFacts) -> str:
+    return identifiers.queue_name(facts.queue.key)
+
+
+def _format_waiting(count: int) -> str:
+    return format_count(count, "message waits", "messages wait")
+
+
+def _no_consumer_cause(facts: QueueFacts) -> Finding | None:
+    queue, consumers, now_ms = facts.queue, facts.asked, facts.now_ms
+    if not consumers.complete or queue.oldest_ready_ms is None:
+        return None
+    since_ms = max(queue.oldest_ready_ms, consumers.last_request_ms or 0)
+    known = since_ms >= consumers.known_since_ms
+    since_ms = max(since_ms, consumers.known_since_ms)
+    late = now_ms - since_ms >= max(NO_CONSUMER_MS, 2 * consumers.usual_wait_ms)
+    if not late and (not facts.named or (consumers.last_request_ms is not None and now_ms - since_ms < _POLL_GAP_MS)):
+        return None
+    waiting = queue.ready - queue.blocked
+    since = f"{'since' if known else 'at least since'} {format_time(since_ms, now_ms)}"
+    return make_finding(
+        "no-consumer",
+        queue.key,
+        since_ms,
+        level="stuck" if late else "look",
+        queue=_queue_name(facts),
+        since=since,
+        waiting=waiting,
+        wait=_format_waiting(waiting),
+    )
+
+
+def _paused_cause(facts: QueueFacts) -> Finding:
+    queue, since_ms = facts.queue, facts.paused_ms
+    return make_finding(
+        "paused",
+        queue.key,
+        since_ms,
+        queue=_queue_name(facts),
+        paused="is paused" if since_ms is None else f"has been paused since {format_time(since_ms, facts.now_ms)}",
+        waiting=queue.ready,
+        wait=_format_waiting(queue.ready) if queue.ready else "No message waits",
+    )
+
+
+def _dead_letters_cause(facts: QueueFacts) -> Finding:
+    queue = facts.queue
+    return make_finding(
+        "dead-letters",
+        queue.key,
+        min((reason.first_at_ms for reason in facts.reasons), default=None),
+        queue=_queue_name(facts),
+        waiting=queue.ready,
+        letters=format_count(queue.ready, "dead letter", "dead letters"),
+        reasons=_format_reasons(facts.reasons),
+    )
+
+
+def _format_reasons(reasons: Sequence[ReasonCount]) -> str:
+    if not reasons:
+        return ""
+    parts = [
+        f'{reason.count:,}{" like" if reason.varies else ""} "{shorten(reason.reason)}"'
+        for reason in reasons[:_REASONS_MAX]
+    ]
+    rest = len(reasons) - _REASONS_MAX
+    return f": {', '.join(parts)}" + (f" and {format_count(rest, 'other reason', 'other reasons')}" if rest > 0 else "")
+
+
+def _full_cause(facts: QueueFacts) -> Finding | None:
+    queue, settings = facts.queue, facts.queue.settings
+    count = queue.ready + queue.leased + queue.delayed
+    if settings.max_messages is not None and count >= settings.max_messages:
+        current, limit = f"{count:,}", format_count(settings.max_messages, "message", "messages")
+    elif settings.max_bytes is not None and queue.bytes >= settings.max_bytes:
+        current, limit = f"{queue.bytes:,}", f"{settings.max_bytes:,} bytes"
+    else:
+        return None
+    return make_finding("full", queue.key, None, queue=_queue_name(facts), has=current, most=limit)
+
+
+def _all_delayed_cause(facts: QueueFacts) -> Finding:
+    queue = facts.queue
+    count = "The only message is" if queue.delayed == 1 else f"All {queue.delayed:,} messages are"
+    return make_finding(
+        "all-delayed",
+        queue.key,
+        None,
+        queue=_queue_name(facts),
+        waiting=queue.delayed,
+        all=count,
+        next=_format_due("The next is due", queue.next_due_ms, facts.now_ms),
+    )
+
+
+def _format_due(text: str, due_ms: int | None, now_ms: int) -> str:
+    return f"{text} later" if due_ms is None else f"{text} in {format_duration(due_ms - now_ms)}"
+
+
+def _failing_message_cause(facts: QueueFacts, failing: FailingMessage) -> Finding:
+    queue = facts.queue
+    message = identifiers.message_id(queue.number, failing.priority, failing.number)
+    next_attempt = "It is ready or leased again"
+    if failing.due_ms is not None:
+        next_attempt = _format_due("The next attempt is", failing.due_ms, facts.now_ms)
+    return make_finding(
+        "failing-message",
+        queue.key,
+        None,
+        queue=_queue_name(facts),
+        message=message,
+        reason=failing.reason,
+        failures=format_count(failing.failures, "time", "times"),
+        last="" if failing.reason is None else f', last with "{shorten(failing.reason)}"',
+        next=next_attempt,
+    )
+
+
+def _slow_consumers_cause(facts: QueueFacts) -> Finding | None:
+    minutes = facts.minutes
+    if len(minutes) <= GROWING_MINUTES:
+        return None
+    last, before = minutes[-GROWING_MINUTES:], minutes[-GROWING_MINUTES - 1]
+    growth = last[-1].ready - before.ready
+    still_grows = facts.queue.ready > last[-1].ready
+    if growth < _GROWTH_MIN or not still_grows or not all(minute.enqueued > minute.acked > 0 for minute in last):
+        return None
+    enqueued, acked = (sum(values) / GROWING_MINUTES / 60 for values in list(zip(*last, strict=True))[:2])
+    return make_finding(
+        "slow-consumers",
+        facts.queue.key,
+        None,
+        queue=_queue_name(facts),
+        waiting=facts.queue.ready,
+        come=_format_rate(enqueued),
+        acked=_format_rate(acked),
+        growth=f"{round(growth / GROWING_MINUTES):,}",
+    )
+
+
+def _format_rate(rate: float) -> str:
+    return f"{rate:,.0f}" if rate >= 10 else f"{rate:.2g}"
+
+
+def find_for_schedule(schedule: ScheduleRecord) -> Finding | None:
+    state = schedule.state
+    if not state.failure or schedule.definition.paused:
+        return None
+    name = identifiers.queue_name(schedule.key)
+    reason, _, detail = state.failure.partition(": ")
+    failure = f"its queue is full ({detail})" if reason == "full" else detail
+    failures = format_count(state.failed, "time", "times")
+    return make_finding("failing-schedule", schedule.key, None, schedule=name, failures=failures, failure=failure)

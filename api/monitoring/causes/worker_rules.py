@@ -1,0 +1,144 @@
+"""Rules for workers that hold messages without a sign of life, or for much longer than others."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from raftq.api.http import identifiers
+from raftq.api.monitoring.causes.cause_types import (
+    Finding,
+    Level,
+    format_count,
+    format_duration,
+    format_time,
+    make_finding,
+)
+from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
+from raftq.queues.active_leases import ActiveLease
+
+#: A worker is not silent before this time, however short its lease is.
+SILENT_MS: Final = 300_000
+#: A worker takes long if it needs this many times as long as usual, and at least this time: for the list of all causes,
+#: and for a client that asks about the queue.
+_SLOW_FACTOR: Final = 10
+_SLOW_MS_MIN: Final = {False: SILENT_MS, True: 60_000}
+#: Times that differ less are told as one.
+_SAME_TIME_MS: Final = 60_000
+
+
+class LeaseFacts(NamedTuple):
+    """Messages that a worker has leased."""
+
+    lease: ActiveLease
+    #: Ready messages of the same group as the first one.
+    waiting: int
+
+
+class Workload(NamedTuple):
+    """How long messages of a queue are leased."""
+
+    #: Average time of those that were acked lately. None: there were none.
+    average_lease_ms: int | None
+    #: Ready messages whose groups have not reached their limit.
+    waiting: int
+    #: When the oldest ready message became ready.
+    oldest_ms: int | None
+
+
+def find(
+    queue: str,
+    leases: Sequence[LeaseFacts],
+    consumers: ConsumerActivity,
+    workload: Workload,
+    now_ms: int,
+    *,
+    detailed: bool,
+) -> Iterator[Finding]:
+    """Yield the groups that are blocked, the silent workers with all that they hold, and those that take long."""
+    if consumers.workers is None:
+        return
+    silent: dict[str, list[ActiveLease]] = {}
+    slow: dict[str, ActiveLease] = {}
+    for lease, waiting in leases:
+        is_slow = _is_slow(lease, workload, now_ms, detailed=detailed)
+        if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
+            if is_slow and waiting:
+                yield _blocked_group_cause(queue, lease, waiting, now_ms, "and still extends its lease")
+            elif is_slow and workload.waiting:
+                slow.setdefault(lease.worker, lease)
+        elif waiting:
+            yield _blocked_group_cause(queue, lease, waiting, now_ms, f"until {format_time(lease.deadline_ms, now_ms)}")
+        else:
+            silent.setdefault(lease.worker, []).append(lease)
+    for worker, worker_leases in silent.items():
+        since_ms = min(item.since_ms for item in worker_leases)
+        seen_ms = max(_last_seen_ms(item, consumers.workers) for item in worker_leases)
+        seen = "" if seen_ms - since_ms < _SAME_TIME_MS else f" {format_time(seen_ms, now_ms)}"
+        yield make_finding(
+            "silent-worker",
+            queue,
+            since_ms,
+            queue=identifiers.queue_name(queue),
+            worker=worker,
+            leased=format_count(sum(item.messages for item in worker_leases), "message", "messages"),
+            since=format_time(since_ms, now_ms),
+            seen=seen,
+        )
+    if slow:
+        all_slow = all(_is_slow(lease, workload, now_ms, detailed=detailed) for lease, _ in leases)
+        is_stuck = all_slow and workload.oldest_ms is not None and now_ms - workload.oldest_ms >= SILENT_MS
+        for lease in slow.values():
+            yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look")
+
+
+def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: bool) -> bool:
+    if workload.average_lease_ms is None and not detailed:  # perhaps all messages of the queue need hours
+        return False
+    return now_ms - lease.since_ms >= max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
+
+
+def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level) -> Finding:
+    usual = "No other was acked lately"
+    if workload.average_lease_ms is not None:
+        usual = f"Others take {f'about {format_duration(workload.average_lease_ms)}' if workload.average_lease_ms >= 1000 else 'less than 1 s'}"
+    return make_finding(
+        "long-lease",
+        queue,
+        lease.since_ms,
+        level=level,
+        queue=identifiers.queue_name(queue),
+        worker=lease.worker,
+        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        waiting=workload.waiting,
+        since=format_time(lease.since_ms, now_ms),
+        usual=usual,
+        wait=format_count(workload.waiting, "message waits", "messages wait"),
+    )
+
+
+def is_silent(lease: ActiveLease, last_request_ms: int, now_ms: int) -> bool:
+    """Return whether its worker should have given a sign of life. `asked_ms`: its last request for messages."""
+    # Clients extend a lease when a third of it has passed.
+    timeout_ms = max(SILENT_MS, (lease.deadline_ms - lease.seen_ms) // 2)
+    return now_ms - max(lease.seen_ms, last_request_ms) >= timeout_ms
+
+
+def _last_seen_ms(lease: ActiveLease, last_requests: Mapping[str, int]) -> int:
+    return max(lease.seen_ms, last_requests.get(lease.worker, 0))
+
+
+def _blocked_group_cause(queue: str, lease: ActiveLease, waiting: int, now_ms: int, until: str) -> Finding:
+    return make_finding(
+        "blocked-group",
+        queue,
+        lease.since_ms,
+        queue=identifiers.queue_name(queue),
+        message=identifiers.message_id(lease.queue_number, lease.priority, lease.number),
+        group=lease.group,
+        worker=lease.worker,
+        waiting=waiting,
+        since=format_time(lease.since_ms, now_ms),
+        until=until,
+        wait=format_count(waiting, "message waits", "messages wait"),
+    )

@@ -1,0 +1,236 @@
+"""Say why work is stuck, and mute what a queue is meant to be like."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from heapq import merge
+from itertools import islice
+from typing import Final
+
+import msgspec
+from msgspec import Raw
+
+from raftq.api.http import identifiers
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.response_schemas import ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.interfaces import Node
+from raftq.api.monitoring.causes.cause_history import PastCause, condense, to_past_cause
+from raftq.api.monitoring.causes.cause_types import TEMPLATES, Cause, CauseType, Finding
+from raftq.api.monitoring.causes.metrics_summary import CauseLabels, to_labels
+from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
+from raftq.api.request import grants
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import check_version, propose, read_before_change
+from raftq.api.request.reads import local_view, require_queue
+from raftq.queues import commands, replies
+from raftq.queues.features.tokens import TokenRecord
+from raftq.queues.views.view import View
+from raftq.replication.replica import ChangeRefused, ReplicaError
+
+#: How long the leader may take to answer. Its first search through 100,000 queues takes minutes on a busy machine.
+SEARCH_TIMEOUT_SECONDS = 600.0
+#: How often a follower that waits for the answer looks whether the node still leads.
+_LEADER_POLL_SECONDS = 1.0
+#: Causes in one answer.
+CAUSES_MAX = 10_000
+#: Causes that are sorted at once. Then these parts are merged.
+_SORT_CHUNK = 500
+#: The note of a queue that names its muted types, separated by spaces.
+_MUTED_KEY = "raftq.muted"
+
+
+class CauseList(ResponseStruct):
+    """Why work is stuck, the worst first."""
+
+    causes: list[Cause]
+
+
+class MutedResponse(ResponseStruct):
+    """Types of causes that are as you want them in a queue, and so are not listed."""
+
+    muted: list[CauseType]
+
+
+class QueueCauses(CauseList):
+    """Why the messages of a queue wait, and the types of causes that are muted for it."""
+
+    muted: list[CauseType]
+
+
+class MuteRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    types: list[CauseType]
+
+
+MUTED: Final = Schema(MuteRequest)
+
+
+async def of_all(ctx: RequestContext) -> Response:
+    """GET /v1/causes: Say why work is stuck, in all queues of the namespace and on the nodes. The answer has the 10,000
+    worst causes."""
+    client = identifiers.namespace(), ctx.token
+    data = await _query_leader_for_client(ctx, "worst-causes", client)
+    causes = (
+        await find_worst(monitoring_state(ctx), *client)
+        if data is None
+        else msgspec.msgpack.decode(data, type=list[Cause])
+    )
+    return ctx.respond(CauseList(causes))
+
+
+async def of_queue(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/causes: Say why the messages of a queue wait."""
+    info = require_queue(await local_view(ctx), ctx.queue)
+    keys = (
+        [ctx.queue] if info.partitions is None else [f"{ctx.queue}.{partition}" for partition in range(info.partitions)]
+    )
+    data = await _query_leader_for_client(ctx, "causes", keys)
+    findings = (
+        await find_locally(monitoring_state(ctx), keys)
+        if data is None
+        else msgspec.msgpack.decode(data, type=list[Finding])
+    )
+    causes = _visible_causes(ctx.node, identifiers.namespace(), ctx.token, findings)
+    return ctx.respond(QueueCauses(causes, _muted_types(ctx.node.replica.stale(), ctx.queue)))
+
+
+async def _query_leader_for_client(ctx: RequestContext, name: str, arguments: object) -> bytes | None:
+    """Return the same as `query_leader`. Raises ConnectionResetError when the client has left."""
+    return await ctx.cancel_on_disconnect(
+        asyncio.ensure_future(query_leader(ctx.node, name, msgspec.msgpack.encode(arguments)))
+    )
+
+
+async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
+    """Return the leader's answer. None: this node leads, or does not get one, and looks for the causes itself."""
+    leader = node.replica.status().leader
+    if node.leads() or leader is None:
+        return None
+    request = asyncio.ensure_future(node.replica.call_peer(leader, name, data, SEARCH_TIMEOUT_SECONDS))
+    try:
+        while not request.done() and node.replica.status().leader == leader:
+            await asyncio.wait([request], timeout=_LEADER_POLL_SECONDS)
+        return request.result() if request.done() else None
+    except ReplicaError:
+        return None
+    finally:
+        request.cancel()
+
+
+async def find_locally(shared: MonitoringState, keys: Sequence[str] | None) -> list[Finding]:
+    """Return the causes as this node sees them, without muted ones. Raises NotLeader."""
+    findings = await (shared.causes.find_all() if keys is None else shared.causes.find_for_queues(keys))
+    return await shared.scanner.map_in_steps(findings, partial(_without_muted, shared.node))
+
+
+async def find_worst(shared: MonitoringState, namespace: str, token: TokenRecord | None) -> list[Cause]:
+    """Return the worst causes that a client with this token may see, as this node sees them. Raises NotLeader."""
+
+    def look(chunk: Sequence[Finding]) -> list[list[Cause]]:
+        return [_visible_causes(shared.node, namespace, token, _without_muted(shared.node, chunk))]
+
+    chunks = await shared.scanner.map_in_steps(await shared.causes.find_all(), look, _SORT_CHUNK)
+    return await shared.scanner.step(lambda: list(islice(merge(*chunks, key=_sort_key), CAUSES_MAX)))
+
+
+def _without_muted(node: Node, findings: Sequence[Finding]) -> list[Finding]:
+    view = node.replica.stale()
+    return [
+        finding
+        for finding in findings
+        if finding.cause.queue is None or finding.cause.type not in _muted_types(view, finding.key or "")
+    ]
+
+
+def _muted_types(view: View, key: str) -> list[CauseType]:
+    """Return the types that are muted for a queue, under its own name or that of its partitioned queue."""
+    muted = [kind for name in view.names(key) for kind in view.metadata(name).get(_MUTED_KEY, "").split()]
+    return [kind for kind in TEMPLATES if kind in muted] if muted else []
+
+
+def _visible_causes(node: Node, namespace: str, token: TokenRecord | None, findings: Sequence[Finding]) -> list[Cause]:
+    """Return what a client with this token may see, the worst first."""
+    causes = []
+    for finding in findings:
+        if finding.key is None:
+            causes.append(finding.cause)
+            continue
+        key_namespace, name = identifiers.split_key(finding.key)
+        if key_namespace != namespace:
+            continue
+        if token is None or grants.allows(node, token, "read", namespace, name):
+            causes.append(finding.cause)
+        elif grants.allows(node, token, None, namespace, name):
+            causes.append(finding.redacted)
+    return sorted(causes, key=_sort_key)
+
+
+def _sort_key(cause: Cause) -> tuple[bool, bool, bool, int | None]:
+    """Return the place of a cause among others. The worst is first."""
+    return cause.headline is None, cause.level != "stuck", cause.since_ms is None, cause.since_ms
+
+
+async def current_causes(shared: MonitoringState) -> list[PastCause]:
+    """Return what the past will have of the causes that the leader knows, or those that this node sees without one.
+    Raises NotLeader."""
+    data = await query_leader(shared.node, "current-causes", b"")
+    return await current_causes_locally(shared) if data is None else msgspec.msgpack.decode(data, type=list[PastCause])
+
+
+async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
+    """Raises NotLeader."""
+    now_ms = shared.node.replica.wall_ms()
+
+    def look(chunk: Sequence[Finding]) -> list[PastCause]:
+        return condense(cause for finding in chunk if (cause := to_past_cause(finding, now_ms)) is not None)
+
+    return condense(await shared.scanner.map_in_steps(await find_locally(shared, None), look))
+
+
+async def mute(ctx: RequestContext) -> Response:
+    """PUT /v1/queues/{queue}/muted: Name the types of causes that are as you want them in this queue."""
+    types = sorted(set((await ctx.decode(MUTED)).types))
+    check_version(ctx, commands.DefineQueueWithMetadata.since, "Muted causes")
+    metadata = {_MUTED_KEY: " ".join(types) or None}
+    command = commands.DefineQueueWithMetadata(
+        ctx.queue, commands.QueueSettings(), create=False, only=[], metadata=metadata
+    )
+    previous = read_before_change(ctx, lambda view: view.metadata(ctx.queue).get(_MUTED_KEY))
+    await propose(ctx, command, replies.QueueDefinedWithMetadata, ctx.queue)
+    ctx.activity = RequestActivity("" if previous == metadata[_MUTED_KEY] else None, {"types": types})
+    return ctx.respond(MutedResponse(types))
+
+
+# For metrics.
+
+
+async def cause_labels(shared: MonitoringState, wait_seconds: float) -> list[CauseLabels] | None:
+    """Return where the causes are that the leader knows, or those that this node sees without one. None: they are not
+    known within `wait_seconds`."""
+
+    async def find() -> list[CauseLabels]:
+        data = await query_leader(shared.node, "cause-places", b"")
+        if data is None:
+            return await _find_labels(shared)
+        return await shared.scanner.map_in_steps(msgspec.msgpack.decode(data, type=list[Raw]), _decode_labels)
+
+    return await shared.cause_summary.get(find, wait_seconds)
+
+
+async def _find_labels(shared: MonitoringState) -> list[CauseLabels]:
+    return await shared.scanner.map_in_steps(await find_locally(shared, None), to_labels)
+
+
+def _decode_labels(encoded: Sequence[Raw]) -> list[CauseLabels]:
+    return [msgspec.msgpack.decode(raw, type=CauseLabels) for raw in encoded]
+
+
+async def cause_labels_locally(shared: MonitoringState) -> list[CauseLabels]:
+    """Raises ReplicaError."""
+    labels = await shared.cause_summary.get(lambda: _find_labels(shared), SEARCH_TIMEOUT_SECONDS)
+    if labels is None:
+        raise ChangeRefused("this node is still looking for causes")
+    return labels

@@ -1,0 +1,151 @@
+"""Say how many messages each group key of a queue has, and which worker holds the first one."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from raftq.api.http import identifiers
+from raftq.api.http.problems import Problem, invalid
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_unpartitioned_queue
+from raftq.api.state.scans import RECORDS_PER_STEP
+from raftq.queues.active_leases import LeasedMessageInfo
+from raftq.queues.features.groups.tables import GroupRecord
+from raftq.queues.views.view import View
+
+#: Leased messages that are read to find those of the listed groups.
+_LEASED_MAX: Final = 10_000
+#: A cursor is one of these letters, and the last group key: the list has the blocked groups, then the others.
+_BLOCKED, _OTHERS = "b", "o"
+
+#: Group key, its counts, and when its next ready message was enqueued.
+_GroupRow = tuple[str, GroupRecord, int | None]
+
+
+class Group(ResponseStruct):
+    """The messages of one group key, or in a fair queue, under "", of those without one. Of those that wait, `ready`
+    counts all, and `blocked` those that cannot be leased before others of the group are done."""
+
+    group: str
+    ready: Count
+    blocked: Count
+    leased: Count
+    #: Messages that came back with a delay, and wait for their next attempt.
+    delayed: Count
+    #: When its next ready message was enqueued. null if none is ready.
+    oldest_ready_ms: Milliseconds | None
+    #: Id of the leased message that was leased first, its worker, since when, and when the lease expires. null if none
+    #: is leased, or the worker is unknown.
+    message: str | None
+    worker: str | None
+    leased_at_ms: Milliseconds | None
+    deadline_ms: Milliseconds | None
+
+
+class GroupPage(ResponseStruct):
+    """The group keys of a queue. Those of which no message can be leased come first."""
+
+    groups: list[Group]
+    #: Gets the next page. null on the last page.
+    cursor: str | None
+
+
+async def of_queue(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/groups?limit=&cursor=&consistency=: List the group keys of a queue with `fair` or
+    `max_leased_per_group`. Those of which no message can be leased come first. A page ends after some thousand keys,
+    and may be empty although there are more: go on with its cursor."""
+    queue, replica = ctx.queue, ctx.node.replica
+    limit, cursor = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), _parse_cursor(ctx)
+    view = _require_groups(await requested_view(ctx), queue)
+    if cursor == _BLOCKED and view.ready(queue) == require_unpartitioned_queue(view, queue).ready:
+        cursor = _OTHERS
+
+    def read(count: int, cursor: str | None) -> tuple[list[_GroupRow], str | None]:
+        return _read_page(_require_groups(replica.stale(), queue), queue, count, cursor or _BLOCKED)
+
+    rows, next_cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read)
+    leased = await _oldest_leased(ctx, {group for group, record, _ in rows if record.leased})
+    groups = [_describe_group(item, leased.get(item[0]), replica.ahead_ms()) for item in rows]
+    groups.sort(key=lambda item: (not _is_blocked(item), item.leased_at_ms is None, item.leased_at_ms))
+    return ctx.respond(GroupPage(groups, next_cursor))
+
+
+def _parse_cursor(ctx: RequestContext) -> str:
+    """Raises Problem 422."""
+    cursor = ctx.query.get("cursor") or _BLOCKED
+    if cursor[0] not in (_BLOCKED, _OTHERS):
+        raise invalid("query.cursor", "give the cursor of an earlier page, unchanged")
+    if len(cursor) > 1:
+        identifiers.checked_id("query.cursor", cursor[1:])
+    return cursor
+
+
+def _require_groups(view: View, queue: str) -> View:
+    """Raises Problem 404, and 409 for a queue that does not limit groups."""
+    info = require_unpartitioned_queue(view, queue)
+    if info.settings.max_leased_per_group is None and "fair" not in info.options:
+        detail = (
+            f"{identifiers.queue_name(queue)} has neither fair nor max_leased_per_group, so group keys have no effect: "
+        )
+        detail += "set one of them first."
+        raise Problem("conflict", detail, reason="no-groups")
+    return view
+
+
+def _read_page(view: View, queue: str, count: int, cursor: str) -> tuple[list[_GroupRow], str | None]:
+    phase, after = cursor[0], cursor[1:] or None
+    rows: list[_GroupRow] = []
+    page = view.groups(queue, RECORDS_PER_STEP, after)
+    for group, record in page:
+        if _is_blocked(record) == (phase == _BLOCKED):
+            rows.append((group, record, view.oldest_of_group(queue, group)))
+            if len(rows) >= count and group:  # a cursor cannot name the messages without a group
+                return rows, phase + group
+    if len(page) == RECORDS_PER_STEP:
+        return rows, phase + page[-1][0]
+    return rows, _OTHERS if phase == _BLOCKED else None
+
+
+def _is_blocked(group: GroupRecord | Group) -> bool:
+    """Return whether messages wait, and none of them can be leased."""
+    ready = group.eligible if isinstance(group, GroupRecord) else group.ready - group.blocked
+    return group.blocked > 0 and not ready
+
+
+async def _oldest_leased(ctx: RequestContext, groups: set[str]) -> dict[str, LeasedMessageInfo]:
+    """Return the message of each group that was leased first, if a known worker holds it."""
+    oldest: dict[str, LeasedMessageInfo] = {}
+    after, scanned = (0, -1), 0
+    with ctx.shared.scanner.permit(ctx):
+        while len(oldest) < len(groups) and scanned < _LEASED_MAX:
+            page = await ctx.shared.scanner.step(partial(_leased_page, ctx, after))
+            if not page:
+                break
+            for message in page:
+                if message.group in groups:
+                    oldest.setdefault(message.group, message)
+            after, scanned = (page[-1].lease_id, page[-1].slot), scanned + len(page)
+    return oldest
+
+
+def _leased_page(ctx: RequestContext, after: tuple[int, int]) -> list[LeasedMessageInfo]:
+    return ctx.node.replica.stale().leased_message_infos(ctx.queue, RECORDS_PER_STEP, after)
+
+
+def _describe_group(row: _GroupRow, leased: LeasedMessageInfo | None, ahead_ms: int) -> Group:
+    group, record, oldest_ms = row
+    return Group(
+        group=group,
+        ready=record.eligible + record.blocked,
+        blocked=record.blocked,
+        leased=record.leased,
+        delayed=record.held_back,
+        oldest_ready_ms=oldest_ms,
+        message=None if leased is None else identifiers.message_id(leased.queue_number, leased.priority, leased.number),
+        worker=None if leased is None else leased.worker,
+        leased_at_ms=None if leased is None else leased.since_ms,
+        deadline_ms=None if leased is None else leased.deadline_ms - ahead_ms,
+    )

@@ -1,0 +1,151 @@
+"""The history of queues, and the last actions of operators."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.response_schemas import Action, Count, Milliseconds, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.monitoring.action_aggregation import merge_actions
+from raftq.api.monitoring.activity_log import ACTIONS_MAX
+from raftq.api.monitoring.causes.cause_history import as_action
+from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
+from raftq.api.monitoring.peer_client import query_peers
+from raftq.api.monitoring.stats_history import MINUTE_MS, HistoryMark, Samples
+from raftq.api.monitoring.time_series import HOUR_MS
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import (
+    PAGE_MAX,
+    bool_parameter,
+    int_parameter,
+    local_view,
+    require_unpartitioned_queue,
+    seconds_parameter,
+)
+
+_MS_MAX = 10**13
+#: Last actions of a queue among which its history looks for pauses.
+_ACTIONS_MAX = 200
+
+
+class HistoryResponse(ResponseStruct):
+    """The last hour as the answering node saw it: a value for each minute, the last one for `until_ms`. null stands for
+    a time that this node does not know, because it did not run or the queue did not exist."""
+
+    until_ms: Milliseconds
+    #: Number of messages in each state.
+    ready: list[Count | None]
+    leased: list[Count | None]
+    delayed: list[Count | None]
+    #: Messages counted within the minute. `failed` are nacks and expired leases.
+    enqueued: list[Count | None]
+    acked: list[Count | None]
+    failed: list[Count | None]
+    dead_lettered: list[Count | None]
+    #: With `range`: the time from one value to the next, and what happened within the range.
+    step_seconds: Count | UnsetType = UNSET
+    marks: list[HistoryMark] | UnsetType = UNSET
+
+
+class ActivityResponse(ResponseStruct):
+    """The last actions of operators, the newest first."""
+
+    actions: list[Action]
+    #: Nodes that did not answer. Their actions are missing.
+    silent_nodes: list[str]
+
+
+async def history_of_queue(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/history: Read the last hour of a queue, minute by minute, or another `range`."""
+    info, range_ms = require_unpartitioned_queue(await local_view(ctx), ctx.queue), _range_ms(ctx)
+    shared = monitoring_state(ctx)
+    if range_ms is None:
+        return _respond(ctx, shared.history.queue_samples(info, HOUR_MS, MINUTE_MS))
+    actions = (await _query_actions(shared, _ACTIONS_MAX, info.key)).actions
+    return _respond_with_marks(
+        ctx, shared.history.queue_samples(info, range_ms), range_ms, [*filter(None, map(_pause_mark, actions))]
+    )
+
+
+async def history_of_all(ctx: RequestContext) -> Response:
+    """GET /v1/history: Read the last hour of all queues together, minute by minute, or another `range`."""
+    history, range_ms = monitoring_state(ctx).history, _range_ms(ctx)
+    if range_ms is None:
+        return _respond(ctx, history.cluster_samples(HOUR_MS, MINUTE_MS))
+    return _respond_with_marks(ctx, history.cluster_samples(range_ms), range_ms, [])
+
+
+def _range_ms(ctx: RequestContext) -> int | None:
+    range_seconds = seconds_parameter(ctx, "range", minimum=60, maximum=86_400)
+    return None if range_seconds is None else round(range_seconds * 1000)
+
+
+def _respond_with_marks(ctx: RequestContext, samples: Samples, range_ms: int, marks: list[HistoryMark]) -> Response:
+    since_ms = samples.until_ms - range_ms
+    marks = [mark for mark in [*monitoring_state(ctx).history.marks, *marks] if mark.at_ms > since_ms]
+    marks.sort(key=lambda mark: mark.at_ms)
+    return _respond(ctx, samples, step_seconds=samples.step_ms // 1000, marks=marks)
+
+
+def _respond(ctx: RequestContext, samples: Samples, **extra: Any) -> Response:
+    return ctx.respond(HistoryResponse(samples.until_ms, **extra | samples.values))
+
+
+def _pause_mark(action: Action) -> HistoryMark | None:
+    """Return the mark of an action that paused or resumed a queue."""
+    if "paused" not in action.changes:
+        return None
+    return HistoryMark(action.at_ms, "pause" if action.changes["paused"] else "resume", by=action.by)
+
+
+async def activity(ctx: RequestContext) -> Response:
+    """GET /v1/activity?limit=&queue=&since_ms=&until_ms=&nodes=&causes=: List what operators did, in all namespaces,
+    the newest first. Each node remembers its last 1,000 actions. With `queue`, list only what was done to that queue.
+    With `nodes=true`, also list new leaders and restarts of nodes, and with `causes=true` why work was stuck, both as
+    this node saw them."""
+    limit, queue = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), ctx.query.get("queue")
+    key = None if queue is None else identifiers.queue_key(queue, "query.queue")
+    since_ms, until_ms = _time_parameter_ms(ctx, "since_ms", 0), _time_parameter_ms(ctx, "until_ms", _MS_MAX)
+    shared, has_time_range = monitoring_state(ctx), "since_ms" in ctx.query or "until_ms" in ctx.query
+    result = await _query_actions(shared, ACTIONS_MAX if has_time_range else limit, key)
+    if bool_parameter(ctx, "nodes"):
+        result.actions += filter(None, map(_node_action, shared.history.marks))
+    result.actions = [action for action in result.actions if since_ms <= action.at_ms <= until_ms]
+    if bool_parameter(ctx, "causes"):
+        result.actions += map(as_action, shared.cause_history.between(since_ms, until_ms, key))
+    result.actions.sort(key=lambda action: -action.at_ms)
+    del result.actions[limit:]
+    return ctx.respond(result)
+
+
+def _time_parameter_ms(ctx: RequestContext, name: str, default: int) -> int:
+    """Return a parameter that is a wall time. Raises Problem 422."""
+    text = ctx.query.get(name)
+    if text is None:
+        return default
+    if not (text.isascii() and text.isdigit() and int(text[:20]) <= _MS_MAX):
+        raise problems.invalid(f"query.{name}", "give a time in milliseconds since 1970")
+    return int(text)
+
+
+def _node_action(mark: HistoryMark) -> Action | None:
+    """Return a new leader, or the start of a node, as an action that nobody did."""
+    if mark.node is None:
+        return None
+    did, changes = ("became leader", {"before": mark.before}) if mark.kind == "leader" else ("started", {})
+    return Action(mark.at_ms, "-", None, did, "node", None, mark.node, changes)
+
+
+async def _query_actions(shared: MonitoringState, limit: int, queue: str | None) -> ActivityResponse:
+    """Return the last actions on all nodes that answer, the newest first; with a queue key, those about that queue."""
+    responses = await query_peers(shared.node, "activity", msgspec.msgpack.encode((queue, limit)))
+    actions = shared.activity.recent(limit, queue)
+    for data in responses.payloads:
+        actions += msgspec.msgpack.decode(data, type=list[Action])
+    return ActivityResponse(
+        sorted(merge_actions(actions), key=lambda action: -action.at_ms)[:limit], sorted(responses.silent)
+    )

@@ -1,0 +1,329 @@
+"""Looks at messages without leasing them, in one queue or in all that a client may read.
+
+In a search through all queues, small ones do not wait for large ones: a page looks at the first messages of each queue,
+and has the cursor with which the list of a larger queue goes on. Invariant: a page is bounded, whatever the number of
+queues and messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Iterator
+from typing import Literal, NamedTuple, cast
+
+import msgspec
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.response_schemas import Count, MessagePage, PeekedMessage, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.monitoring import failure_reasons
+from raftq.api.request import grants
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import (
+    PAGE_BYTES_MAX,
+    PAGE_MAX,
+    int_parameter,
+    name_parameter,
+    requested_view,
+    require_unpartitioned_queue,
+)
+from raftq.api.routes.messages import job_status, large_json, message_responses
+from raftq.api.state.scans import RECORDS_PER_STEP
+from raftq.queues import message_format
+from raftq.queues.counters import COUNTS
+from raftq.queues.features.topics import filters
+from raftq.queues.views import view
+from raftq.queues.views.view import MessageState, QueueCounters
+from raftq.queues.views.view import PeekedMessage as Peeked
+from raftq.requests import REASON_BYTES_MAX
+
+TEXT_CHARACTERS_MAX = 200
+STATES = ("ready", "delayed", "leased", "any")
+#: Messages of one queue that are searched before it is the turn of the next one.
+_MESSAGES_PER_QUEUE_MAX = 1000
+#: Records after which a page of one queue, and one of all queues, ends, whatever it holds.
+_QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
+#: Size of the part of a message that one step searches. It takes 5 ms at worst.
+_STEP_BYTES = 512 * 1024
+
+_State = MessageState | Literal["any"]
+
+
+class QueueMatches(MessagePage):
+    """Messages found in one queue. The cursor gets the others from the list of its messages with `state=any`. null: all
+    were searched."""
+
+    queue: str
+
+
+class SearchResponse(ResponseStruct):
+    """Messages of several queues."""
+
+    #: Queues in which messages were found, or that have more to search.
+    queues: list[QueueMatches]
+    #: Number of queues that this page has searched.
+    searched: Count
+    #: Goes on with the next queues. null after the last one.
+    cursor: str | None
+
+
+class _Hit(NamedTuple):
+    """A message that a search has found."""
+
+    queue_number: int
+    message: Peeked
+
+
+async def peek(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&limit=&cursor=&consistency=: Look at messages
+    without leasing them. A page of up to 25 shows one moment. With `text`, `filter` or `reason`, a page ends after some
+    thousand messages, and may be empty although there are more: go on with its cursor."""
+    queue, replica = ctx.queue, ctx.node.replica
+    state = ctx.query.get("state", "ready")
+    if state not in STATES:
+        raise problems.invalid("query.state", f"give one of {', '.join(STATES)}")
+    limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
+    page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
+    # The leases of a queue may be too many for one step.
+    is_atomic = limit <= RECORDS_PER_STEP and page.matches_all and state != "leased"
+    bytes_max = PAGE_BYTES_MAX if is_atomic else view.PAGE_BYTES_MAX
+    result: list[_Hit] = []
+
+    def read() -> Iterator[int]:
+        nonlocal cursor
+        while not page.is_full:
+            require_unpartitioned_queue(replica.stale(), queue)
+            previous_cursor = cursor
+            hits, _, cursor = yield from page.search_next(queue, cast("_State", state), previous_cursor, bytes_max)
+            result.extend(hits)
+            if is_atomic or cursor in (None, previous_cursor):
+                return
+            yield page.charge(RECORDS_PER_STEP)
+
+    await requested_view(ctx)
+    try:
+        await _scan(ctx, read())
+    except ValueError:
+        raise problems.invalid("query.cursor", "give the cursor of an earlier page, unchanged") from None
+    return ctx.respond(MessagePage(await _describe_hits(ctx, result), cursor))
+
+
+async def _scan(ctx: RequestContext, reads: Iterator[int]) -> None:
+    """Do the reads in steps. Each yields how many records it had; large messages count as several. Raises Problem 429,
+    and ConnectionResetError when the client has left."""
+
+    def step() -> bool:
+        """Return False after the last read."""
+        left = RECORDS_PER_STEP
+        while left > 0:
+            if (read := next(reads, None)) is None:
+                return False
+            left -= read
+        return True
+
+    with ctx.shared.scanner.permit(ctx):
+        while await ctx.shared.scanner.step(step):
+            if ctx.disconnected:
+                raise ConnectionResetError("the client closed the connection")
+
+
+def _size(hit: _Hit) -> int:
+    return len(hit.message.data)
+
+
+async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[PeekedMessage]:
+    """Return the messages for the answer."""
+    bodies = large_json.BodyConverter(ctx.response_type)
+    return [
+        message_responses.peeked_message(
+            hit.queue_number, hit.message, ctx.response_type, await bodies.convert(hit.message.data)
+        )
+        for hit in hits
+    ]
+
+
+async def find(ctx: RequestContext) -> Response:
+    """GET /v1/messages?text=&filter=&reason=&limit=&cursor=&consistency=: Find messages in any state, in all queues of
+    the namespace that the token may read. A page ends after some thousand messages, and may be empty although there are
+    more: go on with its cursor."""
+    page = _NamespacePage(ctx, int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX))
+    reads = page.read(name_parameter(ctx, "cursor"))
+    view = await requested_view(ctx)
+    position = identifiers.parse_message_id(ctx.query.get("text", ""))
+    key = None if position is None else view.key_of(position[0])
+    if position is not None and key is not None and page.may_read(key):
+        message = await job_status.find(ctx, key, position)
+        if message is not None:
+            result = _QueueHits(key, [_Hit(position[0], message)])
+            return ctx.respond(SearchResponse([await result.describe(ctx)], 1, None))
+
+    await _scan(ctx, reads)
+    queues = [
+        await queue_hits.describe(ctx)
+        for queue_hits in page.hits
+        if queue_hits.messages or queue_hits.cursor is not None
+    ]
+    return ctx.respond(SearchResponse(queues, page.searched, page.cursor))
+
+
+class _QueueHits(msgspec.Struct):
+    """Messages found in one queue."""
+
+    key: str
+    messages: list[_Hit] = []
+    #: Behind the messages that were searched. None: there are no others.
+    cursor: str | None = None
+
+    async def describe(self, ctx: RequestContext) -> QueueMatches:
+        return QueueMatches(await _describe_hits(ctx, self.messages), self.cursor, identifiers.queue_name(self.key))
+
+
+class _Page:
+    """The messages that an answer shows: `limit` at most."""
+
+    def __init__(self, ctx: RequestContext, limit: int, records: int) -> None:
+        self._ctx, self._matcher = ctx, _Matcher(ctx)
+        #: Messages and bytes that still fit, and records that may still be read.
+        self._messages_left, self._bytes_left, self._records_left = limit, PAGE_BYTES_MAX, records
+        #: Whether every message matches.
+        self.matches_all = self._matcher.matches_all
+
+    @property
+    def is_full(self) -> bool:
+        return min(self._messages_left, self._bytes_left, self._records_left) <= 0
+
+    def charge(self, records: int) -> int:
+        """Return the number of records that were read, for the walk."""
+        self._records_left -= records
+        return records
+
+    def search_next(
+        self, queue: str, state: _State, cursor: str | None, bytes_max: int = view.PAGE_BYTES_MAX
+    ) -> Generator[int, None, tuple[list[_Hit], list[Peeked], str | None]]:
+        """Search the next messages of a queue. Return those that match, all that were searched, and the next cursor.
+
+        Raises KeyError for an unknown queue, ValueError for an invalid cursor, and Problem 429."""
+        view = self._ctx.node.replica.stale()
+        scanned, cursor = view.peek(queue, state, min(RECORDS_PER_STEP, self._messages_left), cursor, bytes_max)
+        number = view.number_of(queue)  # before the search, which may take several steps
+        hits = []
+        for message in scanned:
+            if self.matches_all or (yield from self._matcher.matches(number, message)):
+                hits.append(_Hit(number, message))  # noqa: PERF401 - a comprehension cannot yield
+        size = sum(map(_size, hits))
+        self._ctx.hold_response_bytes(size)
+        self._messages_left -= len(hits)
+        self._bytes_left -= size
+        return hits, scanned, cursor
+
+
+class _NamespacePage(_Page):
+    def __init__(self, ctx: RequestContext, limit: int) -> None:
+        super().__init__(ctx, limit, _NAMESPACE_PAGE_RECORDS_MAX)
+        self._namespace = identifiers.namespace()
+        self.hits: list[_QueueHits] = []
+        #: Number of queues that were searched.
+        self.searched = 0
+        #: Name of the last queue that was searched. None: no other queue follows.
+        self.cursor: str | None = None
+
+    def may_read(self, key: str) -> bool:
+        (namespace, name), token = identifiers.split_key(key), self._ctx.token
+        is_readable = token is None or grants.allows(self._ctx.node, token, "read", namespace, name)
+        return is_readable and namespace == self._namespace
+
+    def read(self, after: str | None) -> Iterator[int]:
+        """Search the queues behind that name."""
+        self.cursor = after
+        while True:
+            queues, after = self._ctx.node.replica.stale().counters_page(
+                self._namespace, "", RECORDS_PER_STEP, after, oldest=False
+            )
+            yield len(queues)
+            for queue in queues:
+                self.cursor = identifiers.queue_name(queue.key)
+                if self.may_read(queue.key):
+                    self.searched += 1
+                    yield from self._read_queue(queue)
+                self.charge(1)
+                if self.is_full:
+                    return
+            if after is None:
+                self.cursor = None
+                return
+
+    def _read_queue(self, queue: QueueCounters) -> Iterator[int]:
+        result = _QueueHits(queue.key)
+        self.hits.append(result)
+        seen, count = 0, sum(queue.values[: len(COUNTS) - 1])
+        cursor: str | None = None
+        while seen < min(count, _MESSAGES_PER_QUEUE_MAX) and not self.is_full:
+            try:
+                hits, scanned, cursor = yield from self.search_next(queue.key, "any", cursor)
+            except KeyError:  # it was deleted
+                return
+            result.messages += hits
+            seen += len(scanned)
+            result.cursor = cursor if scanned and seen < count else None
+            size = sum([len(message.data) for message in scanned])
+            yield self.charge(max(len(scanned), min(RECORDS_PER_STEP, RECORDS_PER_STEP * size // view.PAGE_BYTES_MAX)))
+            if result.cursor is None:
+                return
+
+
+class _Matcher:
+    """Tells which messages the query parameters `text`, `filter` and `reason` ask for. Raises Problem 422."""
+
+    def __init__(self, ctx: RequestContext) -> None:
+        text, filter_text, reason = ctx.query.get("text", ""), ctx.query.get("filter", "{}"), ctx.query.get("reason")
+        if reason is not None and not 0 < len(reason.encode("utf-8", "replace")) <= REASON_BYTES_MAX:
+            raise problems.invalid("query.reason", f"give 1 to {REASON_BYTES_MAX:,} bytes of text")
+        if len(text) > TEXT_CHARACTERS_MAX:
+            raise problems.invalid("query.text", f"give at most {TEXT_CHARACTERS_MAX} characters")
+        try:
+            self._filter = filters.parse(filter_text.encode())
+        except ValueError as error:
+            raise problems.invalid("query.filter", str(error)) from None
+        self._view = ctx.node.replica.stale
+        #: Place of the message whose id the text is: a dead letter is found by the id that it had.
+        self._message_position = identifiers.parse_message_id(text)
+        #: The text as it is, and as JSON strings may hold it: bodies keep the form in which they came.
+        forms = text.encode("utf-8", "replace"), msgspec.json.encode(text)[1:-1], _ascii_escaped(text)
+        self._texts = {form.lower() for form in forms if form}
+        #: Bytes of the next part of a body in which a match may end.
+        self._overlap = max(map(len, self._texts), default=1) - 1
+        #: Whether every message matches.
+        self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
+        self.matches_all = self._filter.matches_all and not self._texts and reason is None
+
+    def matches(self, queue_number: int, peeked: Peeked) -> Generator[int, None, bool]:
+        """Return whether the message matches. Letters from A to Z match in upper and lower case. Yield ROWS after each
+        step of a large message."""
+        if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
+            failure_reasons.failure_reason(peeked) or ""
+        ):
+            return False
+        message = message_format.unpack_message(peeked.data)
+        if not self._filter.matches(message.attributes, message.body):
+            return False
+        dead = message.extension.dead
+        if dead is not None and self._message_position == (dead.queue_number, dead.priority, dead.number):
+            return True
+        if not self._texts:
+            return True
+        batch = identifiers.queue_name(self._view().batch_of((queue_number, peeked.priority, peeked.number)) or "")
+        other_fields = f"{message.group}\n{batch}\n{dead.reason if dead else ''}\n{peeked.nack_reason or ''}"
+        for haystack in (message.body, message.attributes, other_fields.encode()):
+            for offset in range(0, len(haystack), _STEP_BYTES):
+                if offset:
+                    yield RECORDS_PER_STEP
+                chunk = haystack[offset : offset + _STEP_BYTES + self._overlap].lower()
+                if any(text in chunk for text in self._texts):
+                    return True
+        return False
+
+
+def _ascii_escaped(text: str) -> bytes:
+    """Return the text within a JSON string that has escapes for all but ASCII."""
+    units = msgspec.json.encode(text)[1:-1].decode().encode("utf-16-be", "surrogatepass")
+    pairs = [int.from_bytes(units[offset : offset + 2], "big") for offset in range(0, len(units), 2)]
+    return b"".join(b"%c" % unit if unit < 128 else b"\\u%04x" % unit for unit in pairs)

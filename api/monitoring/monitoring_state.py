@@ -1,0 +1,32 @@
+"""The objects that the requests of people and monitoring systems share, beside those of all requests."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from raftq.api.interfaces import Node
+from raftq.api.monitoring.activity_log import ActivityLog
+from raftq.api.monitoring.causes.cause_finder import CauseFinder
+from raftq.api.monitoring.causes.cause_history import CauseHistory
+from raftq.api.monitoring.causes.metrics_summary import CauseSummary
+from raftq.api.monitoring.event_source import EventSource
+from raftq.api.monitoring.stats_history import StatsHistory
+from raftq.api.request.context import RequestContext
+from raftq.api.request.shared_state import SharedState
+
+
+class MonitoringState(SharedState):
+    """The shared objects of a running API."""
+
+    def __init__(self, node: Node) -> None:
+        self.activity = ActivityLog(node.folder)
+        super().__init__(node, self.activity.add)
+        self.events = EventSource(node, self.scanner)
+        self.history = StatsHistory(node, self.scanner)
+        self.causes = CauseFinder(node, self.scanner, self.consumers, self.history, self.activity)
+        self.cause_summary = CauseSummary()
+        self.cause_history = CauseHistory(node)
+
+
+def monitoring_state(ctx: RequestContext) -> MonitoringState:
+    return cast("MonitoringState", ctx.shared)

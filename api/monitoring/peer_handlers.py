@@ -1,0 +1,106 @@
+"""Questions between the APIs of two nodes: consumers of a queue, the version and disk space of a node, and what
+operators did."""
+
+from __future__ import annotations
+
+import msgspec
+from msgspec import UNSET, UnsetType
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.problems import Problem
+from raftq.api.http.response_schemas import Count, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.interfaces import Node
+from raftq.api.monitoring import diagnosis_routes, producers, restart_safety
+from raftq.api.monitoring.causes.consumer_activity import local_activity
+from raftq.api.monitoring.monitoring_state import MonitoringState
+from raftq.api.monitoring.peer_client import TIMEOUT_SECONDS
+from raftq.api.request.context import RequestContext
+from raftq.queues.features.tokens import TokenRecord
+from raftq.replication.replica import ChangeRefused, ReplicaError
+
+#: Sent with the question `node` by nodes that accept fields which they do not know. Older ones send nothing, and ignore
+#: what is sent.
+_ALL_FIELDS = b"all"
+
+
+class NodeInfo(ResponseStruct, forbid_unknown_fields=False):
+    """One node, as it sees itself. Nodes send it to each other, so later versions may add fields.
+
+    Version 0.2.0 refuses fields that it does not know: see `between_nodes`."""
+
+    id: str
+    version: str
+    applied_index: Count
+    disk_free_bytes: Count
+    disk_used_bytes: Count
+    #: Size of the whole disk. Nodes of older versions leave out this and what follows.
+    disk_size_bytes: Count | UnsetType = UNSET
+    #: Entries that this node has committed as the leader since it started, and how long they took together.
+    commits: Count | UnsetType = UNSET
+    commit_seconds: float | UnsetType = UNSET
+
+
+async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -> bytes:
+    """Raises ReplicaError."""
+    match name:
+        case "asked":
+            return msgspec.msgpack.encode(
+                local_activity(shared.consumers, msgspec.msgpack.decode(data, type=list[str]))
+            )
+        case "causes":
+            keys = msgspec.msgpack.decode(data, type=list[str] | None)
+            return msgspec.msgpack.encode(
+                (await diagnosis_routes.find_locally(shared, keys))[: diagnosis_routes.CAUSES_MAX]
+            )
+        case "worst-causes":
+            namespace, token = msgspec.msgpack.decode(data, type=tuple[str, TokenRecord | None])
+            return msgspec.msgpack.encode(await diagnosis_routes.find_worst(shared, namespace, token))
+        case "cause-places":
+            return msgspec.msgpack.encode(await diagnosis_routes.cause_labels_locally(shared))
+        case "current-causes":
+            return msgspec.msgpack.encode(await diagnosis_routes.current_causes_locally(shared))
+        case "restarts":
+            return msgspec.msgpack.encode(restart_safety.check_all_nodes(shared.node.replica.status()))
+        case "consumers":
+            return msgspec.msgpack.encode(shared.consumers.for_queue(msgspec.msgpack.decode(data, type=str)))
+        case "all-consumers":
+            return msgspec.msgpack.encode(await shared.consumers.for_namespace(msgspec.msgpack.decode(data, type=str)))
+        case "producers":
+            return msgspec.msgpack.encode(producers.local_producers(shared, msgspec.msgpack.decode(data, type=str)))
+        case "node":
+            info = _describe_node(shared.node)
+            return msgspec.msgpack.encode(info if data == _ALL_FIELDS else _without_new_fields(info))
+        case "activity":
+            queue, limit = msgspec.msgpack.decode(data, type=tuple[str | None, int])
+            return msgspec.msgpack.encode(shared.activity.recent(limit, queue))
+        case "pauses":
+            return msgspec.msgpack.encode(shared.activity.pauses(msgspec.msgpack.decode(data, type=list[str])))
+    raise ChangeRefused(f"this node cannot answer {name!r}: upgrade it")
+
+
+def _describe_node(node: Node) -> NodeInfo:
+    status, latency = node.replica.status(), node.replica.stages.latency
+    measured = {measure.name: int(measure.value) for measure in node.measures() if "_disk_" in measure.name}
+    free, used, size = (measured.get(f"raftq_disk_{kind}_bytes", 0) for kind in ("free", "used", "size"))
+    entries, seconds = sum(latency.counts), round(latency.sum, 6)
+    return NodeInfo(status.node_id, node.version, status.applied_index, free, used, size, entries, seconds)
+
+
+def _without_new_fields(node: NodeInfo) -> NodeInfo:
+    """Return only the fields that all versions know."""
+    return NodeInfo(node.id, node.version, node.applied_index, node.disk_free_bytes, node.disk_used_bytes)
+
+
+async def read_node(ctx: RequestContext) -> Response:
+    """GET /v1/cluster/nodes/{node}: Read the version and the disk space of a node. Any other node asks that one."""
+    status, name = ctx.node.replica.status(), identifiers.checked_name("node", ctx.parameters[0])
+    if name == status.node_id:
+        return ctx.respond(_describe_node(ctx.node))
+    if name not in (node_ids := [peer.id for peer in status.peers]):
+        raise problems.unknown_node(name, node_ids)
+    try:
+        data = await ctx.node.replica.call_peer(name, "node", _ALL_FIELDS, TIMEOUT_SECONDS)
+    except ReplicaError as error:
+        raise Problem("unreachable-node", f"{name} does not answer: is it running?", retry_after=1) from error
+    return ctx.respond(msgspec.msgpack.decode(data, type=NodeInfo))

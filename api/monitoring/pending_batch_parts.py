@@ -1,0 +1,115 @@
+"""The parts that a batch waits for: their queues, message ids and workers."""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+from typing import Final, Literal
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
+from raftq.api.http.responses import Response
+from raftq.api.request import grants
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import requested_view
+from raftq.api.routes.messages import job_status
+from raftq.queues.features.batches import part_reads
+
+#: Maximum number of parts in a response.
+_PARTS_MAX: Final = 10
+#: Maximum number of queues and of records that a request scans, and of the records in one step.
+_QUEUES_MAX: Final = 100
+RECORDS_MAX: Final = 20_000
+_STEP_RECORDS: Final = 200
+
+
+class PendingPart(ResponseStruct):
+    """A part that has not ended."""
+
+    queue: str
+    id: str
+    state: Literal["ready", "delayed", "leased"]
+    #: The message is a dead letter: the batch waits until it is redriven or removed.
+    dead_letter: bool
+    #: Number of failed attempts in this queue.
+    failures: Count
+    #: The worker that has leased the message, and since when. null if it is not leased, or the worker is unknown.
+    worker: str | None
+    leased_at_ms: Milliseconds | None
+    #: When a delayed message becomes ready.
+    due_ms: Milliseconds | None
+
+
+class PendingParts(ResponseStruct):
+    """Up to 10 parts that have not ended: leased ones first, then dead letters."""
+
+    parts: list[PendingPart]
+    #: false: there may be more parts, also in queues that the token has no scope on. If true, the other parts that
+    #: are `left` follow other messages, and were not sent yet.
+    complete: bool
+
+
+async def pending(ctx: RequestContext) -> Response:
+    """GET /v1/batches/{batch}/pending?consistency=: List up to 10 parts that a batch waits for, with their queues and
+    workers. Only queues that the token has a scope on are searched."""
+    key, view = identifiers.queue_key(ctx.parameters[0], "batch"), await requested_view(ctx)
+    batch = view.batch(key)
+    if batch is None:
+        raise problems.unknown("batch", key)
+    if batch.ended_ms is not None or not batch.left:
+        return ctx.respond(PendingParts([], complete=True))
+    queues = list(islice(view.queues_to_search(batch.number), _QUEUES_MAX + 1))
+    visible = [queue for queue in queues[:_QUEUES_MAX] if _is_visible(ctx, queue)]
+    complete, found = len(visible) == len(queues), list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
+    with ctx.shared.scanner.permit(ctx):
+        for queue in visible:
+            parts, is_complete = await _scan_queue(ctx, batch.number, queue, RECORDS_MAX // len(visible))
+            view, complete = ctx.node.replica.stale(), complete and is_complete
+            found += [((view.state_of(item.place) != "leased", not item.is_dead_letter), item) for item in parts]
+        found.sort(key=lambda item: item[0])
+        described = [item for _, part in found[:_PARTS_MAX] if (item := await _describe_part(ctx, part)) is not None]
+    return ctx.respond(PendingParts(described, complete and len(described) == len(found)))
+
+
+def _is_visible(ctx: RequestContext, queue: str) -> bool:
+    namespace, name = identifiers.split_key(queue)
+    if namespace != identifiers.namespace():
+        return False
+    return ctx.token is None or grants.allows(ctx.node, ctx.token, None, namespace, name)
+
+
+async def _scan_queue(
+    ctx: RequestContext, batch: int, queue: str, records_max: int
+) -> tuple[list[part_reads.PendingPart], bool]:
+    """Return the first parts in a queue, and whether these are all."""
+    found: list[part_reads.PendingPart] = []
+
+    def read(cursor: bytes | None) -> tuple[list[part_reads.PendingPart], bytes | None]:
+        return ctx.node.replica.stale().pending_parts(batch, queue, _PARTS_MAX + 1 - len(found), _STEP_RECORDS, cursor)
+
+    cursor = None
+    for _ in range(0, records_max, _STEP_RECORDS):
+        parts, cursor = await ctx.shared.scanner.step(partial(read, cursor))
+        found += parts
+        if cursor is None or len(found) > _PARTS_MAX:
+            break
+    return found, cursor is None
+
+
+async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> PendingPart | None:
+    """Return None if the part has ended since the search."""
+    if ctx.node.replica.stale().key_of(part.place[0]) != part.queue:
+        return None
+    message = await job_status.find(ctx, part.queue, part.place)
+    if message is None:
+        return None
+    return PendingPart(
+        queue=identifiers.queue_name(part.queue),
+        id=identifiers.message_id(*part.place),
+        state=message.state,
+        dead_letter=part.is_dead_letter,
+        failures=message.failures,
+        worker=message.worker,
+        leased_at_ms=message.leased_at_ms,
+        due_ms=message.due_ms,
+    )

@@ -1,0 +1,301 @@
+"""The last day of each queue, and of all together, with the moments that explain a change.
+
+This node notes the sums every 5 seconds, and the queues that changed every minute. So memory and work depend on how
+many queues are in use. A file keeps the history when the node restarts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Literal, NamedTuple, Protocol
+
+import msgspec
+
+from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
+from raftq.api.interfaces import Node
+from raftq.api.monitoring.time_series import FIELDS, HOUR_MS, Resolution, Series, Values, constant_series, empty_series
+from raftq.api.state.monitoring_file import MonitoringFile
+from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.queues.counters import COUNTS, TOTALS
+from raftq.replication.replica import NotLeader
+
+MINUTE_MS = 60_000
+QUEUE_RESOLUTION = Resolution(MINUTE_MS, 15 * MINUTE_MS)
+CLUSTER_RESOLUTION = Resolution(5_000, 5 * MINUTE_MS)
+#: How far into a step its row is written. Otherwise a timer that is early would write two rows for one step.
+_SAMPLE_OFFSET_MS = 500
+#: Pause between two looks whether the node has caught up.
+_CATCH_UP_POLL_SECONDS = 0.2
+#: Queues with a history, about 2 KB each. Beyond that, those that changed least recently have none.
+_QUEUES_MAX = 8_000
+_MARKS_MAX = 500
+_RUNS_MAX = 100
+#: The file is written at most every minute, and with at most this speed.
+_WRITE_BYTES_PER_SECOND = 50_000
+
+_COUNTER_INDEX = {name: offset for offset, name in enumerate(COUNTS + TOTALS)}
+_STATE_FIELDS = 3
+
+
+class HistoryMark(ResponseStruct):
+    """A moment that may explain why the figures changed."""
+
+    at_ms: Milliseconds
+    #: A node became the leader, a node started again, or the queue was paused or resumed.
+    kind: Literal["leader", "restart", "pause", "resume"]
+    #: The new leader, or the node that started.
+    node: str | None = None
+    #: The leader before.
+    before: str | None = None
+    #: Name of the token that paused or resumed the queue, or the address of the client.
+    by: str | None = None
+
+
+class SavedHistory(msgspec.Struct):
+    """The history of the last day, as the file has it."""
+
+    #: Times in which nodes ran on this folder, in milliseconds.
+    runs: list[tuple[int, int]]
+    #: Index of the last entry that the last rows include.
+    index: int
+    leader: str | None
+    #: Node id -> how often it has started.
+    starts: dict[str, int]
+    marks: list[HistoryMark]
+    sums: Series
+    queues: dict[str, Series]
+
+
+class Samples(NamedTuple):
+    until_ms: int
+    step_ms: int
+    #: Field -> a value for each step up to `until_ms`. None: unknown.
+    values: dict[str, list[int | None]]
+
+
+class QueueCounts(Protocol):
+    """A queue, with what it holds now."""
+
+    @property
+    def key(self) -> str: ...
+    @property
+    def created_index(self) -> int: ...
+    @property
+    def ready(self) -> int: ...
+    @property
+    def leased(self) -> int: ...
+    @property
+    def delayed(self) -> int: ...
+
+
+class StatsHistory:
+    def __init__(self, node: Node, scanner: Scanner) -> None:
+        self._node, self._scanner = node, scanner
+        self._file = None if node.folder is None else MonitoringFile(node.folder / "history.msgpack", SavedHistory)
+        saved = self._file.read() if self._file is not None else None
+        #: Queue key -> its rows, the queue that changed last at the end.
+        self._series: OrderedDict[str, Series] = OrderedDict(saved.queues if saved else ())
+        self._cluster_series = saved.sums if saved else None
+        #: Number of the last change that was noted. 0 before the first.
+        self._last_change = 0
+        #: Index of the entry after which the queues were noted last.
+        self._sampled_index = saved.index if saved else 0
+        #: Times in which earlier nodes ran on this folder, and when this one noted the sums first and last.
+        self._runs = saved.runs if saved else []
+        self._since_ms: int | None = None
+        self._until_ms = 0
+        self._leader = saved.leader if saved else None
+        self._starts = saved.starts if saved else {}
+        self.marks = deque(saved.marks if saved else (), maxlen=_MARKS_MAX)
+        #: Commit index when this node found a leader for the first time.
+        self._first_index: int | None = None
+        #: The minute in which `start` noted the queues last.
+        self._sampled_minute: int | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._sample_task: asyncio.Task[None] | None = None
+        self._save_task: asyncio.Task[None] | None = None
+        self._next_save_ms = 0
+
+    def start(self) -> None:
+        """Note the sums now and at each of their steps, and the queues at the beginning of each minute.
+
+        The steps are of cluster time, which may run at half speed. Begin once the node knows again what it knew."""
+        if not self._has_caught_up():
+            self._timer = asyncio.get_running_loop().call_later(_CATCH_UP_POLL_SECONDS, self.start)
+            return
+        with suppress(NotLeader):  # A snapshot is replacing the tables.
+            self.sample_cluster()
+        now_ms = self._node.replica.wall_ms()
+        if now_ms // MINUTE_MS != self._sampled_minute:
+            self._sampled_minute = now_ms // MINUTE_MS
+            self._sample_task = asyncio.create_task(self._sample_and_save())
+        seconds = (CLUSTER_RESOLUTION.small_ms - now_ms % CLUSTER_RESOLUTION.small_ms + _SAMPLE_OFFSET_MS) / 1000
+        self._timer = asyncio.get_running_loop().call_later(seconds, self.start)
+
+    def _has_caught_up(self) -> bool:
+        """Return whether the tables have all entries that were committed when this node found the leader."""
+        status = self._node.replica.status()
+        if self._first_index is None and status.ready:
+            self._first_index = status.commit_index
+        return self._first_index is not None and status.applied_index >= self._first_index
+
+    async def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._sample_task is not None:
+            self._sample_task.cancel()
+            await asyncio.gather(self._sample_task, return_exceptions=True)
+        if self._save_task is not None:
+            await self._save_task
+        if self._since_ms is not None:
+            await self.save()
+
+    async def _sample_and_save(self) -> None:
+        with suppress(NotLeader):
+            await self.sample_queues()
+        if self._until_ms >= self._next_save_ms and (self._save_task is None or self._save_task.done()):
+            self._save_task = asyncio.create_task(self.save())
+
+    async def save(self) -> None:
+        if self._file is None or self._cluster_series is None:
+            return
+        runs = [*self._runs, (self._since_ms or 0, self._until_ms)][-_RUNS_MAX:]
+        marks, queues = list(self.marks), dict(self._series)
+        saved = SavedHistory(
+            runs, self._sampled_index, self._leader, self._starts.copy(), marks, self._cluster_series, queues
+        )
+        size = await asyncio.to_thread(self._file.write, saved)
+        self._next_save_ms = self._until_ms + max(MINUTE_MS, size * 1000 // _WRITE_BYTES_PER_SECOND)
+
+    async def sample_queues(self) -> None:
+        """Add a row to each queue that changed since the last call. Raises NotLeader."""
+        minute = self._node.replica.wall_ms() // MINUTE_MS
+        view = self._node.replica.stale()
+        index, (newest, keys) = view.index, view.changes(self._last_change)
+        if keys is None:
+            cursor: str | None = None
+            while True:
+                cursor = await self._scanner.step(partial(self._sample_page, minute, cursor))
+                if cursor is None:
+                    break
+        oldest_first = (keys or [])[::-1]
+        for offset in range(0, len(oldest_first), RECORDS_PER_STEP):
+            await self._scanner.step(
+                partial(self._sample_keys, minute, oldest_first[offset : offset + RECORDS_PER_STEP])
+            )
+        self._last_change, self._sampled_index = newest, index
+
+    def sample_cluster(self) -> None:
+        """Add a row to the sums, and look which nodes have started. Raises NotLeader."""
+        now_ms, sums = self._node.replica.wall_ms(), self._node.replica.stale().sums()
+        values = [sums[name] for name in _COUNTER_INDEX]
+        series = self._cluster_series or empty_series(0, _series_totals(values))
+        self._cluster_series = series.with_row(
+            CLUSTER_RESOLUTION, now_ms // CLUSTER_RESOLUTION.small_ms, values[:_STATE_FIELDS], _series_totals(values)
+        )
+        if self._since_ms is None:
+            self._since_ms = now_ms
+        self._until_ms = max(self._until_ms, now_ms)
+        for peer in self._node.replica.status().peers:
+            if peer.starts is not None and peer.starts != self._starts.get(peer.id):
+                if peer.id in self._starts:
+                    self._add_mark("restart", peer.id)
+                self._starts[peer.id] = peer.starts
+
+    def on_leader_change(self, leader: str | None) -> None:
+        if leader is not None and leader != self._leader:
+            if self._leader is not None:
+                self._add_mark("leader", leader, self._leader)
+            self._leader = leader
+
+    def _add_mark(self, kind: Literal["leader", "restart"], node: str, before: str | None = None) -> None:
+        self.marks.append(HistoryMark(self._node.replica.wall_ms(), kind, node, before))
+
+    def _sample_page(self, minute: int, cursor: str | None) -> str | None:
+        page, cursor = self._node.replica.stale().counters_page(None, "", RECORDS_PER_STEP, cursor, oldest=False)
+        for counters in page:
+            self._add_row(counters.key, counters.created_index, minute, counters.values)
+        return cursor
+
+    def _sample_keys(self, minute: int, keys: list[str]) -> None:
+        view = self._node.replica.stale()
+        for key in keys:
+            counters = view.queue_counters(key)
+            if counters is None:  # The queue was deleted.
+                self._series.pop(key, None)
+            else:
+                self._add_row(key, counters.created_index, minute, counters.values)
+
+    def _add_row(self, key: str, created_index: int, minute: int, values: Sequence[int]) -> None:
+        totals = _series_totals(values)
+        series = self._series.get(key)
+        if series is None or series.created_index != created_index:
+            replica, growth = self._node.replica, dict[str, int]()
+            if self._last_change:  # else this is the first look, which counts nothing
+                growth, _ = replica.stale().growth(key, MINUTE_MS, replica.wall_ms())
+            series = empty_series(
+                created_index,
+                _series_totals([values[offset] - growth.get(name, 0) for name, offset in _COUNTER_INDEX.items()]),
+            )
+        self._series[key] = series.with_row(QUEUE_RESOLUTION, minute, values[:_STATE_FIELDS], totals)
+        self._series.move_to_end(key)
+        if len(self._series) > _QUEUES_MAX:
+            self._series.popitem(last=False)
+
+    def cluster_samples(self, range_ms: int, step_ms: int = 0) -> Samples:
+        """Return the values of all queues together. `step_ms` 0: as exactly as the range allows."""
+        step_ms = step_ms or _finest_step_ms(CLUSTER_RESOLUTION, range_ms)
+        return self._resample(self._cluster_series, CLUSTER_RESOLUTION, range_ms, step_ms)
+
+    def queue_samples(self, queue: QueueCounts, range_ms: int, step_ms: int = 0) -> Samples:
+        """Return the values of a queue. It has none from before it was created."""
+        series = self._series.get(queue.key)
+        if series is None or series.created_index != queue.created_index:
+            is_new = queue.created_index > self._sampled_index
+            series = None if is_new else constant_series((queue.ready, queue.leased, queue.delayed))
+        return self._resample(
+            series, QUEUE_RESOLUTION, range_ms, step_ms or _finest_step_ms(QUEUE_RESOLUTION, range_ms)
+        )
+
+    def changed_recently(self, queue: QueueCounts) -> bool:
+        """Return whether the queue changed in this or the last minute. This is faster than `of_queue`."""
+        series = self._series.get(queue.key)
+        return series is not None and series.last_step >= self._node.replica.wall_ms() // MINUTE_MS - 1
+
+    def _resample(self, series: Series | None, resolution: Resolution, range_ms: int, step_ms: int) -> Samples:
+        until = self._node.replica.wall_ms() // step_ms
+        count, stride = -(-range_ms // step_ms), step_ms // resolution.small_ms
+        rows: list[Values] = [[None] * len(FIELDS)] * count
+        if series is not None:
+            rows = series.resample(stride, until * stride, count, partial(self._steps_down, resolution.small_ms))
+        values = {name: [row[offset] for row in rows] for offset, name in enumerate(FIELDS)}
+        return Samples(until * step_ms, step_ms, values)
+
+    def _steps_down(self, small_ms: int, step: int) -> int:
+        """Return for how many steps up to this one no node ran on this folder."""
+        last_up = 0
+        for since_ms, until_ms in self._runs:
+            if since_ms // small_ms <= step <= until_ms // small_ms:
+                return 0
+            if until_ms // small_ms < step:
+                last_up = until_ms // small_ms
+        return 0 if self._since_ms is not None and self._since_ms // small_ms <= step else step - last_up
+
+
+def _finest_step_ms(resolution: Resolution, range_ms: int) -> int:
+    return resolution.small_ms if range_ms <= HOUR_MS else resolution.large_ms
+
+
+def _series_totals(values: Sequence[int]) -> tuple[int, ...]:
+    """Return what the last of `FIELDS` count, from COUNTS and TOTALS."""
+    failed = values[_COUNTER_INDEX["nacked"]] + values[_COUNTER_INDEX["expired"]]
+    return (
+        values[_COUNTER_INDEX["enqueued"]],
+        values[_COUNTER_INDEX["acked"]],
+        failed,
+        values[_COUNTER_INDEX["dead_lettered"]],
+    )

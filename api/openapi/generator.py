@@ -1,0 +1,368 @@
+"""Makes the OpenAPI 3.1 document from the code, so that nothing in it is written twice.
+
+The table of routes gives paths, bodies and answers. Handlers give the summaries: their docstrings, without method and
+path. Structs give the schemas, and their `#:` comments the descriptions of fields. `problems.py` gives the answers to
+failures. `described.py` adds what none of them says: the parameters of paths and queries, the problems of single
+routes, and links, which say how the answer of one operation is used in the next.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import re
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from raftq.api.http import headers, identifiers, problems, static_files
+from raftq.api.http.headers import FORWARD
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.response_schemas import MediaBody, ProblemResponse
+from raftq.api.http.responses import JSON, MSGPACK, Response
+from raftq.api.interfaces import Limits
+from raftq.api.openapi.published_names import REF_PREFIX, with_published_names
+from raftq.api.openapi.route_metadata import LINKS, NAME, PATH, PROBLEMS, QUERY
+from raftq.api.request.context import RequestContext
+from raftq.api.request.routing import Handler, Permission, Route
+
+#: Rule for every request that takes `request_seconds`: it needs a `request_id`.
+_NEEDS_REQUEST_ID = {
+    "if": {"required": ["request_seconds"], "properties": {"request_seconds": {"type": "number"}}},
+    "then": {"required": ["request_id"], "properties": {"request_id": {"type": "string"}}},
+}
+
+#: Part of a path -> the problem when what it names does not exist.
+_UNKNOWN = {
+    "{queue}": "unknown-queue",
+    "/messages/{id}": "unknown-message",
+    "{topic}": "unknown-topic",
+    "/subscriptions/{queue}": "unknown-subscription",
+    "{schedule}": "unknown-schedule",
+    "{batch}": "unknown-batch",
+    "/tokens/{id}": "unknown-token",
+    "{node}": "unknown-node",
+}
+#: Beginnings of the paths that use the namespace.
+_NAMESPACED = (
+    "/v1/queues",
+    "/v1/topics",
+    "/v1/transactions",
+    "/v1/schedules",
+    "/v1/batches",
+    "/v1/stream",
+    "/v1/events",
+    "/q/",
+)
+_PARAMETERS = re.compile(r"{(\w+)}")
+#: `POST /v1/queues/{queue}/lease: ` at the beginning of a docstring.
+_METHOD_AND_PATH = re.compile(r"[A-Z]+ /\S*[^\s:,.]?[:,.]?\s*")
+_CLASS = re.compile(r"^class (\w+).*\n((?:(?:[ )].*)?\n)*)", re.MULTILINE)
+_FIELD = re.compile(r"((?:^ *#: ?.*\n)+)^ *(\w+):", re.MULTILINE)
+#: The security scheme.
+_TOKEN = "token"  # noqa: S105 - its name
+_REF = REF_PREFIX + "{name}"
+
+
+def make_handler(routes: Callable[[], Iterable[Route]]) -> Handler:
+    """Return the handler that answers with the document of these routes."""
+
+    @cache
+    def encoded(limits: Limits, tokens_required: bool) -> bytes:
+        return msgspec.json.encode(document(routes(), limits, tokens_required=tokens_required))
+
+    async def read(ctx: RequestContext) -> Response:
+        """GET /openapi.json: Describe this API."""
+        # In a thread: in the event loop it would delay the heartbeats of a leader.
+        text = await asyncio.to_thread(encoded, ctx.node.limits, ctx.node.tokens_required)
+        return static_files.respond(ctx.request, text, JSON)
+
+    return read
+
+
+def document(routes: Iterable[Route], limits: Limits, *, tokens_required: bool = False) -> dict[str, Any]:
+    """Return the document of the routes, for a node with these limits.
+
+    A test checks that the routes and handlers give everything that the document needs."""
+    routes = list(routes)
+    schemas = _Schemas(routes)
+    ids = operation_ids(routes)
+    responses: dict[str, Any] = {}
+    paths: dict[str, Any] = defaultdict(dict)
+    for route in routes:
+        operation = _operation(route, ids, schemas, responses)
+        paths[route.pattern][route.method.lower()] = operation | _security(route, tokens_required=tokens_required)
+    result = {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "raftq",
+            "version": "1",
+            "summary": "A message queue for work you cannot lose.",
+            "description": "Send a request to any node. If only the leader can answer, other nodes redirect it "
+            f"(307), or proxy it if you send `{FORWARD}: proxy`. Unknown fields and parameters are refused.",
+        },
+        "servers": [{"url": "/"}],
+        "tags": [{"name": name} for name in dict.fromkeys(route.tag for route in routes)],
+        "paths": paths,
+        "components": {
+            "schemas": schemas.components,
+            "responses": responses,
+            "securitySchemes": {_TOKEN: {"type": "http", "scheme": "bearer", "bearerFormat": "rq_..."}},
+        },
+    }
+    return with_published_names(_with_limits(result, limits))
+
+
+def _security(route: Route, *, tokens_required: bool) -> dict[str, Any]:
+    """A node that requires no tokens accepts requests with a token, too."""
+    if route.needs is Permission.NOTHING:
+        return {"security": []}
+    token_optional = not tokens_required or route.needs is Permission.HEALTH
+    return {"security": [{_TOKEN: []}, *([{}] if token_optional else [])], "x-raftq-needs": route.needs.value}
+
+
+def operation_ids(routes: Iterable[Route]) -> dict[Route, str]:
+    """Return `{tag}_{handler}` for each route. When routes share a handler, the method is added to the ids after the
+    first."""
+    ids: dict[Route, str] = {}
+    for route in routes:
+        name = f"{route.tag}_{route.handler.__name__}"
+        ids[route] = f"{name}_{route.method.lower()}" if name in ids.values() else name
+    return ids
+
+
+def _operation(route: Route, ids: dict[Route, str], schemas: _Schemas, responses: dict[str, Any]) -> dict[str, Any]:
+    summary, description = summary_and_description(route.handler)
+    operation = {
+        "operationId": ids[route],
+        "tags": [route.tag],
+        "summary": summary,
+        "parameters": _parameters(route),
+        "responses": _successes(route, ids, schemas) | _failures(route, responses),
+    }
+    if description:
+        operation["description"] = description
+    if route.request_schema is not None:
+        operation["requestBody"] = schemas.request(route.request_schema)
+    return operation
+
+
+def summary_and_description(handler: Handler) -> tuple[str, str]:
+    """Return the first sentence of the handler's docstring, without method and path, and the rest."""
+    text = " ".join((inspect.getdoc(handler) or "").split())
+    text = _METHOD_AND_PATH.sub("", text, count=1) if _METHOD_AND_PATH.match(text) else text
+    summary, _, rest = text.partition(". ")
+    return summary[:1].upper() + summary[1:].removesuffix("."), rest
+
+
+def _parameters(route: Route) -> list[dict[str, Any]]:
+    path_names = _PARAMETERS.findall(route.pattern)
+    result = [_parameter("path", name, PATH.get(name, NAME)) | {"required": True} for name in path_names]
+    result += [_parameter("query", name, QUERY.get(name, {"type": "string"})) for name in sorted(route.query)]
+    if route.pattern.startswith(_NAMESPACED):
+        about = {
+            "default": identifiers.NAMESPACE,
+            "description": "Namespace of the request. It cannot see other namespaces.",
+        }
+        result.append(_parameter("header", headers.NAMESPACE, NAME | about))
+    if may_need_leader(route) and not route.proxied:
+        text = "proxy: a node that does not lead passes the request on, instead of redirecting it."
+        result.append(_parameter("header", FORWARD, {"enum": ["proxy"], "description": text}))
+    return result
+
+
+def _parameter(where: str, name: str, schema: dict[str, Any]) -> dict[str, Any]:
+    parameter_fields = {name: schema[name] for name in ("description", "example", "required") if name in schema}
+    return {
+        "name": name,
+        "in": where,
+        "schema": {k: v for k, v in schema.items() if k not in parameter_fields},
+    } | parameter_fields
+
+
+def may_need_leader(route: Route) -> bool:
+    return route.leader or "consistency" in route.query
+
+
+def problem_types(route: Route) -> list[str]:
+    """Return the types of the problems that the route can answer with."""
+    types = ["malformed", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
+    if route.needs is not Permission.NOTHING:
+        types += ["unauthorized", "forbidden", "not-formed"]
+    if not route.always_served:
+        types.append("stopping")
+    if route.request_schema is not None or may_need_leader(route):
+        # A node also reads a body that it passes on.
+        types += ["timeout", "too-large", "expectation-failed", "unsupported-media-type"]
+    for part, kind in _UNKNOWN.items():
+        creates = route.method == "PUT" and route.pattern.endswith(part)
+        if part in route.pattern and not creates:
+            types.append(kind)
+    if may_need_leader(route):
+        types += ["no-leader"] + ([] if route.proxied else ["not-leader"])
+    if route.leader:
+        types += ["overloaded", "outcome-unknown", "conflict"]
+    if "limit" in route.query or "prefix" in route.query:  # It reads many records.
+        types.append("overloaded")
+    return sorted(set(types), key=list(problems.KINDS).index)
+
+
+def _failures(route: Route, responses: dict[str, Any]) -> dict[str, Any]:
+    """Return status -> reference to a response in `responses`, which routes with the same problems share."""
+    statuses: dict[int, list[str]] = defaultdict(list)
+    for kind in problem_types(route):
+        statuses[problems.KINDS[kind][0]].append(kind)
+    result = {}
+    for status, types in sorted(statuses.items()):
+        name = ".".join(types)
+        responses[name] = _failure(status, types)
+        result[str(status)] = {"$ref": f"#/components/responses/{name}"}
+    return result
+
+
+def _failure(status: int, types: list[str]) -> dict[str, Any]:
+    only = {"properties": {"type": {"enum": [problems.TYPES + kind for kind in types]}, "status": {"const": status}}}
+    about = "; ".join(f"`{kind}`: {problems.KINDS[kind][1]}" for kind in types)
+    schema = {"allOf": [{"$ref": _REF.format(name=ProblemResponse.__name__)}, only]}
+    headers = {
+        307: "Location",
+        401: "WWW-Authenticate",
+        405: "Allow",
+        429: "Retry-After",
+        503: "Retry-After",
+        507: "Retry-After",
+    }
+    result = {"description": about, "content": {problems.CONTENT_TYPE: {"schema": schema}}}
+    if status in headers:
+        result["headers"] = {headers[status]: {"schema": {"type": "string"}}}
+    return result
+
+
+def _successes(route: Route, ids: dict[Route, str], schemas: _Schemas) -> dict[str, Any]:
+    result = {}
+    for status, body_type in route.responses.items():
+        result[str(status)] = schemas.response(body_type, head=route.method == "HEAD")
+        links = LINKS.get(ids[route], {}).get(status, {})
+        known = {name: link for name, link in links.items() if link[0] in ids.values()}
+        if known:
+            result[str(status)]["links"] = {name: _link(*link) for name, link in known.items()}
+    return result
+
+
+def _link(operation: str, parameters: dict[str, str], body: Any) -> dict[str, Any]:
+    result = {"operationId": operation, "parameters": parameters}
+    return result if body is None else result | {"requestBody": body}
+
+
+class _Schemas:
+    """The schemas of all structs in requests and answers."""
+
+    def __init__(self, routes: Iterable[Route]) -> None:
+        structs: dict[Any, None] = {ProblemResponse: None}
+        for route in routes:
+            for schema in (route.request_schema, *route.responses.values()):
+                if schema is not None and not isinstance(schema, MediaBody):
+                    structs[schema.struct if isinstance(schema, Schema) else schema] = None
+        refs, self.components = msgspec.json.schema_components(structs, ref_template=_REF)
+        self._refs = dict(zip(structs, refs, strict=True))
+        requests = {route.request_schema.struct for route in routes if isinstance(route.request_schema, Schema)}
+        for struct in _all_structs(structs):
+            component = self.components[struct.__name__]
+            _add_field_descriptions(struct, component)
+            component |= getattr(struct, "BEYOND_TYPES", {})
+            if "request_seconds" in component["properties"]:
+                component |= _NEEDS_REQUEST_ID
+        for struct in set(_all_structs(structs)) - set(_all_structs(requests)):
+            # Later versions may add fields to answers.
+            self.components[struct.__name__].pop("additionalProperties", None)
+
+    def request(self, request_schema: Schema[Any] | MediaBody) -> dict[str, Any]:
+        if isinstance(request_schema, MediaBody):
+            return {
+                "description": request_schema.description,
+                "content": {media: {"schema": {}} for media in request_schema.types},
+            }
+        ref = self._refs[request_schema.struct]
+        component = self.components[request_schema.struct.__name__]
+        needed = bool(component.get("required")) or "anyOf" in component
+        return {"required": needed, "content": {media: {"schema": ref} for media in (JSON, MSGPACK)}}
+
+    def response(self, body_type: Any, *, head: bool) -> dict[str, Any]:
+        if body_type is None:
+            return {"description": "No body."}
+        if isinstance(body_type, MediaBody):
+            result: dict[str, Any] = {"description": body_type.description}
+            if not head:
+                result["content"] = {media: {} for media in body_type.types}
+            if body_type.headers:
+                result["headers"] = {
+                    name: {"description": about, "schema": {"type": "string"}}
+                    for name, about in body_type.headers.items()
+                }
+            return result
+        ref = self._refs[body_type]
+        about = " ".join((inspect.getdoc(body_type) or "").split())
+        return {"description": about, "content": {media: {"schema": ref} for media in (JSON, MSGPACK)}}
+
+
+def _all_structs(types: Iterable[Any]) -> list[Any]:
+    """Return the struct types among `types` and, recursively, among the types of their fields."""
+    structs: dict[Any, None] = {}
+
+    def walk(info: Any) -> None:
+        if isinstance(info, msgspec.inspect.StructType):
+            if info.cls in structs:
+                return
+            structs[info.cls] = None
+        for name in getattr(info, "__struct_fields__", ()):
+            for inner in _as_tuple(getattr(info, name)):
+                if isinstance(inner, msgspec.inspect.Field):
+                    inner = inner.type
+                if isinstance(inner, msgspec.inspect.Type):
+                    walk(inner)
+
+    for info in msgspec.inspect.multi_type_info(list(types)):
+        walk(info)
+    return list(structs)
+
+
+def _as_tuple(value: Any) -> tuple[Any, ...]:
+    return value if isinstance(value, tuple) else (value,)
+
+
+def _add_field_descriptions(struct: type, component: dict[str, Any]) -> None:
+    """Add the `#:` comments of the fields as descriptions."""
+    for base in reversed(struct.__mro__):
+        for name, text in _comments(base.__module__).get(base.__name__, {}).items():
+            if name in component["properties"]:
+                component["properties"][name] = {**component["properties"][name], "description": text}
+
+
+@cache
+def _comments(module: str) -> dict[str, dict[str, str]]:
+    """Return class -> field -> comment. One search of the module's text is much faster than `inspect.getsource` of each
+    class."""
+    if not module.startswith("raftq."):
+        return {}
+    comments: dict[str, dict[str, str]] = {}
+    for name, body in _CLASS.findall(inspect.getsource(sys.modules[module])):
+        comments[name] = {
+            field: " ".join(line.strip().removeprefix("#:").strip() for line in comment.splitlines())
+            for comment, field in _FIELD.findall(body)
+        }
+    return comments
+
+
+def _with_limits(value: Any, limits: Limits) -> Any:
+    """Return `value` with each `limits.NAME` replaced by that limit."""
+    if isinstance(value, dict):
+        return {key: _with_limits(inner, limits) for key, inner in value.items()}
+    if isinstance(value, list):
+        return [_with_limits(inner, limits) for inner in value]
+    if isinstance(value, str) and value.startswith("limits."):
+        return getattr(limits, value.removeprefix("limits."))
+    return value

@@ -1,0 +1,233 @@
+"""The parts of the document that neither routes nor structs contain: parameters, links, and the problems of a route."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftq.api.http.identifiers import MESSAGE_ID_PATTERN
+from raftq.api.monitoring.message_search import TEXT_CHARACTERS_MAX
+from raftq.api.request.reads import PAGE_MAX
+from raftq.requests import LEASE_SECONDS_MAX, NAME_CHARACTERS_MAX, NAME_PATTERN, REASON_BYTES_MAX, RECEIPT_PATTERN
+
+NAME = {"type": "string", "pattern": NAME_PATTERN}
+#: Parameters of paths that are not names.
+PATH: dict[str, Any] = {
+    "id": {"type": "string", "description": "The id in the answer to the request that created it.", "example": "1-0-1"},
+    "receipt": {
+        "type": "string",
+        "pattern": RECEIPT_PATTERN,
+        "description": "The receipt in the answer to the lease.",
+    },
+    "asset": {"type": "string", "description": "A file of the page."},
+}
+#: Parameters of queries. `document` replaces a text such as `limits.wait_seconds` by that limit of the node.
+_MESSAGE_ID = MESSAGE_ID_PATTERN.strip("^$")
+#: Wall time in milliseconds since 1970.
+_TIMESTAMP = {"type": "integer", "minimum": 0, "maximum": 10**13}
+QUERY: dict[str, Any] = {
+    "consistency": {
+        "enum": ["linearizable", "stale"],
+        "default": "linearizable",
+        "description": "stale: any node answers at once, and may be behind the leader.",
+    },
+    "cursor": {"type": "string", "description": "The `cursor` of the previous page."},
+    "ids": {
+        "type": "string",
+        "pattern": rf"^{_MESSAGE_ID}(,{_MESSAGE_ID}){{0,999}}$",
+        "description": "1 to 1,000 message ids, separated by commas.",
+        "required": True,
+    },
+    "if_any": {
+        "type": "boolean",
+        "default": False,
+        "description": "Answer 204 instead of 404 if there was none.",
+    },
+    "if_missing": {
+        "type": "boolean",
+        "default": False,
+        "description": "Do not change the settings of an existing queue.",
+    },
+    "limit": {
+        "type": "integer",
+        "minimum": 1,
+        "maximum": PAGE_MAX,
+        "description": "Maximum number of items on the page.",
+    },
+    "causes": {"type": "boolean", "default": False, "description": "Add why work was stuck, and until when."},
+    "nodes": {"type": "boolean", "default": False, "description": "Add new leaders and restarts of nodes."},
+    "queue": NAME | {"description": "Only this queue."},
+    "queues": {
+        "type": "boolean",
+        "description": "Add the number of messages in each queue. prefix, limit and cursor do so, too.",
+    },
+    "namespace": NAME | {"description": "Instead of the header Raftq-Namespace, which browsers cannot set here."},
+    "prefix": {
+        "type": "string",
+        "pattern": rf"^[A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX}}}$",
+        "description": "Beginning of the names.",
+    },
+    "since_ms": _TIMESTAMP | {"description": "Only what happened from then on."},
+    "until_ms": _TIMESTAMP | {"description": "Only what happened until then."},
+    "state": {
+        "enum": ["ready", "delayed", "leased", "any"],
+        "default": "ready",
+        "description": "State of the messages.",
+    },
+    "stats": {"type": "boolean", "default": False, "description": "Add the counts of each queue."},
+    "text": {
+        "type": "string",
+        "maxLength": TEXT_CHARACTERS_MAX,
+        "description": "Only messages with this text in the body, the attributes, the group key, the name of their "
+        "batch or the reason of their failure. Letters from A to Z match in upper and lower case.",
+    },
+    "undone": {"type": "boolean", "default": False, "description": "Only batches that run or have failed."},
+    "attributes": {
+        "type": "string",
+        "description": "Only subscriptions whose filter matches these attributes, a JSON object.",
+        "example": '{"color":"red"}',
+    },
+    "filter": {
+        "type": "string",
+        "description": "Only messages whose attributes match this filter, a JSON object like that of a subscription.",
+        "example": '{"color":["red"]}',
+    },
+    "range": {
+        "type": "number",
+        "minimum": 60,
+        "maximum": 86400,
+        "description": "How much of the last day, in seconds, or as 5m or 24h. The answer then also has the time from "
+        "one value to the next, and marks.",
+        "example": 3600,
+    },
+    "reason": {
+        "type": "string",
+        "minLength": 1,
+        "maxLength": REASON_BYTES_MAX,
+        "description": "Only messages that failed for this reason. Numbers and ids in it do not matter.",
+    },
+    "wait": {
+        "type": "number",
+        "minimum": 0,
+        "maximum": "limits.wait_seconds",
+        "default": 0,
+        "description": "Maximum number of seconds to wait for a message.",
+    },
+    "lease": {
+        "type": "number",
+        "minimum": 0.001,
+        "maximum": LEASE_SECONDS_MAX,
+        "description": "Lease the message for this number of seconds. Without it, the message is acked at once.",
+    },
+}
+
+#: Links: operation -> status of its answer -> name of the link -> (next operation, its parameters, its body).
+_QUEUE = {"queue": "$request.path.queue"}
+_TOPIC = {"topic": "$request.path.topic"}
+_SUBSCRIPTION = _TOPIC | _QUEUE
+_SCHEDULE = {"schedule": "$request.path.schedule"}
+_CREATED_ID = {"id": "$response.body#/id"}
+_FIRST = "$response.body#/messages/0/"
+_RECEIPTS = [f"{_FIRST}receipt"]
+LINKS: dict[str, dict[int, dict[str, tuple[str, dict[str, str], Any]]]] = {
+    "queues_define": {
+        status: {
+            "read": ("queues_read", _QUEUE, None),
+            "enqueue": ("messages_enqueue", _QUEUE, None),
+            "redrive": ("redrives_begin", _QUEUE, None),
+            "remove": ("queues_remove", _QUEUE, None),
+        }
+        for status in (200, 201)
+    },
+    "messages_enqueue": {
+        201: {
+            "lease": ("leases_lease", _QUEUE, {"max": 1}),
+            "read": ("messages_read_one", _QUEUE | {"id": f"{_FIRST}id"}, None),
+            "cancel": ("jobs_cancel", _QUEUE | {"id": f"{_FIRST}id"}, None),
+            "delete": ("operations_delete_message", _QUEUE | {"id": f"{_FIRST}id"}, None),
+        }
+    },
+    "leases_lease": {
+        200: {
+            name: (f"settlements_{name}", _QUEUE, {"receipts": _RECEIPTS})
+            for name in ("ack", "nack", "release", "extend", "reject")
+        }
+        | {
+            f"{name} in a transaction": (
+                "transactions_transact",
+                {},
+                {"operations": [{name: {"queue": "$request.path.queue", "receipts": _RECEIPTS}}]},
+            )
+            for name in ("ack", "nack", "release", "reject")
+        }
+    },
+    "redrives_begin": {202: {"read": ("redrives_read", _QUEUE, None), "cancel": ("redrives_cancel", _QUEUE, None)}},
+    "topics_define": {
+        status: {
+            "subscribe": ("topics_subscribe", _TOPIC, None),
+            "publish": ("topics_publish", _TOPIC, None),
+            "remove": ("topics_remove", _TOPIC, None),
+        }
+        for status in (200, 201)
+    },
+    "topics_subscribe": {
+        status: {
+            "read": ("topics_read_subscription", _SUBSCRIPTION, None),
+            "publish": ("topics_publish", _TOPIC, None),
+            "lease": ("leases_lease", _QUEUE, {"max": 1}),
+            "unsubscribe": ("topics_unsubscribe", _SUBSCRIPTION, None),
+        }
+        for status in (200, 201)
+    },
+    "schedules_define": {
+        status: {
+            "read": ("schedules_read", _SCHEDULE, None),
+            "run": ("schedules_run", _SCHEDULE, None),
+            "remove": ("schedules_remove", _SCHEDULE, None),
+        }
+        for status in (200, 201)
+    },
+    "tokens_create": {
+        201: {"read": ("tokens_read", _CREATED_ID, None), "revoke": ("tokens_revoke", _CREATED_ID, None)}
+    },
+    "curl_take_one": {
+        200: {"ack": ("curl_ack", _QUEUE | {"receipt": "$response.header.Raftq-Receipt"}, None)},
+    },
+}
+
+#: Types of problems that do not follow from the line of a route in the table.
+PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
+    "POST /v1/queues/{queue}/messages": ("unknown-batch", "queue-full", "disk-reserve"),
+    "GET /v1/queues/{queue}/messages": ("conflict",),
+    "GET /v1/messages": ("overloaded",),
+    "GET /v1/queues/{queue}/reasons": ("conflict", "overloaded"),
+    "GET /v1/queues/{queue}/groups": ("conflict",),
+    "GET /v1/queues/{queue}/messages/{id}": ("overloaded", "conflict"),
+    "GET /v1/queues/{queue}/redrive": ("unknown-redrive", "conflict"),
+    "DELETE /v1/queues/{queue}/redrive": ("unknown-redrive",),
+    "POST /v1/transactions": ("transaction-refused", "disk-reserve"),
+    "POST /v1/topics/{topic}/messages": ("queue-full", "disk-reserve"),
+    "PUT /v1/schedules/{schedule}": ("unknown-topic",),
+    "POST /v1/schedules/{schedule}/pause": ("unknown-topic",),
+    "POST /v1/schedules/{schedule}/resume": ("unknown-topic",),
+    "POST /v1/schedules/{schedule}/run": ("unknown-topic", "queue-full", "disk-reserve"),
+    "POST /v1/queues/{queue}/ack": ("disk-reserve",),
+    "PUT /v1/batches/{batch}": ("unknown-batch", "disk-reserve"),
+    "GET /v1/batches/{batch}": ("overloaded",),
+    "GET /v1/batches/{batch}/results": ("conflict",),
+    "GET /v1/stream": ("overloaded",),
+    "GET /v1/events": ("overloaded",),
+    "GET /v1/consumers": ("overloaded",),
+    "POST /v1/cluster/leader": ("change-underway",),
+    "POST /v1/cluster/nodes": ("change-underway",),
+    "GET /v1/cluster/nodes/{node}": ("unknown-node", "unreachable-node"),
+    "DELETE /v1/cluster/nodes/{node}": ("change-underway",),
+    "GET /v1/cluster/snapshot": ("conflict",),
+    "GET /v1/token/aws": ("conflict",),
+    "POST /q/{queue}": ("queue-full", "disk-reserve"),
+    "POST /q/{queue}/ack/{receipt}": ("gone",),
+    "GET /readyz": ("no-leader", "catching-up", "stopping"),
+    "HEAD /readyz": ("no-leader", "catching-up", "stopping"),
+    "GET /metrics/detailed": ("no-leader",),
+    "GET /docs/{asset}": ("not-found",),
+    "GET /dashboard/{asset}": ("not-found",),
+}

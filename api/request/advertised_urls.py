@@ -1,0 +1,66 @@
+"""Choose which of its URLs a node is named by to a client.
+
+Clients may come from several networks, such as the containers' network and that of their host. Then each node
+advertises one URL for each network, in the same order on all nodes. A client that reached this node by the host of its
+second URL gets the second URL of every other node. All other clients, and the nodes themselves, get the first.
+
+A node that stays alone may have `http://0.0.0.0:7701`, as in a container whose ports are published under other numbers.
+It stands for the host and port that each client used.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from urllib.parse import urlsplit
+
+from raftq.replication.replica import Status
+
+_PORTS = {"http": 80, "https": 443}
+_WILDCARD_HOSTS = ("://0.0.0.0:", "://[::]:")
+
+
+def url_for_client(urls: str, local_urls: str, host: str | None) -> str:
+    """Return the one of a node's `urls` that a client can reach.
+
+    urls, own: the URLs of that node and of this one, separated by commas.
+    host: the client's `Host` header."""
+    if host and any(wildcard in urls for wildcard in _WILDCARD_HOSTS):
+        return f"{urls.partition('://')[0]}://{host}"
+    return _choose_url(urls, local_urls, host or "") if "," in urls else urls
+
+
+def own_urls(status: Status) -> str:
+    """Return the URLs of the node that `status` is of."""
+    return next((peer.api_url for peer in status.peers if peer.id == status.node_id), "")
+
+
+@lru_cache(1024)
+def matches_host(url: str, host: str) -> bool:
+    """Return whether a client that sent this `Host` header already uses the host and port of `url`.
+
+    A `Host` without a port means the usual port of the client's scheme, which a proxy may have changed on the way. So
+    it fits to the usual port of either scheme."""
+    try:
+        target, used = urlsplit(url), urlsplit(f"//{host}")
+        usual = _PORTS.get(target.scheme)
+        return (
+            bool(host) and _hostname(url) == _hostname(f"//{host}") and (target.port or usual) == (used.port or usual)
+        )
+    except ValueError:
+        return False
+
+
+@lru_cache(1024)
+def _choose_url(urls: str, local_urls: str, host: str) -> str:
+    choices, name = urls.split(","), _hostname(f"//{host}")
+    positions = [position for position, url in enumerate(local_urls.split(",")) if name and _hostname(url) == name]
+    return choices[positions[0]] if positions and positions[0] < len(choices) else choices[0]
+
+
+def _hostname(url: str) -> str | None:
+    """Return the host of a URL. All names of this machine count as `localhost`."""
+    try:
+        host = urlsplit(url).hostname
+    except ValueError:
+        return None
+    return "localhost" if host == "::1" or (host or "").startswith("127.") else host

@@ -1,0 +1,38 @@
+"""Lets a request wait until a message or a batch has ended."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from raftq.api.request import auth
+from raftq.api.request.context import RequestContext
+from raftq.queues.records import MessagePosition
+
+
+async def wait(
+    ctx: RequestContext,
+    position: MessagePosition,
+    wait_seconds: float,
+    poll_seconds: float,
+    is_live: Callable[[MessagePosition], bool],
+) -> None:
+    """Wait until `lives(place)` returns False, or that time is over. Look again after `poll_interval_seconds`, because a
+    snapshot may hide the end. Raises Problem."""
+    now = asyncio.get_running_loop().time
+    waits, deadline = ctx.shared.admission.long_polls, now() + wait_seconds
+    if not waits.try_acquire(ctx.client):
+        detail = f"Your share of the {ctx.node.limits.waits:,} requests that may wait is used: ask without `wait`."
+        raise ctx.limit_problem("waits_max", detail, retry_after=1)
+    ctx.release_permit()
+    ctx.release_held_bytes()
+    try:
+        while (left := deadline - now()) > 0 and not ctx.node.stopping:
+            with ctx.shared.completions.watching(position) as completed:
+                if not is_live(position):
+                    break
+                waited = asyncio.ensure_future(asyncio.wait([completed], timeout=min(left, poll_seconds)))
+                await ctx.cancel_on_disconnect(waited)
+    finally:
+        waits.release(ctx.client)
+    auth.check_token_still_valid(ctx)

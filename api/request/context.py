@@ -1,0 +1,327 @@
+"""One request while it is answered: decodes its parts on demand, and reads its body within limits."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager
+from time import monotonic
+from typing import Any, TypeVar, cast
+from urllib.parse import parse_qsl
+
+import msgspec
+from aiohttp import HttpVersion10, hdrs
+from aiohttp.web_request import BaseRequest
+
+from raftq import encoding
+from raftq.api.http import content_types, decode_errors, identifiers, list_length_check, problems
+from raftq.api.http.fast_parser import BufferedRequest, Request
+from raftq.api.http.headers import WORKER
+from raftq.api.http.problems import Problem
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.responses import JSON, MSGPACK, SMALL_BYTES, Response
+from raftq.api.interfaces import ClientConnection
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.routing import Handler, Route
+from raftq.api.request.shared_state import SharedState
+from raftq.queues.features.tokens import TokenRecord
+from raftq.replication.replica import ReplicaError
+
+T = TypeVar("T")
+
+#: Bodies without any field, in JSON and msgpack.
+_EMPTY = (b"", b"{}", b"null", b"\x80", b"\xc0")
+#: Maximum number of parameters in a query.
+_QUERY_FIELDS_MAX = 20
+_WORKER_CHARACTERS_MAX = 128
+#: The limit that a request meets when the node has no room for it.
+REQUESTS_LIMIT = "requests_max"
+
+
+class RequestContext:
+    #: None until the token is verified, and on nodes that need none.
+    token: TokenRecord | None = None
+    #: None until it is found.
+    route: Route | None = None
+    #: Pattern of its route, such as `/v1/queues/{queue}`. Empty until the route is found.
+    pattern = ""
+    #: Its route is for clients that cannot follow a redirect.
+    proxied = False
+    #: The format of the body (empty: unknown) and of the answer: JSON or MSGPACK.
+    content_type = JSON
+    response_type = JSON
+    #: This node follows, and serves the request with the help of the leader.
+    via_leader = False
+    #: The client was redirected to the leader.
+    redirected = False
+    #: A command of the request was committed and has changed something.
+    changed = False
+    #: For the activity. None: what its route says, if `changed`.
+    activity: RequestActivity | None = None
+    #: How long its commands and reads wait for a leader (`retries`). 0: they are repeated once. None: never.
+    leader_wait_seconds: float | None = 0.0
+    #: The body, once it is `received`.
+    body = b""
+    received = False
+    #: Bytes counted until the request is answered, for a large body or answer.
+    _held_bytes = 0
+    #: Size of an answer that grows (`hold_more`).
+    _response_bytes = 0
+    #: Part of the requests in work, while it is one of them.
+    _permit_weight = 0
+
+    def __init__(self, shared: SharedState, connection: ClientConnection, request: Request) -> None:
+        #: Monotonic time of its arrival. 0 once `Counts.parsed` has its duration.
+        self.arrived_at = monotonic()
+        self.shared = shared
+        self.node = shared.node
+        self.request = request
+        self.connection = connection
+        #: The client that the request counts for: the id of its token, or its address.
+        self.client = connection.client
+        #: Path and query as they came. Anything but a path is `*`, or the absolute URL that a forward proxy may send.
+        self.target = request.raw_path
+        #: The parameters of the path, decoded, in order, and those of the query.
+        self.parameters: list[str] = []
+        self.query: dict[str, str] = {}
+        if isinstance(request, BufferedRequest):
+            self.body, self.received, request.body = request.body, True, b""
+        elif not self.target.startswith("/"):
+            self.target = str(request.rel_url)
+
+    @property
+    def queue(self) -> str:
+        """The queue of the path, as commands and views name it: `default/jobs`. Raises Problem 422."""
+        return identifiers.queue_key(self.parameters[0])
+
+    @property
+    def worker(self) -> str:
+        """The name of the worker that sends this, or else of the client."""
+        name = self.request.headers.get(WORKER, self.client)[:_WORKER_CHARACTERS_MAX]
+        if name.isascii():
+            return name
+        return name.encode("utf-8", "replace").decode()  # a header may hold bytes that are not UTF-8
+
+    @property
+    def has_body(self) -> bool:
+        """The request has a body, which may still be arriving."""
+        return bool(self.body) if self.received else cast("BaseRequest", self.request).body_exists
+
+    @property
+    def disconnected(self) -> bool:
+        """The client has closed the connection."""
+        transport = self.connection.transport
+        return transport is None or transport.is_closing()
+
+    def on_disconnect(self, callback: Callable[[], object]) -> AbstractContextManager[None]:
+        """Call `gone` when the client closes the connection within the block."""
+        return self.connection.on_disconnect(callback)
+
+    async def cancel_on_disconnect(self, work: asyncio.Future[T]) -> T:
+        """Return the result of `work`. When the client leaves, cancel it and raise ConnectionResetError."""
+        with self.on_disconnect(work.cancel):
+            try:
+                if self.disconnected:
+                    work.cancel()
+                return await work
+            except asyncio.CancelledError:
+                if self.disconnected:
+                    raise ConnectionResetError("the client closed the connection") from None
+                work.cancel()
+                raise
+
+    async def run_handler(self, handler: Handler) -> Response:
+        """Answer the request. Raises like the handler, but after a command that has changed something, no error says
+        that nothing was applied."""
+        try:
+            return await handler(self)
+        except (Problem, ReplicaError) as error:
+            problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
+            if not self.changed or problem.applied is not None:
+                raise
+            raise problems.partially_applied(problem) from error
+
+    async def acquire_permit(self) -> None:
+        """Become one of the requests in work. Raises Problem 429."""
+        self._permit_weight = await self.shared.admission.requests.begin(self.client, len(self.body))
+        if not self._permit_weight:
+            self.body = b""  # the refusal may have to wait
+            detail = "The node has as many requests of yours as it can take: send fewer at once, and retry."
+            raise self.limit_problem(REQUESTS_LIMIT, detail, retry_after=1)
+
+    def release_permit(self) -> bool:
+        """Let the node work on another request: this one is answered, or waits for something. Return whether the node
+        worked on it."""
+        weight, self._permit_weight = self._permit_weight, 0
+        if weight:
+            self.shared.admission.requests.end(self.client, weight)
+        return bool(weight)
+
+    def suspended(self) -> AbstractContextManager[None]:
+        """Let the node work on other requests within the block, while this one keeps its place."""
+        return self.shared.admission.requests.suspended(self.client, self._permit_weight)
+
+    def limit_problem(self, limit: str, detail: str, kind: str = "overloaded", **fields: Any) -> Problem:
+        """Count that the limit of this setting was met, and return the problem that says so."""
+        return self.shared.counters.limit_problem(limit, detail, kind, **fields)
+
+    def memory_limit_problem(self, *, close: bool = False) -> Problem:
+        detail = "The node holds as many bytes for you as it can: large requests that are arriving, and answers that "
+        detail += "you have not read. Read the answers, send less at once, and retry."
+        return self.limit_problem("held_bytes_max", detail, retry_after=1, close=close)
+
+    def parse_query(self, allowed: frozenset[str], request_schema: object = None) -> None:
+        """Fill `query`. Raises Problem 422 for a parameter that is not `allowed`, or is given twice.
+
+        takes: the schema of the route's body, for a better explanation."""
+        text = self.target.partition("?")[2].partition("#")[0]
+        try:
+            pairs = parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=_QUERY_FIELDS_MAX)
+        except ValueError as error:
+            raise Problem("malformed", "The query string could not be read: percent-encode it as UTF-8.") from error
+        for name, value in pairs:
+            if name not in allowed:
+                raise problems.invalid(f"query.{name}", _unknown_parameter(name, allowed, request_schema))
+            if name in self.query:
+                raise problems.invalid(f"query.{name}", "is there twice: give it once")
+            self.query[name] = value
+
+    async def read(self, bytes_max: int) -> bytes:
+        """Return the body. Raises Problem 413 for one over `bytes_max`, and 408 when it does not arrive in time."""
+        if not self.received:
+            self.body = await self._receive(cast("BaseRequest", self.request), bytes_max)
+            self.received = True
+            if not self._permit_weight:
+                await self.acquire_permit()
+            if hdrs.CONTENT_ENCODING in self.request.headers:
+                raise Problem("unsupported-media-type", "Send the body uncompressed, without Content-Encoding.")
+        if len(self.body) > bytes_max:
+            raise _too_large(bytes_max)
+        return self.body
+
+    async def _receive(self, request: BaseRequest, bytes_max: int) -> bytes:
+        if request.content.is_eof():
+            return request.content.read_nowait()
+        if (request.content_length or 0) > bytes_max:
+            raise _too_large(bytes_max)
+        body = bytearray()
+        try:
+            async with asyncio.timeout(self.node.limits.read_seconds):
+                expected = request.content_length or bytes_max
+                if expected > SMALL_BYTES:
+                    self.hold_bytes(expected, close=True)
+                await self._send_continue(request)
+                while chunk := await request.content.readany():
+                    body += chunk
+                    if len(body) > bytes_max:
+                        raise _too_large(bytes_max)
+        except TimeoutError as error:
+            detail = "The body did not arrive in time: send it without pauses."
+            raise self.limit_problem("body_seconds_max", detail, "timeout", close=True) from error
+        if self._held_bytes:
+            self.adjust_held_bytes(self._held_bytes, len(body))
+        return bytes(body)
+
+    def hold_bytes(self, size: int, *, close: bool = False) -> None:
+        """Count `size` bytes against the client's share of the memory until the request is answered. Raises Problem
+        429."""
+        if not self.shared.admission.held_bytes.try_acquire(self.client, size):
+            raise self.memory_limit_problem(close=close)
+        self._held_bytes += size
+
+    def hold_response_bytes(self, size: int) -> None:
+        """Do the same for `size` bytes of a growing answer, once the answer is large. Raises Problem 429."""
+        before, self._response_bytes = self._response_bytes, self._response_bytes + size
+        if self._response_bytes > SMALL_BYTES:
+            self.hold_bytes(size if before > SMALL_BYTES else self._response_bytes)
+
+    def adjust_held_bytes(self, held_bytes: int, size: int) -> None:
+        """Count `size` bytes, which are in memory already, instead of `held_bytes`."""
+        if size > held_bytes:
+            self.shared.admission.held_bytes.force_acquire(self.client, size - held_bytes)
+        elif size < held_bytes:
+            self.shared.admission.held_bytes.release(self.client, held_bytes - size)
+        self._held_bytes += size - held_bytes
+
+    def release_held_bytes(self) -> None:
+        """Count none of these bytes any more."""
+        if self._held_bytes:
+            self.adjust_held_bytes(self._held_bytes, 0)
+
+    def finish(self) -> None:
+        """Take none of the node's room any more: the request is answered."""
+        self.release_permit()
+        if self._held_bytes:
+            self.release_held_bytes()
+
+    async def _send_continue(self, request: BaseRequest) -> None:
+        """Answer `Expect: 100-continue`, which curl sends before a large body. HTTP/1.0 has no such answer."""
+        expect = request.headers.get(hdrs.EXPECT)
+        if expect is None or request.version == HttpVersion10:
+            return
+        if expect.lower() != "100-continue":
+            raise Problem("expectation-failed", "Only Expect: 100-continue is understood.", close=True)
+        await self.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    async def decode(self, schema: Schema[T]) -> T:
+        """Return the body, decoded by `schema`. No body means an empty object. Raises Problem 400, 413, 415 or 422."""
+        if not self.content_type and self.has_body:
+            raise content_types.unsupported_media_type(self.request.headers.get(hdrs.CONTENT_TYPE, ""))
+        body = self.body if self.received else await self.read(self._bytes_max())
+        if len(body) > list_length_check.UNCHECKED_BYTES:
+            list_length_check.check(body, self.content_type)
+            await asyncio.sleep(0)
+        try:
+            if self.content_type is JSON:
+                # msgspec does not check that the parts which it keeps raw are UTF-8.
+                if not body.isascii():
+                    body.decode()
+                return schema.json.decode(body or b"{}")
+            return schema.msgpack.decode(body or b"\x80")
+        except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+            return self._decode_other_encoding(schema, body, error)
+
+    def _bytes_max(self) -> int:
+        limits = self.node.limits
+        return limits.batch_bytes if self.route is not None and self.route.large_body else limits.request_bytes
+
+    def _decode_other_encoding(self, schema: Schema[T], body: bytes, error: Exception) -> T:
+        """Decode JSON in another encoding than UTF-8. Raises Problem 400 or 422 when that was not the reason."""
+        if self.content_type is not JSON:
+            raise decode_errors.decode_problem(error, None, schema.struct) from error
+        text = decode_errors.as_utf8(body)
+        if text is not None:
+            self.body = body = text
+            try:
+                return schema.json.decode(text)
+            except (msgspec.MsgspecError, RecursionError) as second_error:
+                error = second_error
+        raise decode_errors.decode_problem(error, body, schema.struct) from error
+
+    async def check_no_body(self, query: Iterable[str] = ()) -> None:
+        """Raises Problem 422 for a body: a request that deletes would delete more than the body says.
+
+        query: the parameters that the route takes in the URL."""
+        if not self.has_body:
+            return
+        body = await self.read(self.node.limits.request_bytes)
+        if body.strip() not in _EMPTY:
+            names = " and ".join(sorted(query))
+            where = f"send {names} in the URL, as ?lease=60" if names else "leave it out, or use another path"
+            raise problems.invalid("request", f"the body would be ignored, so nothing was done: {where}")
+
+    def respond(self, value: Any, status: int = 200, headers: list[tuple[str, str]] | None = None) -> Response:
+        if self.response_type is JSON:
+            return Response(encoding.as_json(value), status, JSON, headers or ())
+        return Response(encoding.as_msgpack(value), status, MSGPACK, headers or ())
+
+
+def _unknown_parameter(name: str, allowed: frozenset[str], request_schema: object) -> str:
+    if isinstance(request_schema, Schema) and name in request_schema.fields:
+        return f'send it in the JSON body, as {{"{name}": ...}}, not in the URL'
+    known = f"use {', '.join(sorted(allowed))}" if allowed else "this path takes none"
+    return f"is not a query parameter of this path: {known}"
+
+
+def _too_large(bytes_max: int) -> Problem:
+    return problems.too_large("request", f"The request is over {bytes_max:,} bytes: send less in one.", close=True)

@@ -1,0 +1,149 @@
+"""Accepts the connections of clients, and bounds their number."""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import socket
+import ssl
+
+import structlog
+
+from raftq.api.http.framing_checks import encode_problem
+from raftq.api.http.problems import Problem
+from raftq.api.request.connection import Connection
+from raftq.api.request.open_connections import OpenConnections, RequestCallback
+from raftq.api.request.shared_state import SharedState
+
+#: Connections beyond `connections_max` that are accepted for health checks.
+HEALTH_CHECK_CONNECTIONS = 64
+_BACKLOG = 1024
+#: Connections accepted in one pass of the event loop.
+_ACCEPTS_PER_ITERATION = 64
+#: Seconds between two TLS handshakes. Each takes up to a millisecond of the event loop, and costs the client nothing.
+_HANDSHAKE_SECONDS = 0.001
+#: Seconds until connections are accepted again after the system had no file descriptor for one.
+_PAUSE_SECONDS = 0.1
+
+_log = structlog.get_logger("raftq.api")
+
+
+class Listener:
+    def __init__(self, shared: SharedState, handle: RequestCallback) -> None:
+        self.shared = shared
+        self.limits = shared.node.limits
+        self.loop = asyncio.get_running_loop()
+        self.open = OpenConnections(shared, handle)
+        self._handshakes: set[asyncio.Task[None]] = set()
+        self._bound: socket.socket | None = None
+        #: The last connection could not be accepted, and that is logged.
+        self._accept_failing = False
+        self._ssl: ssl.SSLContext | None = None
+
+    def start(self, bound: socket.socket, ssl: ssl.SSLContext | None) -> None:
+        """Listen on a bound socket. Raises OSError."""
+        bound.setblocking(False)
+        # Accepted sockets inherit these options.
+        bound.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if hasattr(socket, "TCP_USER_TIMEOUT"):
+            bound.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, round(self.limits.write_seconds * 1000))
+        bound.listen(_BACKLOG)
+        self._bound, self._ssl = bound, ssl
+        self._listen()
+
+    def close(self) -> None:
+        """Accept no more connections. Open ones stay open."""
+        if self._bound is not None:
+            self.loop.remove_reader(self._bound)
+            self._bound.close()
+            self._bound = None
+        for task in self._handshakes:
+            task.cancel()
+
+    def connection_limit_problem(self) -> Problem:
+        detail = f"The node has {self.limits.connections:,} connections, and takes no more: try another, or later."
+        return self._limit_problem("connections_max", detail)
+
+    # Accepting
+
+    def _listen(self) -> None:
+        if self._bound is not None:
+            self.loop.add_reader(self._bound, self._accept)
+
+    def _pause(self, seconds: float) -> None:
+        """Clients that connect meanwhile wait in the backlog of the socket."""
+        assert self._bound is not None
+        self.loop.remove_reader(self._bound)
+        self.loop.call_later(seconds, self._listen)
+
+    def _accept(self) -> None:
+        assert self._bound is not None
+        for _ in range(_ACCEPTS_PER_ITERATION if self._ssl is None else 1):
+            try:
+                accepted, address = self._bound.accept()
+            except (BlockingIOError, InterruptedError):
+                return
+            except ConnectionError:
+                continue  # the client has left already
+            except OSError as error:
+                if not self._accept_failing:
+                    _log.warning("no connection can be accepted", reason=error.strerror)
+                self._accept_failing = True
+                self._pause(_PAUSE_SECONDS)
+                return
+            self._accept_failing = False
+            self._admit(accepted, address[0])
+        if self._ssl is not None:
+            self._pause(_HANDSHAKE_SECONDS)
+
+    def _admit(self, accepted: socket.socket, host: str) -> None:
+        limits, counts, address = self.limits, self.shared.counters, client_address(host)
+        if counts.connections >= limits.connections + HEALTH_CHECK_CONNECTIONS:
+            self._refuse(accepted, self.connection_limit_problem())
+        elif limits.connections_per_client and self.open.count_by_address[address] >= limits.connections_per_client:
+            detail = f"One client may have {limits.connections_per_client:,} connections: close some."
+            self._refuse(accepted, self._limit_problem("connections_per_client_max", detail))
+        else:
+            connection = Connection(self.open, address, spare=counts.connections >= limits.connections)
+            self.open.add(connection)
+            task = self.loop.create_task(self._handshake(accepted, connection))
+            self._handshakes.add(task)
+            task.add_done_callback(self._handshakes.discard)
+
+    async def _handshake(self, accepted: socket.socket, connection: Connection) -> None:
+        handshake_seconds = None if self._ssl is None else self.limits.head_seconds
+        try:
+            await self.loop.connect_accepted_socket(
+                lambda: connection, accepted, ssl=self._ssl, ssl_handshake_timeout=handshake_seconds
+            )
+        except BaseException as error:
+            if not connection.established:
+                accepted.close()
+                self.open.remove(connection)
+            if isinstance(error, ConnectionAbortedError):  # the handshake took too long
+                self.shared.counters.limit_hits["head_seconds_max"] += 1
+            if not isinstance(error, OSError):
+                raise
+
+    def _limit_problem(self, limit: str, detail: str) -> Problem:
+        return self.shared.counters.limit_problem(limit, detail, "too-many-connections", retry_after=1, close=True)
+
+    def _refuse(self, accepted: socket.socket, problem: Problem) -> None:
+        """Close a connection that was accepted; without TLS, say why."""
+        try:
+            if self._ssl is None:
+                accepted.setblocking(False)
+                accepted.send(encode_problem(problem))
+                accepted.recv(65536)  # closing with unread data would reset the connection before the answer is read
+        except OSError:
+            pass
+        finally:
+            accepted.close()
+
+
+def client_address(host: str) -> str:
+    """Return the address, or the network of an IPv6 address: one client has 2^64 of these."""
+    address = ipaddress.ip_address(host.partition("%")[0])
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is None:
+        return str(ipaddress.IPv6Network((address, 64), strict=False))
+    return str(getattr(address, "ipv4_mapped", None) or address)

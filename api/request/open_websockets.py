@@ -1,0 +1,79 @@
+"""The open WebSockets of a node. Each hears when the leader changes or the node stops, and ends with its token."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from functools import partial
+from typing import Protocol
+
+from aiohttp import WSCloseCode
+
+from raftq.api.interfaces import Node
+from raftq.api.request import grants
+from raftq.api.state.loop_throttle import LoopThrottle
+from raftq.queues.features.tokens import TokenRecord
+
+#: Seconds between two checks of the tokens.
+CHECK_SECONDS = 1.0
+
+
+class OpenWebSocket(Protocol):
+    """The part of a WebSocket that `OpenWebSockets` uses."""
+
+    #: The token that the WebSocket was opened with. None when this node need not check it.
+    token: TokenRecord | None
+
+    def end(self, code: int, reason: str) -> None: ...
+
+    def stop(self) -> None: ...
+
+    def on_leader_change(self, leader: str | None) -> None: ...
+
+
+class OpenWebSockets:
+    def __init__(self, node: Node, throttle: LoopThrottle) -> None:
+        self._node, self._throttle = node, throttle
+        self._open: set[OpenWebSocket] = set()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    def __iter__(self) -> Iterator[OpenWebSocket]:
+        """Over a copy, so that a WebSocket may end meanwhile."""
+        return iter(list(self._open))
+
+    def add(self, websocket: OpenWebSocket) -> None:
+        self._open.add(websocket)
+        if websocket.token is not None:
+            self._schedule_token_check()
+
+    def discard(self, websocket: OpenWebSocket) -> None:
+        self._open.discard(websocket)
+
+    def stop(self) -> None:
+        """The node stops."""
+        for websocket in self:
+            self._throttle.call(websocket.stop)
+
+    def on_leader_change(self, leader: str | None) -> None:
+        """The leader or the term has changed."""
+        for websocket in self:
+            self._throttle.call(partial(websocket.on_leader_change, leader))
+
+    def _schedule_token_check(self) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self.check_tokens)
+
+    def check_tokens(self) -> None:
+        """End the WebSockets whose token was revoked or has expired."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = None
+        for websocket in self:
+            if websocket.token is not None:
+                self._schedule_token_check()
+                if not grants.is_valid(self._node, websocket.token):
+                    reason = "the token was revoked or has expired"
+                    self._throttle.call(partial(websocket.end, WSCloseCode.POLICY_VIOLATION, reason))

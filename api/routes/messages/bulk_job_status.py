@@ -1,0 +1,91 @@
+"""Many messages by their ids: where each is, or how its work has ended. Bodies are left out, so the answer is small."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from raftq.api.http.response_schemas import JobList, JobState
+from raftq.api.http.responses import Response
+from raftq.api.request import completion_wait
+from raftq.api.request.context import RequestContext
+from raftq.api.request.reads import requested_view, require_queue, seconds_parameter
+from raftq.api.routes.messages import job_status, message_content
+from raftq.api.routes.messages.bulk_actions import parse_message_ids
+from raftq.queues import commands
+from raftq.queues.records import MessagePosition
+from raftq.queues.views.view import View
+
+#: Size of all results in an answer, after which it ends.
+_RESULTS_BYTES: Final = 1024 * 1024
+
+
+async def read_many(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/jobs?ids=&wait=&consistency=: Look at many messages by their ids, separated by commas.
+    With `wait`, the answer comes when all have ended, or after that time. If the results have more than 1 MiB, the last
+    ids are left out: ask for them again."""
+    wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
+    ids = ctx.query.get("ids", "").split(",")
+    positions = parse_message_ids(ctx, ids)
+    require_queue(await requested_view(ctx), ctx.queue)
+    deadline = asyncio.get_running_loop().time() + wait_seconds
+    for position in positions.values() if wait_seconds else ():
+        left = deadline - asyncio.get_running_loop().time()
+        if left <= 0:
+            break
+        await asyncio.sleep(0)  # they may all have ended
+        view = ctx.node.replica.stale()
+        if _belongs_to(view, ctx.queue, position) and job_status.is_live(ctx, position):
+            poll_seconds = job_status.poll_interval_seconds(view, view.partition(ctx.queue, position[0]))
+            await completion_wait.wait(ctx, position, left, poll_seconds, partial(job_status.is_live, ctx))
+    bytes_left = _RESULTS_BYTES
+
+    def look(ids: Sequence[str]) -> list[JobState | None]:
+        nonlocal bytes_left
+        [message_id] = ids
+        if bytes_left <= 0:
+            return [None]
+        found, size = _job_state(ctx, message_id, positions[message_id])
+        bytes_left -= size
+        return [found]
+
+    found = await ctx.shared.scanner.map_in_steps(ids, look, 1)
+    ctx.hold_response_bytes(_RESULTS_BYTES - bytes_left)
+    return ctx.respond(JobList([job for job in found if job is not None]))
+
+
+def _belongs_to(view: View, queue: str, position: MessagePosition) -> bool:
+    """Return whether the id belongs to a message of the queue, or of one of its partitions."""
+    info = view.queue(view.partition(queue, position[0]))
+    return info is not None and info.number == position[0]
+
+
+def _job_state(ctx: RequestContext, message_id: str, position: MessagePosition) -> tuple[JobState, int]:
+    """Return the answer for a message, and the size of its result."""
+    view = ctx.node.replica.stale()
+    if not _belongs_to(view, ctx.queue, position):
+        return JobState(id=message_id, state="unknown"), 0
+    end = None if view.is_live(position) else view.outcome(position)
+    if end is not None and end.state == "acked":
+        is_lost = end.result == commands.NO_ROOM
+        result = message_content.response_value(b"" if is_lost else end.result, ctx.response_type)
+        job = JobState(id=message_id, state="acked", ended_at_ms=end.ended_ms, result=result)
+        if is_lost:
+            job.reason = job_status.RESULT_DROPPED_REASON
+        return job, len(end.result)
+    if end is not None and end.state == "dead":
+        job = JobState(id=message_id, state="dead", ended_at_ms=end.ended_ms, reason=end.reason)
+        job.nack_reason = end.nack_reason
+        return job, 0
+    if end is not None and end.position is not None and (moved := view.queue(end.position[0])) is not None:
+        position = moved.number, *end.position[1:]  # it was redriven
+    state = view.state_of(position)
+    if state is None:
+        return JobState(id=message_id, state="unknown"), 0
+    job, record = JobState(id=message_id, state=state), view.job(position)
+    if record is not None:
+        job.progress = message_content.response_value(record.progress, ctx.response_type)
+        job.cancelled = record.cancelled
+    return job, 0

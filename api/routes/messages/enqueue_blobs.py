@@ -1,0 +1,133 @@
+"""The parts of an enqueue: blobs of bounded size, each with one priority and one delay."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Literal
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.request_schemas import MessageRequest, milliseconds
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import read_before_change
+from raftq.queues import message_format
+from raftq.queues.commands import EnqueuePart
+from raftq.queues.features import message_history
+from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
+
+#: Overhead in bytes of each message in a blob, and of the blob.
+_MESSAGE_BYTES = 4
+_BLOB_BYTES = 4
+
+
+def sender_name(ctx: RequestContext) -> str | None:
+    """Return the name of the token that sends the messages of a request, if the cluster stores it."""
+    if ctx.token is None:
+        return None
+    shared = ctx.shared
+    if shared.version < message_history.VERSION:
+        shared.version = read_before_change(ctx, lambda view: view.version) or shared.version
+    return ctx.token.name if shared.version >= message_history.VERSION else None
+
+
+def split_into_parts(
+    messages: Sequence[MessageRequest], packed: Sequence[bytes], sender: str | None
+) -> list[EnqueuePart]:
+    """Return the parts. Raises Problem 422 for an invalid dedup id or replace key.
+
+    packed: the packed form of each of the `given` messages. sender: see above."""
+    if sender is not None:
+        packed = message_format.with_sender(packed, sender)
+    if len(messages) == 1 or _fits(packed):
+        priority, delay = messages[0].priority, messages[0].delay_seconds
+        for item in messages:
+            if item.priority != priority or item.delay_seconds != delay:
+                break
+            if item.dedup_id is not None or item.replace_key is not None:
+                break
+        else:
+            return [EnqueuePart(priority, _delay_ms(delay), message_format.pack(packed))]
+    dedup_ids, replace_keys = _ids(messages, "dedup_id"), _ids(messages, "replace_key")
+    blobs = [positions for group in _groups(messages) for positions in _split(group, packed)]
+    return [
+        EnqueuePart(
+            messages[positions[0]].priority,
+            _delay_ms(messages[positions[0]].delay_seconds),
+            message_format.pack([packed[position] for position in positions]),
+            None if len(blobs) == 1 else positions,
+            _ids_at(positions, dedup_ids),
+            _ids_at(positions, replace_keys),
+        )
+        for positions in blobs
+    ]
+
+
+def _fits(packed: Sequence[bytes]) -> bool:
+    return _BLOB_BYTES + _MESSAGE_BYTES * len(packed) + sum(map(len, packed)) <= message_format.BLOB_BYTES_MAX
+
+
+def _groups(messages: Sequence[MessageRequest]) -> list[list[int]]:
+    """Group the positions of messages with the same priority and delay.
+
+    A change of the delay begins a new group, so that messages of one priority are numbered in the order of the
+    request. If an id occurs twice, a change of the priority does too: it matters which of the messages comes last."""
+    groups: list[list[int]] = []
+    by_priority: dict[int, list[int]] = {}
+    in_order = _has_duplicates([item.dedup_id for item in messages]) or _has_duplicates(
+        [item.replace_key for item in messages]
+    )
+    for position, message in enumerate(messages):
+        group = by_priority.get(message.priority)
+        if (
+            group is None
+            or messages[group[-1]].delay_seconds != message.delay_seconds
+            or (in_order and group is not groups[-1])
+        ):
+            group = by_priority[message.priority] = []
+            groups.append(group)
+        group.append(position)
+    return groups
+
+
+def _has_duplicates(ids: list[str | None]) -> bool:
+    present = [item for item in ids if item is not None]
+    return len(set(present)) < len(present)
+
+
+def _split(group: list[int], packed: Sequence[bytes]) -> list[list[int]]:
+    """Split the positions of a group into blobs of at most BLOB_BYTES_MAX, or of one message."""
+    blobs: list[list[int]] = [[]]
+    size = _BLOB_BYTES
+    for position in group:
+        more = _MESSAGE_BYTES + len(packed[position])
+        if blobs[-1] and size + more > message_format.BLOB_BYTES_MAX:
+            blobs.append([])
+            size = _BLOB_BYTES
+        blobs[-1].append(position)
+        size += more
+    return blobs
+
+
+def _ids_at(positions: list[int], ids: list[str | None] | None) -> list[str | None] | None:
+    """Return the ids at these positions, or None if there are none."""
+    present = [ids[position] for position in positions] if ids else []
+    return present if any(present) else None
+
+
+def _ids(messages: Sequence[MessageRequest], name: Literal["dedup_id", "replace_key"]) -> list[str | None] | None:
+    """Return the checked id of each message, or None if no message has one."""
+    ids: list[str | None] = []
+    for position, message in enumerate(messages):
+        value = getattr(message, name)
+        field = name if len(messages) == 1 else f"messages[{position}].{name}"
+        if value is not None:
+            value = identifiers.checked_id(field, value)
+            if name == "dedup_id" and value.startswith(HELD_PREFIX):
+                raise problems.invalid(field, "must not begin with U+FFFF U+FDD0, which raftq uses itself")
+            if name == "dedup_id" and message.dedup_until is not None:
+                value = PREFIXES[message.dedup_until] + value
+        ids.append(value)
+    return ids if any(ids) else None
+
+
+def _delay_ms(delay_seconds: float | None) -> int | None:
+    return None if delay_seconds is None else milliseconds(delay_seconds)

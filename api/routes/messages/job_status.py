@@ -1,0 +1,179 @@
+"""One message by its id: where it is, how its work has ended, and its cancellation."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from msgspec import UNSET, structs
+
+from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http.problems import Problem
+from raftq.api.http.response_schemas import CancelResponse, MessageStatus
+from raftq.api.http.responses import Response
+from raftq.api.request import auth, completion_wait
+from raftq.api.request.audit import activity_for_messages
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose
+from raftq.api.request.reads import linearizable_view, requested_view, require_queue, seconds_parameter
+from raftq.api.routes.messages import large_json, message_content, message_responses
+from raftq.queues import commands, replies
+from raftq.queues.records import MessagePosition
+from raftq.queues.views.view import MessageOutcome, PeekedMessage, View
+
+#: Maximum number of searches for the lease that holds a message, and for a message that moves meanwhile.
+_SEARCHES_MAX: Final = 10
+#: Pause between two looks at a message that a request waits for, because a snapshot may hide its end.
+_POLL_SECONDS: Final = 5.0
+#: The same for a queue that keeps no ends, and so tells none.
+_POLL_WITHOUT_RESULTS_SECONDS: Final = 1.0
+#: Reason of a message that was acked without its result.
+RESULT_DROPPED_REASON: Final = "the result was not kept: a disk was almost full"
+
+
+async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> PeekedMessage | None:
+    """Return one live message of a plain queue, or None. Only the last two numbers of `place` count."""
+    replica = ctx.node.replica
+    message, lease_id = replica.stale().search(queue, *position[1:])
+    for _ in range(_SEARCHES_MAX):
+        if lease_id is None:
+            break
+        below = lease_id
+        message, lease_id = await ctx.shared.scanner.step(lambda: replica.stale().search(queue, *position[1:], below))  # noqa: B023
+    if message is None:
+        return None
+    ctx.hold_response_bytes(len(message.data))
+    if message.deadline_ms is not None:
+        message = message._replace(deadline_ms=message.deadline_ms - replica.ahead_ms())
+    return message
+
+
+def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
+    """Return the key of the plain queue that the id in the path belongs to, and its place. Raises Problem 404."""
+    position = identifiers.parse_message_id(ctx.parameters[1])
+    require_queue(view, ctx.queue)
+    key = ctx.queue if position is None else view.partition(ctx.queue, position[0])
+    if position is None or require_queue(view, key).number != position[0]:
+        raise problems.unknown_message()
+    return key, position
+
+
+async def read_one(ctx: RequestContext) -> Response:
+    """GET /v1/queues/{queue}/messages/{id}?wait=&consistency=: Look at one message in its queue. With `wait`, which
+    may be 0, the answer comes when it has ended, or after that time, and says how it has ended. A queue keeps that for
+    its `result_seconds`; the first id also finds a message that was dead-lettered or redriven."""
+    return ctx.respond(await _wait_for_status(ctx))
+
+
+async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
+    """Return the message that the path names. With `wait` in the query, wait until it has ended, and tell how. Raises
+    Problem."""
+    wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
+    view = await requested_view(ctx)
+    key, position = _locate(ctx, view)
+    if "wait" not in ctx.query:  # programs of older versions ask so until a message is gone
+        live = await find(ctx, key, position)
+        if live is None:
+            raise problems.unknown_message(": ask with ?wait=0")
+        return await _live_status(ctx, identifiers.message_id(*position), position, live)
+    status = await _status(ctx, key, position)
+    if not wait_seconds or status.state in ("acked", "dead"):
+        return status
+    await completion_wait.wait(ctx, position, wait_seconds, poll_interval_seconds(view, key), partial(is_live, ctx))
+    return await _status(ctx, key, position)
+
+
+def poll_interval_seconds(view: View, key: str) -> float:
+    """Return the pause between two looks at a message of the queue that a request waits for."""
+    return _POLL_SECONDS if "result_ms" in require_queue(view, key).options else _POLL_WITHOUT_RESULTS_SECONDS
+
+
+def is_live(ctx: RequestContext, position: MessagePosition) -> bool:
+    """Return False once a message has ended, or its queue was purged or deleted. Read no body: many requests wait."""
+    view = ctx.node.replica.stale()
+    end = view.outcome(position)
+    return end.state == "moved" if end is not None else view.is_live(position)
+
+
+async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> MessageStatus:
+    """Raises Problem 404."""
+    message_id = identifiers.message_id(*position)
+    for _ in range(_SEARCHES_MAX):
+        if ctx.node.replica.stale().key_of(position[0]) != key:  # purged, or another queue of that name
+            break
+        live = await find(ctx, key, position)
+        if live is not None:
+            return await _live_status(ctx, message_id, position, live)
+        end = ctx.node.replica.stale().outcome(position)
+        if end is None:
+            break
+        moved = await _find_moved(ctx, end)
+        if end.state != "moved":
+            return await _completed_status(ctx, message_id, end, None if moved is None else moved[1])
+        if moved is not None:
+            return await _live_status(ctx, message_id, *moved)
+    raise problems.unknown_message()
+
+
+async def _find_moved(ctx: RequestContext, end: MessageOutcome) -> tuple[MessagePosition, PeekedMessage] | None:
+    """Return the message where it is now: as a dead letter, or after a redrive."""
+    if end.position is None or (queue := ctx.node.replica.stale().queue(end.position[0])) is None:
+        return None
+    new_position = queue.number, *end.position[1:]
+    live = await find(ctx, end.position[0], new_position)
+    return None if live is None else (new_position, live)
+
+
+async def _live_status(
+    ctx: RequestContext, message_id: str, position: MessagePosition, live: PeekedMessage
+) -> MessageStatus:
+    body = await large_json.BodyConverter(ctx.response_type).convert(live.data)
+    fields = structs.asdict(message_responses.peeked_message(position[0], live, ctx.response_type, body))
+    view = ctx.node.replica.stale()
+    job, batch = view.job(position), view.batch_of(position)
+    progress = message_content.response_value(job.progress if job else b"", ctx.response_type)
+    cancelled = job is not None and job.cancelled
+    status = MessageStatus(**{**fields, "id": message_id}, progress=progress, cancelled=cancelled)
+    if batch is not None:
+        status.batch = identifiers.queue_name(batch)
+    return status
+
+
+async def _completed_status(
+    ctx: RequestContext, message_id: str, end: MessageOutcome, dead_letter: PeekedMessage | None
+) -> MessageStatus:
+    """letter: the dead letter, as long as it exists."""
+    if end.state == "acked":
+        is_lost = end.result == commands.NO_ROOM
+        result = message_content.response_value(b"" if is_lost else end.result, ctx.response_type)
+        reason = RESULT_DROPPED_REASON if is_lost else UNSET
+        return MessageStatus(id=message_id, state="acked", ended_at_ms=end.ended_ms, result=result, reason=reason)
+    content = {}
+    if dead_letter is not None:
+        body = await large_json.BodyConverter(ctx.response_type).convert(dead_letter.data)
+        content = message_content.content_fields(dead_letter.data, ctx.response_type, body)
+    return MessageStatus(
+        id=message_id, state="dead", ended_at_ms=end.ended_ms, reason=end.reason, nack_reason=end.nack_reason, **content
+    )
+
+
+async def cancel(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/messages/{id}/cancel: Remove a message that waits, also as a dead letter, and tell the
+    worker of a leased one to stop. It is never delivered again. This needs `consume` on the queue where it is."""
+    await ctx.decode(request_schemas.EMPTY)
+    view = await linearizable_view(ctx)
+    key, position = _locate(ctx, view)
+    end = view.outcome(position)
+    if end is not None and end.state == "acked":
+        raise Problem("conflict", "The work on this message is done already.")
+    if end is not None and end.state == "dead" and end.position is None:
+        return ctx.respond(CancelResponse("dead"))
+    if end is not None and end.position is not None:  # redriven, or a dead letter that could be
+        key, *new_position = end.position
+        auth.require(ctx, "consume", identifiers.queue_name(key))
+        position = require_queue(view, key).number, new_position[0], new_position[1]
+    before = view.job(position)
+    command = commands.CancelMessageBy(key, *position, "" if ctx.token is None else ctx.token.name)
+    reply, _ = await propose(ctx, command, replies.Cancelled, key)
+    ctx.activity = activity_for_messages(0 if before is not None and before.cancelled else 1)
+    return ctx.respond(CancelResponse("leased" if reply.leased else "dead"))

@@ -1,0 +1,144 @@
+"""Messages as answers show them: leased, peeked at, or in a schedule.
+
+Their content, which the sender gave, comes from `message_content.content` for all of these answers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec import Raw
+
+from raftq.api.http import identifiers
+from raftq.api.http.response_schemas import LeasedMessage, PeekedMessage, ScheduledMessage
+from raftq.api.http.responses import JSON
+from raftq.api.routes.messages import message_content
+from raftq.queues import message_format
+from raftq.queues.commands import EnqueuePart
+from raftq.queues.features import unique_jobs
+from raftq.queues.replies import Leased
+from raftq.queues.views.view import Delivery
+from raftq.queues.views.view import PeekedMessage as Peeked
+
+
+def leased_message(
+    reply: Leased, slot: int, message: Delivery, response_type: str, body: dict[str, Any] | None = None
+) -> LeasedMessage:
+    """body: see `message_content.content`."""
+    return LeasedMessage(
+        identifiers.message_id(reply.queue_number, message.priority, message.number),
+        identifiers.receipt(reply, slot),
+        reply.lease_id,
+        deadline_ms=reply.deadline_ms,
+        **_stored_fields(message, response_type, body),
+    )
+
+
+def peeked_message(
+    queue_number: int, message: Peeked, response_type: str, body: dict[str, Any] | None = None
+) -> PeekedMessage:
+    """body: see `message_content.content`."""
+    fields = message._asdict()
+    message_id = identifiers.message_id(queue_number, message.priority, fields.pop("number"))
+    return PeekedMessage(
+        message_id, **message_content.content_fields(fields.pop("data"), response_type, body), **fields
+    )
+
+
+def scheduled_message(part: EnqueuePart, response_type: str) -> ScheduledMessage:
+    """part: the single message of a schedule."""
+    [data] = message_format.unpack(part.blob)
+    fields = message_content.content_fields(data, response_type)
+    del fields["dead_letter"]
+    return ScheduledMessage(
+        priority=part.priority,
+        delay_seconds=None if part.delay_ms is None else part.delay_ms / 1000,
+        replace_key=part.replace_keys[0] if part.replace_keys else None,
+        dedup_until=unique_jobs.until_of(part.dedup_ids[0] if part.dedup_ids else None),
+        **fields,
+    )
+
+
+def _stored_fields(message: Delivery, response_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Return the fields of `StoredMessage`."""
+    fields = _content_fields(message, response_type, body)
+    fields["priority"] = message.priority
+    fields["deliveries"] = message.deliveries
+    fields["failures"] = message.failures
+    fields["enqueued_at_ms"] = message.enqueued_at_ms
+    return fields
+
+
+def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Return the fields of `message_content.content`, and those that only some messages have."""
+    fields = message_content.content_fields(message.data, response_type, body)
+    reason = message_format.extension_of(message.data).last_reason(message.failures, message.nack_reason)
+    if reason is not None:
+        fields["nack_reason"] = reason
+    if message.progress:
+        fields["progress"] = message_content.response_value(message.progress, response_type)
+    if message.batch is not None and not message.drops_result:
+        fields["needs_result"] = True
+    if message.batch:
+        fields["batch"] = identifiers.queue_name(message.batch)
+    return fields
+
+
+def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
+    """Return the JSON of the `leased` messages, without those that the lease no longer holds: a comma before each, and
+    large bodies as pieces of their own, so that they are copied only when all is joined.
+
+    Most messages of a lease differ only in number, slot and body. With the rest encoded once, 100 messages take 90 us
+    instead of 600 us."""
+    fragments: list[bytes | memoryview] = []
+    last, template, plain, redelivered = None, b"", b"", False
+    head = message_format.PLAIN_JSON  # most messages of a lease have the same sender
+    for slot, message in enumerate(messages):
+        if message is None:
+            continue
+        shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
+        if shared != last:
+            last, queue, lease, redelivered = shared, reply.queue_number, reply.lease_id, message.deliveries > 1
+            template = _TEMPLATE % (queue, message.priority, queue, lease, lease, *shared, reply.deadline_ms)
+            plain = template.replace(b"%b", _PLAIN_CONTENT)
+        has_extra_fields = message.batch is not None or (
+            redelivered and (message.nack_reason is not None or message.progress)
+        )
+        data = message.data
+        if not data.startswith(head):
+            head = message_format.plain_prefix(data) or _NO_HEAD
+        if has_extra_fields or head is _NO_HEAD:
+            fragments.append(template % (message.number, slot, _content_json(message)))
+        elif len(data) > _LARGE_BYTES:
+            before, _, after = plain.partition(b"%b")
+            fragments += before % (message.number, slot), memoryview(data)[len(head) :], after
+        else:
+            fragments.append(plain % (message.number, slot, data[len(head) :]))
+    return fragments
+
+
+def _content_json(message: Delivery) -> bytes:
+    """Return the JSON of `_content` without its braces."""
+    return msgspec.json.encode(_content_fields(message, JSON))[1:-1]
+
+
+#: No message begins so.
+_NO_HEAD = b"\xff"
+#: Copying a larger message takes longer than joining three pieces.
+_LARGE_BYTES = 16 * 1024
+#: The content of a message that has only a body, with a place for it.
+_PLAIN_CONTENT = _content_json(Delivery(0, 0, 0, 0, 0, message_format.PLAIN_JSON + b"%b"))
+_NUMBER: Any = Raw(b"%d")
+#: A comma, and the JSON of a leased message with places for its numbers. Its number, slot and content are filled in
+#: last.
+_TEMPLATE = b"," + msgspec.json.encode(
+    LeasedMessage(
+        "%d-%d-%%d",
+        "%d.%d.%%d",
+        _NUMBER,
+        deadline_ms=_NUMBER,
+        **_stored_fields(Delivery(_NUMBER, 0, _NUMBER, _NUMBER, _NUMBER, message_format.PLAIN_JSON + b"%b"), JSON),
+    )
+).replace(_PLAIN_CONTENT, b"%%b")

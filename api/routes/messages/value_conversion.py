@@ -1,0 +1,230 @@
+"""Turns the values that clients send, such as bodies and results, into what is stored: JSON text, or bytes.
+
+Nothing is stored that a later reader could not decode: text is valid Unicode, and nesting is bounded. `prepare` does
+this in steps for large requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import binascii
+import re
+from base64 import b64decode
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec import UNSET
+
+from raftq.api.http import decode_errors, problems
+from raftq.api.http.request_schemas import MessageRequest
+from raftq.api.http.responses import JSON
+from raftq.api.routes.messages import large_msgpack
+from raftq.api.routes.messages.large_msgpack import UnstorableValue
+from raftq.api.state.loop_throttle import Steps, run_at_once, run_in_steps
+from raftq.queues import message_format
+
+#: Maximum depth of nested arrays and objects. JSON readers, such as Python's own, fail at some depth.
+DEPTH_MAX = 64
+#: Size of what is checked in one step. It takes 5 ms at worst.
+STEP_BYTES = 128 * 1024
+
+#: A small value takes as long as so many bytes in addition.
+_VALUE_OVERHEAD_BYTES = 128
+#: First bytes of msgpack's bin 8, 16 and 32.
+_BIN = b"\xc4\xc5\xc6"
+_NON_STRUCTURAL_BYTES = bytes(set(range(256)) - set(b'[]{}"'))
+_BRACES_TO_BRACKETS = bytes.maketrans(b"{}", b"[]")
+#: JSON up to the last place that is in no string, and the rest of a string.
+_OUTSIDE_STRING = re.compile(rb'(?:[^"]++|"(?:[^"\\]++|\\.)*+")*+', re.DOTALL)
+_INSIDE_STRING = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
+#: Checks the syntax without building values.
+_any_json = msgspec.json.Decoder(msgspec.Raw)
+
+
+class _ConvertedValue(bytes):
+    """A value as it is stored."""
+
+    kind: int
+    #: Why it cannot be stored. None: it can.
+    error: UnstorableValue | None
+
+
+async def convert_in_steps(operations: Iterable[Any], content_type: str) -> None:
+    """Convert the values of a large request in steps, so that `body` and `value` find them done.
+
+    operations: structs with any of the fields `messages`, `body`, `results` and `progress`."""
+    size = 0
+    for operation in operations:
+        messages: list[MessageRequest] = getattr(operation, "messages", None) or (
+            [operation] if hasattr(operation, "body") else []
+        )
+        for message in messages:
+            if len(message.body):
+                size = await _maybe_yield(size + len(message.body))
+                message.body = await _convert(message.body, _body_steps(message, content_type))
+        if getattr(operation, "progress", UNSET) is not UNSET:
+            size = await _maybe_yield(size + len(operation.progress))
+            operation.progress = await _convert(
+                operation.progress, _to_json_steps(bytes(operation.progress), content_type)
+            )
+        results: list[Any] = getattr(operation, "results", None) or []
+        for position, raw in enumerate(results):
+            size = await _maybe_yield(size + len(raw))
+            results[position] = await _convert(raw, _to_json_steps(bytes(raw), content_type))
+
+
+async def _maybe_yield(size: int) -> int:
+    """Let the event loop run other tasks if the next value and those since the last pause are too large for one step.
+    Return the size that counts from here on."""
+    if size <= STEP_BYTES:
+        return size + _VALUE_OVERHEAD_BYTES
+    await asyncio.sleep(0)
+    return 0
+
+
+async def _convert(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> Any:
+    error, kind = None, message_format.JSON
+    try:
+        data, kind = await run_in_steps(steps)
+    except UnstorableValue as unstorable:
+        data, error = bytes(raw), unstorable
+    converted = _ConvertedValue(data)
+    converted.kind, converted.error = kind, error
+    return converted
+
+
+def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tuple[bytes, int]:
+    """Return what `prepare` found, or do all steps. Raises Unfit."""
+    if not isinstance(raw, _ConvertedValue):
+        return run_at_once(steps)
+    if raw.error is not None:
+        raise raw.error
+    return bytes(raw), raw.kind  # msgspec cannot encode a subclass of bytes
+
+
+def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
+    """Return the body as it is stored, and its kind. Raises Problem 422."""
+    if not len(message.body) and not isinstance(message.body, _ConvertedValue):  # a prepared binary body may be empty
+        raise problems.invalid(f"{field}body", "is missing: give any JSON value, also null")
+    try:
+        return _conversion_result(message.body, _body_steps(message, content_type))
+    except UnstorableValue as error:
+        raise problems.invalid(f"{field}body", str(error)) from error
+
+
+def convert_value(raw: msgspec.Raw, content_type: str, field: str, bytes_max: int) -> bytes:
+    """Return a value of the request as JSON text, or b"" for null. Raises Problem 413 or 422."""
+    try:
+        text, _ = _conversion_result(raw, _to_json_steps(bytes(raw), content_type))
+        if len(text) > bytes_max:
+            detail = f"{field} has {len(text):,} bytes as JSON, and may have {bytes_max:,}: store large data elsewhere."
+            raise problems.too_large(field, detail)
+        return b"" if text == b"null" else run_at_once(_checked_depth(text))
+    except UnstorableValue as error:
+        raise problems.invalid(field, str(error)) from error
+
+
+def json_text(data: bytes) -> Steps[bytes]:
+    """Return the JSON text in UTF-8, without a byte-order mark. Raises Problem 400 unless it is one JSON value, and 422
+    if it is nested too deeply."""
+    text = decode_errors.as_utf8(data) or data
+    try:
+        yield from _check_json(text)
+    except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+        raise decode_errors.decode_problem(error, text) from error
+    try:
+        return (yield from _checked_depth(text))
+    except UnstorableValue as error:
+        raise problems.invalid("body", str(error)) from error
+
+
+def _to_json_steps(raw: bytes, content_type: str) -> Steps[tuple[bytes, int]]:
+    return raw if content_type is JSON else (yield from large_msgpack.to_json(raw)), message_format.JSON
+
+
+def _body_steps(message: MessageRequest, content_type: str) -> Steps[tuple[bytes, int]]:
+    raw = bytes(message.body)
+    if content_type is not JSON and raw[0] in _BIN:
+        return msgspec.msgpack.decode(raw, type=bytes), message_format.BINARY
+    raw, _ = yield from _to_json_steps(raw, content_type)
+    if message.encoding == "base64":
+        return _from_base64(raw), message_format.BINARY
+    if message.encoding == "json":
+        raw = yield from _from_text(raw)
+    return (yield from _checked_depth(raw)), message_format.JSON
+
+
+def _from_base64(raw: bytes) -> bytes:
+    try:
+        return b64decode(msgspec.json.decode(raw, type=str), validate=True)
+    except (msgspec.MsgspecError, ValueError, binascii.Error) as error:
+        raise UnstorableValue(f"is not a base64 string ({error})") from error
+
+
+def _from_text(raw: bytes) -> Steps[bytes]:
+    """Return the JSON text that a JSON string holds."""
+    try:
+        text = msgspec.json.decode(raw, type=str).encode()
+        yield from _check_json(text)
+    except (msgspec.MsgspecError, UnicodeError, RecursionError) as error:
+        raise UnstorableValue(f"is not a string that holds one JSON value ({error})") from error
+    return text
+
+
+def _check_json(text: bytes) -> Steps[None]:
+    """Raises UnicodeError, MsgspecError or RecursionError unless it is JSON in UTF-8."""
+    for check in (bytes.decode, _any_json.decode):
+        if len(text) > STEP_BYTES:
+            yield
+        check(text)
+
+
+def _checked_depth(text: bytes) -> Steps[bytes]:
+    """Return `text`, which is valid JSON. Raises Unfit if it is nested more than DEPTH_MAX deep."""
+    if text.count(b"[") + text.count(b"{") > DEPTH_MAX and (yield from _is_deep(text)):
+        raise UnstorableValue(f"is nested more than {DEPTH_MAX} deep: flatten it, or send it as text")
+    return text
+
+
+def _is_deep(text: bytes) -> Steps[bool]:
+    offset = depth = 0
+    while offset < len(text):
+        if offset:
+            yield
+        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:  # a string that is larger than a step
+            end = _match_end(_INSIDE_STRING, text, offset + 1)
+            while text[end] != ord('"'):
+                yield
+                end = _match_end(_INSIDE_STRING, text, end)
+            offset = end + 1
+            continue
+        brackets = _brackets(text[offset:end])
+        offset, before = end, depth
+        depth += 2 * brackets.count(b"[") - len(brackets)
+        # Remove the innermost pairs DEPTH_MAX times: if some are left, the text is too deep.
+        rest = b"[" * before + brackets + b"]" * depth
+        for _ in range(DEPTH_MAX):
+            if not rest:
+                break
+            rest = rest.replace(b"[]", b"")
+        if rest:
+            return True
+    return False
+
+
+def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
+    """Return where the match ends within a step. The patterns also match nothing."""
+    match = pattern.match(text, offset, offset + STEP_BYTES)
+    assert match is not None
+    return match.end()
+
+
+def _brackets(text: bytes) -> bytes:
+    """Return the brackets that are in no string, with those of objects as those of arrays."""
+    if b"\\" in text:
+        text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    brackets = text.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES).replace(b'""', b"")
+    if b'"' in brackets:  # some brackets are within strings
+        brackets = b"".join(brackets.split(b'"')[::2])
+    return brackets

@@ -1,0 +1,144 @@
+"""Names of the SQS API: queue URLs, ARNs, message ids and receipt handles.
+
+An account is a namespace. SDKs and tools expect an account of 12 digits, so the namespace `default` is `000000000000`.
+Any other account of 12 digits stands for it too: programs that come from AWS have URLs with such accounts.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from hashlib import sha256
+from urllib.parse import urlsplit
+from uuid import UUID
+
+from msgspec import Struct
+
+from raftq.api.http import identifiers
+from raftq.api.sqs.errors import SqsError, invalid, unknown_queue
+
+DEFAULT_ACCOUNT = "000000000000"
+#: Region of a request without a signature.
+DEFAULT_REGION = "us-east-1"
+
+#: Characters of a group id, a deduplication id and the id of a receive.
+_ID = re.compile("[!-~]{1,128}")
+#: Receipt with the number of its queue, priority and number of the message, and its deliveries.
+_HANDLE = re.compile(r"(([0-9]+)\.[^.]*\.[^.]*)\.([0-9]+)\.([0-9]+)(?:\.([0-9]{1,18}))?")
+_MS_BITS, _QUEUE_BITS, _NUMBER_BITS = 48, 32, 42
+#: Maximum length of a queue URL. `parse_url` and `urlsplit` keep the last ones in memory.
+_URL_CHARACTERS_MAX = 2048
+
+
+def account_of(namespace: str) -> str:
+    return DEFAULT_ACCOUNT if namespace == identifiers.NAMESPACE else namespace
+
+
+def namespace_of(account: str) -> str:
+    return identifiers.NAMESPACE if len(account) == len(DEFAULT_ACCOUNT) and account.isdecimal() else account
+
+
+def queue_url(base_url: str, name: str) -> str:
+    """Return the URL of a queue in the namespace of this context. `base` is the URL that the client has used."""
+    return f"{base_url}/{account_of(identifiers.namespace())}/{name}"
+
+
+@lru_cache(1024)
+def parse_url(text: str) -> tuple[str | None, str]:
+    """Return the namespace and the name of a queue URL. A name alone has no namespace. Raises SqsError."""
+    if len(text) > _URL_CHARACTERS_MAX:
+        raise unknown_queue()
+    try:
+        *_, account, name = ["", *urlsplit(text).path.rstrip("/").split("/")]
+    except ValueError:
+        raise unknown_queue() from None
+    if not identifiers.is_name(name):
+        raise unknown_queue()
+    return namespace_of(account) or None, name
+
+
+def queue_arn(region: str, name: str) -> str:
+    return f"arn:aws:sqs:{region}:{account_of(identifiers.namespace())}:{name}"
+
+
+def parse_arn(parameter: str, text: str) -> str:
+    """Return the name of the queue. Raises SqsError, also for a queue of another namespace."""
+    parts = text.split(":")
+    if len(parts) != 6 or parts[0] != "arn" or parts[2] != "sqs" or not identifiers.is_name(parts[5]):
+        raise invalid(parameter, text, "It is not the ARN of a queue.")
+    if namespace_of(parts[4]) != identifiers.namespace():
+        raise invalid(parameter, text, "The queue belongs to another account.")
+    return parts[5]
+
+
+def is_same_queue(first: str, second: str) -> bool:
+    """Return whether two ARNs name the same queue. The region means nothing, and several accounts are one namespace."""
+    return _namespace_and_name(first) == _namespace_and_name(second)
+
+
+def _namespace_and_name(arn: str) -> tuple[str, str]:
+    *_, account, name = ["", *arn.split(":")]
+    return namespace_of(account), name
+
+
+def check_id(parameter: str, text: str) -> None:
+    """Raises SqsError for an invalid group id, deduplication id or id of a receive."""
+    if not _ID.fullmatch(text):
+        rule = "can only include alphanumeric and punctuation characters. 1 to 128 in length."
+        raise invalid(parameter, text, f"{parameter} {rule}")
+
+
+def topic_arn(region: str, name: str) -> str:
+    return f"arn:aws:sns:{region}:{account_of(identifiers.namespace())}:{name}"
+
+
+def format_uuid(digits: str) -> str:
+    """Return 32 hexadecimal digits in the form of a UUID, several times as fast as `uuid.UUID`."""
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+
+def message_id(enqueued_at_ms: int, queue_number: int, number: int) -> str:
+    """Return a UUID of version 7: the same when the message is sent and received, and never used again."""
+    value = enqueued_at_ms & ((1 << _MS_BITS) - 1)
+    rest = (queue_number & ((1 << _QUEUE_BITS) - 1)) << _NUMBER_BITS | (number & ((1 << _NUMBER_BITS) - 1))
+    high, low = rest >> 62, rest & ((1 << 62) - 1)
+    return format_uuid(f"{value << 80 | 7 << 76 | high << 64 | 2 << 62 | low:032x}")
+
+
+def seeded_uuid(seed: str) -> str:
+    """Return a UUID that is always the same for this seed."""
+    return str(UUID(bytes=sha256(seed.encode()).digest()[:16], version=4))
+
+
+def sequence_number(queue_number: int, number: int) -> str:
+    """Return a number of 20 digits that grows with each message of a queue, through purges and new queues too.
+
+    In a restored cluster, message numbers have up to 16 digits, and carry over into the digits of the queue number."""
+    return f"{queue_number * 10**10 + number:020d}"
+
+
+class ReceiptHandle(Struct, gc=False):
+    """Contents of a receipt handle."""
+
+    #: Receipt of the lease.
+    receipt: str
+    queue_number: int
+    #: Place of the message, to find it after its lease has expired.
+    priority: int
+    number: int
+    #: Deliveries of the message, including this one. 0 in a handle from before machine version 10.
+    deliveries: int = 0
+
+    def __str__(self) -> str:
+        text = f"{self.receipt}.{self.priority}.{self.number}"
+        return f"{text}.{self.deliveries}" if self.deliveries else text
+
+
+def parse_handle(text: str) -> ReceiptHandle:
+    """Raises SqsError."""
+    parts = _HANDLE.fullmatch(text)
+    position = None if parts is None else identifiers.parse_message_id("-".join(parts.group(2, 3, 4)))
+    if parts is None or position is None:
+        detail = f'The input receipt handle "{text:.200}" is not a valid receipt handle.'
+        raise SqsError("ReceiptHandleIsInvalid", detail)
+    return ReceiptHandle(parts[1], *position, int(parts[5] or 0))

@@ -1,0 +1,53 @@
+"""Batches: up to ten requests in one, with an outcome for each."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, TypeVar
+
+from raftq.api.sqs.errors import SqsError
+from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry
+
+_ENTRIES_MAX: Final = 10
+_ID: Final = re.compile("[A-Za-z0-9_-]{1,80}")
+
+E = TypeVar("E", bound=Entry)
+T = TypeVar("T")
+
+
+def check_entries(entries: Sequence[E], kind: type[E]) -> None:
+    """Raises SqsError for a batch that is refused as a whole."""
+    if not entries:
+        raise SqsError("EmptyBatchRequest", f"There should be at least one {kind.__name__} in the request.")
+    if len(entries) > _ENTRIES_MAX:
+        detail = f"Maximum number of entries per request are {_ENTRIES_MAX}. You have sent {len(entries)}."
+        raise SqsError("TooManyEntriesInBatchRequest", detail)
+    seen: set[str] = set()
+    for entry in entries:
+        if not _ID.fullmatch(entry.Id):
+            detail = "A batch entry id can only contain alphanumeric characters, hyphens and underscores. It can be at "
+            raise SqsError("InvalidBatchEntryId", f"{detail}most 80 letters long.")
+        if entry.Id in seen:
+            raise SqsError("BatchEntryIdsNotDistinct", f"Id {entry.Id} repeated.")
+        seen.add(entry.Id)
+
+
+def prepare_entries(
+    entries: Iterable[E], prepare: Callable[[E], T]
+) -> tuple[list[tuple[str, T]], list[tuple[str, SqsError]]]:
+    """Return the id and the outcome of each entry, and the id and the error of the others."""
+    prepared, failed = [], []
+    for entry in entries:
+        try:
+            prepared.append((entry.Id, prepare(entry)))
+        except SqsError as error:
+            failed.append((entry.Id, error))
+    return prepared, failed
+
+
+def error_entries(failed: Iterable[tuple[str, SqsError]]) -> list[BatchResultErrorEntry] | None:
+    """Return what the answer says about entries that have failed, or None if none has."""
+    return [
+        BatchResultErrorEntry(entry_id, error.is_sender_fault, error.code, error.message) for entry_id, error in failed
+    ] or None

@@ -1,0 +1,226 @@
+"""SQS messages as raftq stores them, and back.
+
+The body is a JSON text. Message attributes become attributes: a String a text, a Number a number, Binary base64. So
+native consumers and the filters of topics see them. What cannot be read from that is in one more attribute, `AWS.sqs`,
+and what SNS adds in `AWS.sns`. SQS forbids its users names that begin so.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from hashlib import md5, sha256
+from typing import Final
+
+import msgspec
+
+from raftq.api.sqs.errors import SqsError
+from raftq.api.sqs.shapes import MessageAttributeValue
+from raftq.queues import message_format
+
+ATTRIBUTES_MAX: Final = 10
+#: Maximum size of stored attributes: their length takes two bytes.
+_ATTRIBUTES_BYTES_MAX: Final = (1 << 16) - 1
+_EXTRAS_ATTRIBUTE: Final = "AWS.sqs"
+#: Name of the last attribute of a notification.
+NOTIFICATION_ATTRIBUTE: Final = "AWS.sns"
+TRACE_ATTRIBUTE: Final = "AWSTraceHeader"
+
+#: Text of characters that SQS allows. A search for another character would take twice as long.
+_ALLOWED: Final = re.compile("[\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]*+")
+_NAME: Final = re.compile(r"(?!(?i:AWS|Amazon)\.)(?!\.)(?!.*\.\.)[\w.-]{1,256}(?<!\.)")
+_TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
+_NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
+#: Numbers that come back from JSON as they were written, in every language.
+_PLAIN_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]{1,14})?")
+
+_Attributes = Mapping[str, MessageAttributeValue]
+
+
+class SqsExtras(msgspec.Struct, omit_defaults=True, gc=False):
+    """The value of `AWS.sqs`."""
+
+    #: Types of the attributes that are not what they look like.
+    types: dict[str, str] = {}
+    dedup_id: str = ""
+    trace: str = ""
+    #: Topic and subject of a notification that was published before machine version 7.
+    topic: str = ""
+    subject: str = ""
+
+
+class Notification(msgspec.Struct, omit_defaults=True, gc=False):
+    """The value of `AWS.sns`. Raw copies of a notification do not have it."""
+
+    topic: str
+    subject: str
+    #: Empty, like the time, if it was published before machine version 7.
+    id: str = ""
+    published_ms: int = 0
+
+
+class SqsMessage(msgspec.Struct, gc=False):
+    """A message as SQS shows it."""
+
+    body: str
+    group: str
+    dedup_id: str
+    trace: str
+    attributes: dict[str, MessageAttributeValue]
+    dead: message_format.DeadLetter | None
+    notification: Notification | None = None
+
+
+def _check_text(text: str, what: str, error: str) -> None:
+    """Raises SqsError for characters that SQS does not allow."""
+    if not _ALLOWED.fullmatch(text):
+        invalid = next(character for character in text if not _ALLOWED.fullmatch(character))
+        detail = f"Invalid binary character '#x{ord(invalid):X}' was found in the {what}, the set of allowed "
+        detail += "characters is #x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
+        raise SqsError(error, detail)
+
+
+def encode(
+    body: str, attributes: _Attributes, group: str, extras: SqsExtras | None, notification: Notification | None = None
+) -> bytes:
+    """Return the message as it is stored. Raises SqsError."""
+    _check_text(body, "message body", "InvalidMessageContents")
+    text = msgspec.json.encode(body)
+    if not attributes and not group and extras is None and notification is None:
+        return message_format.PLAIN_JSON + text
+    extras = extras or SqsExtras()
+    fields: dict[str, str | msgspec.Raw] = {}
+    for name, value in attributes.items():
+        fields[name] = _encode_attribute(name, value, extras)
+    if extras != SqsExtras():
+        fields[_EXTRAS_ATTRIBUTE] = msgspec.json.encode(extras).decode()
+    if notification is not None:
+        fields[NOTIFICATION_ATTRIBUTE] = msgspec.json.encode(notification).decode()
+    raw = msgspec.json.encode(fields) if fields else b""
+    if len(raw) > _ATTRIBUTES_BYTES_MAX:
+        detail = f"The message attributes take more than {_ATTRIBUTES_BYTES_MAX:,} bytes."
+        raise SqsError("InvalidParameterValueException", detail)
+    return message_format.pack_message(text, group=group.encode(), attributes=raw)
+
+
+def _encode_attribute(name: str, value: MessageAttributeValue, extras: SqsExtras) -> str | msgspec.Raw:
+    kind = value.DataType
+    if value.BinaryValue is not None:
+        extras.types[name] = kind
+        return b64encode(value.BinaryValue).decode()
+    text = value.StringValue or ""
+    if kind == "Number" and _PLAIN_NUMBER.fullmatch(text):
+        return msgspec.Raw(text.encode())
+    if kind != "String":
+        extras.types[name] = kind
+    return text
+
+
+_read_attributes = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_read_extras = msgspec.json.Decoder(SqsExtras).decode
+_read_notification = msgspec.json.Decoder(Notification).decode
+
+
+def decode(data: bytes) -> SqsMessage:
+    """Return a message that any client has sent. A native body that is no text is shown as its JSON."""
+    if data.startswith(message_format.PLAIN_JSON + b'"'):
+        return SqsMessage(msgspec.json.decode(data[4:]), "", "", "", {}, None)
+    message = message_format.unpack_message(data)
+    fields = _read_attributes(message.attributes) if message.attributes else {}
+    extras = (
+        _read_extras(msgspec.json.decode(fields.pop(_EXTRAS_ATTRIBUTE))) if _EXTRAS_ATTRIBUTE in fields else SqsExtras()
+    )
+    notification = Notification(extras.topic, extras.subject) if extras.topic else None
+    if NOTIFICATION_ATTRIBUTE in fields:
+        notification = _read_notification(msgspec.json.decode(fields.pop(NOTIFICATION_ATTRIBUTE)))
+    attributes = {name: _decode_attribute(bytes(raw), extras.types.get(name)) for name, raw in fields.items()}
+    if message.kind == message_format.BINARY:
+        body = b64encode(message.body).decode()
+    else:
+        body = msgspec.json.decode(message.body) if message.body.startswith(b'"') else message.body.decode()
+    return SqsMessage(
+        body, message.group, extras.dedup_id, extras.trace, attributes, message.extension.dead, notification
+    )
+
+
+def _decode_attribute(raw: bytes, kind: str | None) -> MessageAttributeValue:
+    if not raw.startswith(b'"'):
+        is_number = raw[:1] not in b"tfn"
+        return MessageAttributeValue(DataType="Number" if is_number else "String", StringValue=raw.decode())
+    text = msgspec.json.decode(raw, type=str)
+    if kind is not None and kind.startswith("Binary"):
+        return MessageAttributeValue(DataType=kind, BinaryValue=b64decode(text))
+    return MessageAttributeValue(DataType=kind or "String", StringValue=text)
+
+
+def validate_attributes(attributes: _Attributes | None) -> _Attributes:
+    """Return the attributes of a message. Raises SqsError."""
+    if not attributes:
+        return {}
+    if len(attributes) > ATTRIBUTES_MAX:
+        detail = f"Number of message attributes [{len(attributes)}] exceeds the allowed maximum [{ATTRIBUTES_MAX}]."
+        raise SqsError("InvalidParameterValueException", detail)
+    for name, value in attributes.items():
+        reason = _attribute_error(name, value)
+        if reason:
+            raise SqsError("InvalidParameterValueException", reason)
+        _check_text(value.StringValue or "", f"message attribute '{name}'", "InvalidParameterValueException")
+    return attributes
+
+
+def _attribute_error(name: str, value: MessageAttributeValue) -> str | None:
+    """Return what is wrong with an attribute, in the words of AWS."""
+    if not _NAME.fullmatch(name):
+        allowed = "A-Z, a-z, 0-9, underscore (_), hyphen (-), and period (.) characters."
+        return f"The message attribute name '{name:.300}' is invalid. Attribute name can contain {allowed}"
+    match = _TYPE.fullmatch(value.DataType) if len(value.DataType) <= 256 else None
+    if match is None:
+        detail = "an invalid message attribute type, the set of supported type prefixes is Binary, Number, and String."
+        return f"The message attribute '{name}' has {detail}"
+    is_binary = match[1] == "Binary"
+    expected, other = (value.BinaryValue, value.StringValue) if is_binary else (value.StringValue, value.BinaryValue)
+    if not expected or other is not None:
+        return f"Message (user) attribute '{name}' must contain a non-empty value of type '{match[1]}'."
+    if match[1] == "Number" and not _NUMBER.fullmatch(value.StringValue or ""):
+        return f"Can't cast the value of message attribute '{name}' to a number."
+    return None
+
+
+def message_size(body: str, attributes: _Attributes | None) -> int:
+    """Return the bytes of a message that count for a `MaximumMessageSize`."""
+    total = len(body) if body.isascii() else len(body.encode())
+    for name, value in (attributes or {}).items():
+        total += len(name.encode()) + len(value.DataType) + len(value.BinaryValue or (value.StringValue or "").encode())
+    return total
+
+
+def body_md5(body: str) -> str:
+    return md5(body.encode(), usedforsecurity=False).hexdigest()
+
+
+def body_sha256(body: str) -> str:
+    """Return the dedup id of a message in a queue that makes them of the content."""
+    return sha256(body.encode()).hexdigest()
+
+
+def group_dedup_id(group: str | None, dedup_id: str) -> str:
+    """Return a dedup id that only equals the same one of the same group."""
+    return body_sha256(f"{group}\0{dedup_id}")
+
+
+def attributes_md5(attributes: _Attributes) -> str:
+    """Return the checksum of attributes that SDKs compare with their own. Without any, answers have none."""
+    digest = md5(usedforsecurity=False)
+    for name in sorted(attributes):
+        value = attributes[name]
+        digest.update(_length_prefixed(name.encode()) + _length_prefixed(value.DataType.encode()))
+        if value.BinaryValue is None:
+            digest.update(b"\1" + _length_prefixed((value.StringValue or "").encode()))
+        else:
+            digest.update(b"\2" + _length_prefixed(value.BinaryValue))
+    return digest.hexdigest()
+
+
+def _length_prefixed(part: bytes) -> bytes:
+    return len(part).to_bytes(4, "big") + part

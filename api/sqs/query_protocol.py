@@ -1,0 +1,192 @@
+"""The query protocol: requests as forms, answers as XML. Both follow from the structs of the API.
+
+An element of a list is named as its struct, or by one of the names below, and counted: `Tag.1.Key`. A map is a list of
+names and values. Older SDKs and tools speak this protocol; newer ones send JSON. SNS has one more name in between:
+`Tags.member.1.Key`, `Attributes.entry.1.key`.
+"""
+
+from __future__ import annotations
+
+import re
+from base64 import b64encode
+from collections.abc import Iterable
+from html import escape
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec import inspect
+
+T = TypeVar("T")
+
+#: Name of a field -> name of one element.
+_ELEMENT_NAMES: Final = {
+    "AWSAccountIds": "AWSAccountId",
+    "Actions": "ActionName",
+    "AttributeNames": "AttributeName",
+    "Attributes": "Attribute",
+    "MessageAttributeNames": "MessageAttributeName",
+    "MessageAttributes": "MessageAttribute",
+    "MessageSystemAttributeNames": "MessageSystemAttributeName",
+    "MessageSystemAttributes": "MessageSystemAttribute",
+    "QueueUrls": "QueueUrl",
+    "TagKeys": "TagKey",
+    "Tags": "Tag",
+    "queueUrls": "QueueUrl",
+    "tags": "Tag",
+}
+#: Names of the key and the value in an element of a map.
+_ENTRY_NAMES: Final = {"Tag": ("Key", "Value")}
+_DEFAULT_ENTRY_NAMES: Final = ("Name", "Value")
+#: Name of a field -> its name in JSON, where they differ.
+_JSON_NAMES: Final = {"Messages": "messages", "QueueUrls": "queueUrls"}
+#: Characters that XML 1.0 cannot hold.
+_NOT_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+
+#: A tree of the names in a form, which are separated by dots.
+Tree = dict[str, "Tree | str"]
+
+
+def decode(pairs: Iterable[tuple[str, str]], kind: type[T], *, nested: bool = False) -> T:
+    """Return the struct that a form stands for. Raises msgspec.ValidationError.
+
+    nested: as SNS writes it."""
+    tree: Tree = {}
+    for name, text in pairs:
+        *path, last = name.split(".")
+        branch = tree
+        for step in path:
+            child = branch.setdefault(step, {})
+            branch = child if isinstance(child, dict) else {}  # both `a` and `a.1` were sent
+        branch[last] = text
+    return msgspec.convert(_decode_value(tree, inspect.type_info(kind), nested), kind, strict=False)
+
+
+def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Any:
+    """Return what `msgspec.convert` takes for the kind."""
+    if not isinstance(kind, inspect.StructType) or isinstance(node, str):
+        return node
+    fields: dict[str, Any] = {}
+    for field in kind.fields:
+        inner = _without_none(field.type)
+        name = field.encode_name
+        if isinstance(inner, inspect.ListType):
+            elements = _elements(node, name, "member" if nested else _element_name(name, inner.item_type), nested)
+            values: Any = [_decode_value(item, inner.item_type, nested) for item in elements]
+        elif isinstance(inner, inspect.DictType):
+            element_name = _element_name(name, inner.value_type)
+            elements = _elements(node, name, "entry" if nested else element_name, nested)
+            values = dict(
+                _decode_entry(item, _entry_names(element_name, nested), inner.value_type, nested) for item in elements
+            )
+        else:
+            values = node.get(name)
+            values = values and _decode_value(values, inner, nested)
+        # A form has no empty lists: one that is required and missing is empty.
+        if values or values == "" or (field.required and isinstance(inner, inspect.ListType)):
+            fields[name] = values
+    return fields
+
+
+def _without_none(kind: inspect.Type) -> inspect.Type:
+    """Return the type of an optional field without its None."""
+    if isinstance(kind, inspect.UnionType):
+        return next(member for member in kind.types if not isinstance(member, inspect.NoneType))
+    return kind
+
+
+def _element_name(name: str, kind: inspect.Type) -> str:
+    """Return the name of one element of a list or map."""
+    return _ELEMENT_NAMES.get(name) or (kind.cls.__name__ if isinstance(kind, inspect.StructType) else name)
+
+
+def _entry_names(element_name: str, nested: bool) -> tuple[str, str]:
+    """Return the names of the key and the value in an element of a map."""
+    return (
+        ("key", "value")
+        if nested and element_name == "Attribute"
+        else _ENTRY_NAMES.get(element_name, _DEFAULT_ENTRY_NAMES)
+    )
+
+
+def _elements(tree: Tree, name: str, element_name: str, nested: bool) -> list[Tree | str]:
+    """Return the elements in the order of their numbers. An element without a number is the only one."""
+    outer = tree.get(name, {}) if nested else tree
+    node = outer.get(element_name) if isinstance(outer, dict) else None
+    if not isinstance(node, dict):
+        return [] if node is None else [node]
+    if not all(name.isdecimal() for name in node):
+        return [node]
+    return [node[number] for number in sorted(node, key=int)]
+
+
+def _decode_entry(node: Tree | str, names: tuple[str, str], kind: inspect.Type, nested: bool) -> tuple[Any, Any]:
+    key, value = [node.get(name, "") if isinstance(node, dict) else "" for name in names]
+    return key, _decode_value(value, kind, nested)
+
+
+def encode(result: msgspec.Struct | None, *, nested: bool = False) -> str:
+    """Return the XML of the answer's fields."""
+    if result is None:
+        return ""
+    return "".join(_encode_element(name, getattr(result, name), nested) for name in type(result).__struct_fields__)
+
+
+def _encode_element(name: str, value: Any, nested: bool) -> str:
+    match value:
+        case None:
+            return ""
+        case list():
+            element_name = (
+                "member" if nested else _ELEMENT_NAMES.get(name) or (type(value[0]).__name__ if value else name)
+            )
+            text = "".join(_encode_element(element_name, item, nested) for item in value)
+            return f"<{name}>{text}</{name}>" if nested else text
+        case dict():
+            element_name, (key, content) = (
+                "entry" if nested else _ELEMENT_NAMES[name],
+                _entry_names(_ELEMENT_NAMES[name], nested),
+            )
+            pairs = [
+                _encode_element(key, item, nested) + _encode_element(content, value[item], nested) for item in value
+            ]
+            text = "".join(f"<{element_name}>{pair}</{element_name}>" for pair in pairs)
+            return f"<{name}>{text}</{name}>" if nested else text
+        case msgspec.Struct():
+            text = encode(value, nested=nested)
+        case bool():
+            text = str(value).lower()
+        case bytes():
+            text = b64encode(value).decode()
+        case _:
+            text = escape_xml(str(value))
+    return f"<{name}>{text}</{name}>"
+
+
+def to_json(value: Any) -> Any:
+    """Return what an answer of this protocol has in JSON. A map is a list of names and values there, too."""
+    match value:
+        case msgspec.Struct():
+            return {
+                _JSON_NAMES.get(name, name): _field_to_json(name, getattr(value, name))
+                for name in value.__struct_fields__
+            }
+        case list():
+            return [to_json(item) for item in value]
+    return value
+
+
+def _field_to_json(name: str, value: Any) -> Any:
+    if not isinstance(value, dict):
+        return to_json(value)
+    key, content = _entry_names(_ELEMENT_NAMES[name], nested=False)
+    return [{key: item, content: to_json(value[item])} for item in value]
+
+
+def replace_invalid(text: str) -> str:
+    """Return the text as a client reads it in XML. Characters that XML cannot hold are replaced."""
+    return _NOT_XML.sub("�", text)
+
+
+def escape_xml(text: str) -> str:
+    """Return the text as it stands in XML."""
+    return escape(replace_invalid(text), quote=False).replace("\r", "&#13;")

@@ -1,0 +1,255 @@
+"""The attributes of queues: some are settings of the queue, the others are notes that are kept with it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from raftq.api.http import identifiers
+from raftq.api.sqs import aws_identifiers
+from raftq.api.sqs.errors import SqsError
+from raftq.queues.commands import QueueSettings
+from raftq.queues.views.view import QueueInfo
+
+MAX_BYTES: Final = 1024 * 1024
+#: Beginning of the notes that are tags.
+TAG_PREFIX: Final = "tag."
+CREATED: Final = "CreatedTimestamp"
+MODIFIED: Final = "LastModifiedTimestamp"
+FIFO_SUFFIX: Final = ".fifo"
+#: Receives after which a message is a dead letter, when the policy does not say.
+_DEFAULT_MAX_RECEIVES: Final = 10
+
+
+def _between(minimum: int, maximum: int) -> Callable[[str], bool]:
+    return lambda text: text.isascii() and text.isdecimal() and len(text) < 9 and minimum <= int(text) <= maximum
+
+
+def _one_of(*texts: str) -> Callable[[str], bool]:
+    return lambda text: text in texts
+
+
+def _is_json_object(text: str) -> bool:
+    try:
+        return isinstance(msgspec.json.decode(text), dict)
+    except msgspec.DecodeError:
+        return False
+
+
+def _is_boolean(text: str) -> bool:
+    return text.lower() in ("true", "false")
+
+
+#: Attributes that can be set -> whether a value is valid.
+_VALIDATORS: Final[dict[str, Callable[[str], bool]]] = {
+    "DelaySeconds": _between(0, 900),
+    "MaximumMessageSize": _between(1024, MAX_BYTES),
+    "MessageRetentionPeriod": _between(60, 1_209_600),
+    "ReceiveMessageWaitTimeSeconds": _between(0, 20),
+    "VisibilityTimeout": _between(0, 43_200),
+    "KmsDataKeyReusePeriodSeconds": _between(60, 86_400),
+    "KmsMasterKeyId": lambda _: True,
+    "SqsManagedSseEnabled": _is_boolean,
+    "Policy": lambda text: not text or _is_json_object(text),
+    "RedrivePolicy": lambda text: not text or _is_json_object(text),
+    "RedriveAllowPolicy": lambda text: not text or _is_json_object(text),
+    "FifoQueue": _is_boolean,
+    "ContentBasedDeduplication": _is_boolean,
+    "DeduplicationScope": _one_of("queue", "messageGroup"),
+    "FifoThroughputLimit": _one_of("perQueue", "perMessageGroupId"),
+}
+_FIFO_ONLY: Final = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
+#: Attributes that only answers have.
+_READ_ONLY: Final = (
+    "ApproximateNumberOfMessages",
+    "ApproximateNumberOfMessagesDelayed",
+    "ApproximateNumberOfMessagesNotVisible",
+    CREATED,
+    MODIFIED,
+    "QueueArn",
+)
+#: Values of attributes that were never set. Others are left out then.
+_DEFAULTS: Final = {
+    "MaximumMessageSize": str(MAX_BYTES),
+    "ReceiveMessageWaitTimeSeconds": "0",
+    "SqsManagedSseEnabled": "false",
+    CREATED: "0",
+    MODIFIED: "0",
+}
+_FIFO_DEFAULTS: Final = {
+    "ContentBasedDeduplication": "false",
+    "DeduplicationScope": "queue",
+    "FifoThroughputLimit": "perQueue",
+}
+#: raftq keeps messages forever unless told otherwise. This is what AWS does, and what tools compare with.
+_DEFAULT_RETENTION: Final = "345600"
+
+
+class RedrivePolicy(NamedTuple):
+    #: Name of the dead-letter queue.
+    target: str
+    receives: int
+
+
+class AttributeChange(NamedTuple):
+    """Changes that a request makes with its attributes."""
+
+    settings: QueueSettings
+    #: Names of the settings that change.
+    changed_settings: list[str]
+    metadata: dict[str, str | None]
+
+
+def parse_change(name: str, requested: Mapping[str, str]) -> AttributeChange:
+    """Raises SqsError."""
+    values: dict[str, Any] = {}
+    metadata: dict[str, str | None] = {}
+    for attribute, text in requested.items():
+        _validate(name, attribute, text)
+        if attribute == "VisibilityTimeout":
+            values["lease_ms"] = int(text) * 1000
+        elif attribute == "DelaySeconds":
+            values["delay_ms"] = int(text) * 1000
+        elif attribute == "MessageRetentionPeriod":
+            values["retention_ms"] = int(text) * 1000
+        elif attribute == "RedrivePolicy":
+            policy = parse_redrive_policy(text)
+            metadata[attribute] = text if policy else None
+            if policy is not None and policy.target == name:
+                policy = None  # its messages stay in the queue, as they do without a dead-letter queue
+            values["dead_letter_queue"] = policy and identifiers.queue_key(policy.target)
+            values["max_failures"] = policy and policy.receives
+        elif attribute != "FifoQueue":
+            metadata[attribute] = (text.lower() if _VALIDATORS[attribute] is _is_boolean else text) or None
+    return AttributeChange(QueueSettings(**values), list(values), metadata)
+
+
+def _validate(name: str, attribute: str, text: str) -> None:
+    valid = _VALIDATORS.get(attribute)
+    if valid is None:
+        raise SqsError("InvalidAttributeName", f"Unknown Attribute {attribute:.200}.")
+    if attribute in _FIFO_ONLY and not name.endswith(FIFO_SUFFIX):
+        only = f"You can specify the {attribute} only when FifoQueue is set to true."
+        detail = (
+            only if attribute in ("DeduplicationScope", "FifoThroughputLimit") else f"Unknown Attribute {attribute}."
+        )
+        raise SqsError("InvalidAttributeName", detail)
+    if not valid(text) or (attribute == "FifoQueue" and text.lower() == "false"):
+        reason = "Reason: Modifying queue type is not supported." if attribute == "FifoQueue" else ""
+        raise invalid_value(attribute, reason)
+
+
+def is_valid_metadata(name: str, text: str) -> bool:
+    """Return whether SQS operations can read a queue that has this note."""
+    if name in (CREATED, MODIFIED):
+        return text.isascii() and text.isdecimal()
+    if name in _VALIDATORS and not _VALIDATORS[name](text):
+        return False
+    try:
+        return name != "RedrivePolicy" or parse_redrive_policy(text) is not None
+    except SqsError:
+        return False
+
+
+def invalid_value(attribute: str, reason: str = "") -> SqsError:
+    return SqsError("InvalidAttributeValue", f"Invalid value for the parameter {attribute}.{reason and ' '}{reason}")
+
+
+def parse_redrive_policy(text: str) -> RedrivePolicy | None:
+    """Return None for an empty policy, which removes it. Raises SqsError."""
+    fields = msgspec.json.decode(text) if text else {}
+    if not fields:
+        return None
+    target, receives = fields.get("deadLetterTargetArn"), str(fields.get("maxReceiveCount", _DEFAULT_MAX_RECEIVES))
+    if not isinstance(target, str) or not re.fullmatch("[1-9][0-9]{0,3}", receives) or int(receives) > 1000:
+        reason = "It has a deadLetterTargetArn, and a maxReceiveCount from 1 to 1000."
+        raise invalid_value("RedrivePolicy", reason)
+    return RedrivePolicy(aws_identifiers.parse_arn("deadLetterTargetArn", target), int(receives))
+
+
+def allows_source(policy: str | None, source_arn: str) -> bool:
+    """Return whether a queue with this RedriveAllowPolicy takes the dead letters of the other queue."""
+    fields = msgspec.json.decode(policy) if policy else {}
+    match fields.get("redrivePermission", "allowAll"):
+        case "allowAll":
+            return True
+        case "byQueue":
+            sources = fields.get("sourceQueueArns")
+            return isinstance(sources, list) and any(
+                aws_identifiers.is_same_queue(str(source), source_arn) for source in sources
+            )
+        case _:
+            return False
+
+
+def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: str) -> dict[str, str]:
+    """Return all attributes of the queue."""
+    settings = info.settings
+    attributes = _DEFAULTS | (_FIFO_DEFAULTS | {"FifoQueue": "true"} if name.endswith(FIFO_SUFFIX) else {})
+    attributes |= {
+        attribute: text for attribute, text in metadata.items() if attribute in _VALIDATORS or attribute in _READ_ONLY
+    }
+    attributes |= {
+        "ApproximateNumberOfMessages": str(info.ready),
+        "ApproximateNumberOfMessagesDelayed": str(info.delayed),
+        "ApproximateNumberOfMessagesNotVisible": str(info.leased),
+        "DelaySeconds": str(settings.delay_ms // 1000),
+        "MessageRetentionPeriod": _DEFAULT_RETENTION
+        if settings.retention_ms is None
+        else str(settings.retention_ms // 1000),
+        "QueueArn": aws_identifiers.queue_arn(region, name),
+        "VisibilityTimeout": str(settings.lease_ms // 1000),
+    }
+    stored_policy = attributes.pop("RedrivePolicy", None)
+    if settings.dead_letter_queue is not None:
+        target = aws_identifiers.queue_arn(region, identifiers.queue_name(settings.dead_letter_queue))
+        stored_arn = msgspec.json.decode(stored_policy)["deadLetterTargetArn"] if stored_policy else target
+        # Tools compare the policy with their own, whose ARN may have another account or region.
+        target = stored_arn if aws_identifiers.is_same_queue(stored_arn, target) else target
+        policy = {"deadLetterTargetArn": target, "maxReceiveCount": settings.failures_max()}
+        attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
+    elif (
+        stored_policy is not None
+        and (parsed := parse_redrive_policy(stored_policy)) is not None
+        and parsed.target == name
+    ):
+        attributes["RedrivePolicy"] = stored_policy
+    return attributes
+
+
+def select(attributes: dict[str, str], wanted: Iterable[str] | None) -> dict[str, str]:
+    """Return the attributes that the client asks for. Raises SqsError."""
+    requested = list(wanted or ())
+    if "KmsMasterKeyId" not in attributes:
+        attributes.pop("KmsDataKeyReusePeriodSeconds", None)
+    for attribute in requested:
+        if attribute.lower() == "all":
+            return attributes
+        if attribute not in _VALIDATORS and attribute not in _READ_ONLY:
+            raise SqsError("InvalidAttributeName", f"Unknown Attribute {attribute:.200}.")
+    return {attribute: attributes[attribute] for attribute in requested if attribute in attributes}
+
+
+def first_difference(requested: Mapping[str, str], attributes: Mapping[str, str]) -> str | None:
+    """Return an attribute whose value in an existing queue is not the one given."""
+    for attribute, text in requested.items():
+        current = attributes.get(attribute, "")
+        if attribute == "RedrivePolicy":
+            if parse_redrive_policy(text) != parse_redrive_policy(current):
+                return attribute
+        elif (
+            text != current
+            and not (_VALIDATORS[attribute] is _is_boolean and text.lower() == current)
+            and not (_is_json_object(text) and _is_json_object(current) and _same_policy(text, current))
+        ):
+            return attribute
+    return None
+
+
+def _same_policy(left: str, right: str) -> bool:
+    """Compare JSON by its meaning. Numbers may be written as text."""
+    first, second = ({key: str(value) for key, value in msgspec.json.decode(text).items()} for text in (left, right))
+    return first == second

@@ -1,0 +1,51 @@
+"""The route that gives a restored queue its notes. Only SQS operations and muted causes change notes afterwards."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftq.api.http import problems
+from raftq.api.http.request_schemas import Schema
+from raftq.api.http.responses import Response
+from raftq.api.request.audit import RequestActivity
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose
+from raftq.api.request.reads import requested_view, require_queue
+from raftq.api.sqs import queue_attributes
+from raftq.queues import commands, replies
+
+#: A queue has at most 50 tags, 64 subscriptions and about 20 attributes.
+_ENTRIES_MAX: Final = 256
+
+
+class QueueNotes(msgspec.Struct, forbid_unknown_fields=True):
+    """Texts that are kept with a queue: its SQS attributes and tags, and its muted causes."""
+
+    notes: dict[str, str]
+
+
+NOTES: Final = Schema(QueueNotes)
+
+
+async def initialize(ctx: RequestContext) -> Response:
+    """PUT /v1/queues/{queue}/notes: Give a queue the notes that a backup has. A queue that has notes keeps its own.
+    The response has the notes of the queue."""
+    queue, notes = ctx.queue, (await ctx.decode(NOTES)).notes
+    if len(notes) > _ENTRIES_MAX:
+        raise problems.too_large("notes", f"A queue has at most {_ENTRIES_MAX} notes.")
+    for name, text in notes.items():
+        if not queue_attributes.is_valid_metadata(name, text):
+            raise problems.invalid("notes", f"{text[:60]!r} is not a value of the SQS attribute {name}")
+    view = await requested_view(ctx)
+    require_queue(view, queue)
+    if existing := view.metadata(queue):
+        ctx.activity = RequestActivity("")
+        return ctx.respond(QueueNotes(dict(existing)))
+    command = commands.DefineQueueWithMetadata(
+        queue, commands.QueueSettings(), create=False, only=[], metadata=dict(notes)
+    )
+    reply, _ = await propose(ctx, command, replies.QueueDefinedWithMetadata, queue)
+    ctx.activity = RequestActivity(changes={"notes": sorted(notes)})
+    return ctx.respond(QueueNotes(reply.metadata))

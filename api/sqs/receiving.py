@@ -1,0 +1,373 @@
+"""The operations on messages that were sent: receive, delete them and change their visibility."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftq.api.http import identifiers
+from raftq.api.http.problems import Problem
+from raftq.api.request.proposals import propose
+from raftq.api.routes.messages import leases
+from raftq.api.routes.messages.settlements import SettleFactory, settle
+from raftq.api.sqs import aws_identifiers, message_codec, query_protocol, shapes
+from raftq.api.sqs.aws_identifiers import ReceiptHandle
+from raftq.api.sqs.batch_entries import check_entries, error_entries, prepare_entries
+from raftq.api.sqs.errors import SqsError, invalid
+from raftq.api.sqs.message_codec import TRACE_ATTRIBUTE
+from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
+from raftq.api.sqs.request import SqsRequest
+from raftq.api.sqs.sns.envelope import build_envelope
+from raftq.api.sqs.sns.subscriptions import raw_delivery_key
+from raftq.queues import commands, replies
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.views.view import Delivery, View
+from raftq.replication.replica import Committed, ReplicaError
+
+#: Messages in one receive.
+_RECEIVED_MAX: Final = 10
+_VISIBILITY_MAX: Final = 43_200
+_WAIT_MAX: Final = 20
+#: How long AWS keeps the id of a receive.
+_ATTEMPT_ID_TTL_MS: Final = 300_000
+
+
+# Receive
+
+
+async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequest) -> shapes.ReceiveMessageResult:
+    name = request.resolve_queue(params.QueueUrl, "consume")
+    key = identifiers.queue_key(name)
+    view = request.call.node.replica.stale()
+    if not request.call.node.leads() and _needs_current_attributes(view, key, params):
+        view = await request.linearizable_view()
+    wait = params.WaitTimeSeconds
+    if wait is None:
+        wait = int(view.metadata(key).get("ReceiveMessageWaitTimeSeconds", 0))
+    limit = 1 if params.MaxNumberOfMessages is None else params.MaxNumberOfMessages
+    if not 1 <= limit <= _RECEIVED_MAX:
+        raise invalid("MaxNumberOfMessages", limit, f"Must be between 1 and {_RECEIVED_MAX}, if provided.")
+    if not 0 <= wait <= _WAIT_MAX:
+        raise invalid("WaitTimeSeconds", wait, f"Must be >= 0 and <= {_WAIT_MAX}, if provided.")
+    visibility = params.VisibilityTimeout
+    if visibility is None and (settings := view.settings(key)) is not None and not settings.lease_ms:
+        visibility = 0
+    if visibility is not None:
+        _check_visibility(visibility)
+    is_fifo = name.endswith(FIFO_SUFFIX)
+    kind = commands.LeaseGroupsBy if is_fifo else commands.LeaseBy
+    # Without any visibility, the messages are returned before the answer leaves.
+    lease_ms = None if visibility is None else max(visibility, 1) * 1000
+    command = kind(key, limit, lease_ms, _attempt_key(params, is_fifo=is_fifo), worker=request.call.worker)
+    leased = await _lease(request, command, float(wait))
+    if leased is None or not leased.details:
+        return shapes.ReceiveMessageResult()
+    system = {name.lower() for name in (*(params.AttributeNames or ()), *(params.MessageSystemAttributeNames or ()))}
+    messages = [
+        _to_message(request, leased, slot, delivery, system, params.MessageAttributeNames or ())
+        for slot, delivery in enumerate(leased.details)
+        if delivery is not None
+    ]
+    if visibility == 0:
+        slots = [commands.Slots(leased.reply.lease_id, list(range(len(leased.details))))]
+        with suppress(ReplicaError):  # the lease expires in a second
+            await propose(
+                request.call, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
+            )
+    return shapes.ReceiveMessageResult(Messages=messages or None)
+
+
+def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessageRequest) -> bool:
+    """Return whether outdated attributes in this view could make a receive wait for the wrong time, or release its
+    messages at once. False for a queue with ready messages and a visibility timeout."""
+    settings = view.settings(key)
+    if settings is None or (params.VisibilityTimeout is None and not settings.lease_ms):
+        return True
+    return params.WaitTimeSeconds is None and not view.lookahead(key).leasable
+
+
+def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> commands.RequestKey | None:
+    """Return the request id of a receive, under which a retry gets the same messages. As on AWS, a standard queue
+    ignores it."""
+    attempt = params.ReceiveRequestAttemptId
+    if attempt is None or not is_fifo:
+        return None
+    aws_identifiers.check_id("ReceiveRequestAttemptId", attempt)
+    return commands.RequestKey(f"sqs {attempt:.120}", _ATTEMPT_ID_TTL_MS)
+
+
+async def _lease(request: SqsRequest, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
+    leased = await leases.acquire(request.call, command, wait_seconds)
+    if leased is None or not leased.reply.repeated or await _renew(request, command, leased):
+        return leased
+    # All messages of the first attempt were settled or returned meanwhile.
+    return await leases.acquire(request.call, replace(command, request=None), 0.0)
+
+
+async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Committed) -> bool:
+    """Start the visibility timeout again for what the first attempt still holds. Return whether that is anything."""
+    details = leased.details or []
+    held = [slot for slot, delivery in enumerate(details) if delivery is not None]
+    if not held:
+        return False
+    reply = leased.reply
+    extend = commands.Extend(
+        command.queue, reply.queue_number, [commands.Slots(reply.lease_id, held)], command.lease_ms
+    )
+    settled, _ = await propose(request.call, extend, replies.Settled, command.queue)
+    for slot, result in zip(held, settled.results[0], strict=True):
+        if result == replies.GONE:
+            details[slot] = None
+    return any(details)
+
+
+def _to_message(
+    request: SqsRequest,
+    leased: Committed,
+    slot: int,
+    delivery: Delivery,
+    system_names: set[str],
+    attribute_names: Sequence[str],
+) -> shapes.Message:
+    """Return a message with the system attributes that are `wanted`, in lower case, and its own that are `chosen`."""
+    reply = leased.reply
+    message = message_codec.decode(delivery.data)
+    message_id = aws_identifiers.message_id(*_id_parts(reply.queue_number, delivery, message))
+    notification = message.notification
+    if notification and (notification.id or not _has_raw_delivery(request, notification.topic, message.dead)):
+        notification.id = notification.id or message_id
+        notification.published_ms = notification.published_ms or delivery.enqueued_at_ms
+        message.body = build_envelope(request, notification, message, (reply.queue_number, delivery.number))
+        message.attributes = {}
+    system = _system_attributes(request, leased, delivery, message) if system_names else {}
+    if system and "all" not in system_names:
+        system = {name: text for name, text in system.items() if name.lower() in system_names}
+    body, attributes = (
+        message.body,
+        _select_attributes(message.attributes, attribute_names) if message.attributes else {},
+    )
+    if request.reads_xml:  # the checksums are those of what the client reads
+        body = query_protocol.replace_invalid(body)
+        attributes = {query_protocol.replace_invalid(name): _xml_safe(value) for name, value in attributes.items()}
+    # Older nodes do not know handles with the number of deliveries.
+    deliveries = delivery.deliveries if request.call.node.replica.stale().version >= commands.ExtendLate.since else 0
+    handle = ReceiptHandle(
+        identifiers.receipt(reply, slot), reply.queue_number, delivery.priority, delivery.number, deliveries
+    )
+    return shapes.Message(
+        MessageId=message_id,
+        ReceiptHandle=str(handle),
+        MD5OfBody=message_codec.body_md5(body),
+        Body=body,
+        Attributes=system or None,
+        MD5OfMessageAttributes=message_codec.attributes_md5(attributes) if attributes else None,
+        MessageAttributes=attributes or None,
+    )
+
+
+def _xml_safe(value: shapes.MessageAttributeValue) -> shapes.MessageAttributeValue:
+    text = value.StringValue and query_protocol.replace_invalid(value.StringValue)
+    return shapes.MessageAttributeValue(query_protocol.replace_invalid(value.DataType), text, value.BinaryValue)
+
+
+def _has_raw_delivery(request: SqsRequest, topic: str, dead: DeadLetter | None) -> bool:
+    """Return whether the queue gets raw notifications of the topic: for a dead letter, the queue before.
+
+    Before machine version 7, the publish did not decide that."""
+    queue = request.call.queue if dead is None else dead.queue
+    return raw_delivery_key(topic) in request.call.node.replica.stale().metadata(queue)
+
+
+def _id_parts(queue_number: int, delivery: Delivery, message: message_codec.SqsMessage) -> tuple[int, int, int]:
+    """Return what the message's id is made of. A dead letter keeps its id."""
+    dead = message.dead
+    if dead is None:
+        return delivery.enqueued_at_ms, queue_number, delivery.number
+    return dead.enqueued_at_ms, dead.queue_number, dead.number
+
+
+def _system_attributes(
+    request: SqsRequest, leased: Committed, delivery: Delivery, message: message_codec.SqsMessage
+) -> dict[str, str]:
+    sent_ms, _, _ = _id_parts(0, delivery, message)
+    system = {
+        "ApproximateFirstReceiveTimestamp": str(leased.wall_ms if delivery.deliveries == 1 else sent_ms),
+        "ApproximateReceiveCount": str(delivery.deliveries + (message.dead.deliveries if message.dead else 0)),
+        "SenderId": aws_identifiers.account_of(identifiers.namespace()),
+        "SentTimestamp": str(sent_ms),
+    }
+    if message.group:
+        system["MessageGroupId"] = message.group
+    if message.trace:
+        system[TRACE_ATTRIBUTE] = message.trace
+    if message.dead is not None:
+        system["DeadLetterQueueSourceArn"] = aws_identifiers.queue_arn(
+            request.region, identifiers.queue_name(message.dead.queue)
+        )
+    if request.call.parameters[0].endswith(FIFO_SUFFIX):
+        # As on AWS, the id of a dead letter takes the place of its dedup id.
+        dedup_id = (
+            message.dedup_id if message.dead is None else aws_identifiers.message_id(*_id_parts(0, delivery, message))
+        )
+        system["MessageDeduplicationId"] = dedup_id or message_codec.body_sha256(message.body)
+        system["SequenceNumber"] = aws_identifiers.sequence_number(leased.reply.queue_number, delivery.number)
+    return system
+
+
+def _select_attributes(
+    attributes: dict[str, shapes.MessageAttributeValue], wanted: Iterable[str]
+) -> dict[str, shapes.MessageAttributeValue]:
+    """Return the attributes with these names. `a.*` stands for all that begin with `a`; `All`, `*` and `.*` for all."""
+    requested = set(wanted)
+    if requested & {"All", "*", ".*"}:
+        return attributes
+    prefixes = tuple(name.removesuffix(".*") for name in requested if name.endswith(".*"))
+    return {name: value for name, value in attributes.items() if name in requested or name.startswith(prefixes)}
+
+
+# Delete, and change the visibility
+
+
+async def _parse_handle(request: SqsRequest, name: str, text: str) -> ReceiptHandle:
+    """Raises SqsError. That the queue does not exist comes first."""
+    try:
+        return aws_identifiers.parse_handle(text)
+    except SqsError:
+        await request.read_queue(name)
+        raise
+
+
+async def delete_message(request: SqsRequest, params: shapes.DeleteMessageRequest) -> None:
+    name = request.resolve_queue(params.QueueUrl, "consume")
+    [error] = await _delete(request, name, [await _parse_handle(request, name, params.ReceiptHandle)])
+    if error is not None:
+        raise error
+
+
+async def delete_message_batch(
+    request: SqsRequest, params: shapes.DeleteMessageBatchRequest
+) -> shapes.DeleteMessageBatchResult:
+    name = request.resolve_queue(params.QueueUrl, "consume")
+    check_entries(params.Entries, shapes.DeleteMessageBatchRequestEntry)
+    parsed, failed = prepare_entries(params.Entries, lambda entry: aws_identifiers.parse_handle(entry.ReceiptHandle))
+    errors = await _delete(request, name, [handle for _, handle in parsed]) if parsed else []
+    successful = []
+    for (entry_id, _), error in zip(parsed, errors, strict=True):
+        if error is None:
+            successful.append(shapes.DeleteMessageBatchResultEntry(Id=entry_id))
+        else:
+            failed.append((entry_id, error))
+    return shapes.DeleteMessageBatchResult(Successful=successful or None, Failed=error_entries(failed))
+
+
+async def _delete(request: SqsRequest, name: str, handles: list[ReceiptHandle]) -> list[SqsError | None]:
+    """Ack the messages. One whose lease has expired is deleted if it waits: AWS does the same in a standard queue."""
+    key = identifiers.queue_key(name)
+    gone = await _settle(request, handles, lambda number, slots: commands.Ack(key, number, slots))
+    errors: list[SqsError | None] = []
+    for handle in handles:
+        if handle.receipt not in gone:
+            errors.append(None)
+        elif name.endswith(FIFO_SUFFIX):
+            errors.append(invalid("ReceiptHandle", handle, "The receipt handle has expired."))
+        else:
+            await _delete_by_id(request, key, handle)
+            errors.append(None)
+    return errors
+
+
+async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) -> None:
+    command = commands.DeleteMessage(key, handle.queue_number, handle.priority, handle.number)
+    try:
+        await propose(request.call, command, replies.MessageDeleted, key)
+    except Problem as problem:
+        if problem.kind not in ("unknown-message", "conflict"):  # it is deleted already, or another consumer has it
+            raise
+
+
+async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: SettleFactory) -> set[str]:
+    """Return the receipts whose lease has expired."""
+    receipts = list(dict.fromkeys(handle.receipt for handle in handles))
+    results, *_ = await settle(request.call, receipts, make)
+    return {receipt for receipt, result in zip(receipts, results, strict=True) if result == replies.GONE}
+
+
+async def change_message_visibility(request: SqsRequest, params: shapes.ChangeMessageVisibilityRequest) -> None:
+    name = request.resolve_queue(params.QueueUrl, "consume")
+    _check_visibility(params.VisibilityTimeout)
+    handle = await _parse_handle(request, name, params.ReceiptHandle)
+    [error] = await _change_visibility(request, name, [(handle, params.VisibilityTimeout)])
+    if error is not None:
+        raise error
+
+
+async def change_message_visibility_batch(
+    request: SqsRequest, params: shapes.ChangeMessageVisibilityBatchRequest
+) -> shapes.ChangeMessageVisibilityBatchResult:
+    name = request.resolve_queue(params.QueueUrl, "consume")
+    check_entries(params.Entries, shapes.ChangeMessageVisibilityBatchRequestEntry)
+
+    def prepare(entry: shapes.ChangeMessageVisibilityBatchRequestEntry) -> tuple[ReceiptHandle, int]:
+        seconds = 0 if entry.VisibilityTimeout is None else entry.VisibilityTimeout
+        _check_visibility(seconds)
+        return aws_identifiers.parse_handle(entry.ReceiptHandle), seconds
+
+    parsed, failed = prepare_entries(params.Entries, prepare)
+    errors = await _change_visibility(request, name, [change for _, change in parsed]) if parsed else []
+    successful = []
+    for (entry_id, _), error in zip(parsed, errors, strict=True):
+        if error is None:
+            successful.append(shapes.ChangeMessageVisibilityBatchResultEntry(Id=entry_id))
+        else:
+            failed.append((entry_id, error))
+    return shapes.ChangeMessageVisibilityBatchResult(Successful=successful or None, Failed=error_entries(failed))
+
+
+def _check_visibility(seconds: int) -> None:
+    if not 0 <= seconds <= _VISIBILITY_MAX:
+        raise invalid(
+            "VisibilityTimeout", seconds, f"VisibilityTimeout must be an integer between 0 and {_VISIBILITY_MAX}."
+        )
+
+
+async def _change_visibility(
+    request: SqsRequest, name: str, changes: list[tuple[ReceiptHandle, int]]
+) -> list[SqsError | None]:
+    """Extend the leases, in a standard queue also those that have just expired.
+
+    Without any visibility, the message is returned and has failed, as when its lease expires."""
+    key, idempotency_key = identifiers.queue_key(name), request.idempotency_key
+    delivered = {
+        item.receipt: commands.DeliveredMessage(item.priority, item.number, item.deliveries) for item, _ in changes
+    }
+    gone: set[str] = set()
+    for seconds in dict.fromkeys(seconds for _, seconds in changes):
+
+        def make(number: int, slots: list[commands.Slots], seconds: int = seconds) -> commands.Extend | commands.Nack:
+            if not seconds:
+                # A retry must not find that another consumer has the message by now.
+                nack_key = idempotency_key and replace(idempotency_key, id=f"{idempotency_key.id} {number}")
+                return commands.NackToTail(key, number, slots, 0, nack_key)
+            if name.endswith(FIFO_SUFFIX):
+                return commands.Extend(key, number, slots, seconds * 1000)
+            messages = [[delivered[f"{number}.{item.lease_id}.{slot}"] for slot in item.slots] for item in slots]
+            return commands.ExtendLate(key, number, slots, seconds * 1000, None, messages, request.call.worker)
+
+        gone |= await _settle(request, [handle for handle, timeout in changes if timeout == seconds], make)
+    return [await _visibility_error(request, key, *item) if item[0].receipt in gone else None for item in changes]
+
+
+async def _visibility_error(request: SqsRequest, key: str, handle: ReceiptHandle, seconds: int) -> SqsError | None:
+    """Return why the visibility of a message could not change: another consumer may have it.
+
+    One that is visible again needs no end of its lease."""
+    message = (await request.linearizable_view()).message(key, handle.priority, handle.number)
+    if message is None:
+        reason = "Message does not exist or is not available for visibility timeout change."
+        return invalid("ReceiptHandle", handle, reason)
+    if not seconds and message.state != "leased":
+        return None
+    return SqsError("MessageNotInflight", "The message referred to isn't in flight.")

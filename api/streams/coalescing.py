@@ -1,0 +1,162 @@
+"""Joins neighbouring operations of a stream into one command, and splits the reply into their answers.
+
+An operation joins the one before it when both have equal fields, apart from their ids, messages and receipts. One with
+a request id stays alone. Each operation gets the answer that it would get alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Any, get_args
+
+from msgspec.structs import replace
+
+from raftq.api.http import identifiers
+from raftq.api.http.request_schemas import MessageRequest
+from raftq.api.request.proposals import downgrade_command, record_producer, request_key
+from raftq.api.routes.messages import batch_access, enqueue, message_options, settlements
+from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_parts
+from raftq.api.streams import frames
+from raftq.api.streams.frames import Enqueue, FrameFormat, InvalidOperation, Operation, Settlement
+from raftq.api.streams.operation_context import OperationContext
+from raftq.queues import commands, replies
+from raftq.replication.replica import Committed
+
+_FACTORY_BUILDERS = {kind: settlements.FACTORY_BUILDERS[kind.__struct_config__.tag] for kind in get_args(Settlement)}
+
+
+def _key_getter(kind: type[Any], *own: str) -> Callable[[Any], Hashable]:
+    """Return a function for the values that must be equal in a batch: those of all fields but `own`."""
+    per_request = ("id", "request_id", "request_seconds")  # an operation with a request id has no batch
+    return attrgetter(*[name for name in kind.__struct_fields__ if name not in (*own, *per_request)])
+
+
+_SETTLEMENT_KEYS = {kind: _key_getter(kind, "receipts", "results") for kind in get_args(Settlement)}
+#: The fields of an ack that has results, with an item for each message.
+_LISTS = ("receipts", "results")
+_enqueue_key = _key_getter(Enqueue, "messages", *(set(MessageRequest.__struct_fields__) - {"delay_seconds"}))
+
+
+def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | None, int, int]:
+    """Return (key, messages or receipts, bytes of the bodies). Neighbours with equal keys can become one batch.
+    Messages that follow others count, too.
+
+    The key is None for an operation that never becomes a part of a batch: the handler of its HTTP route does it."""
+    match operation:
+        case Enqueue():
+            key: Hashable = (Enqueue, _enqueue_key(operation))
+            if operation.request_id is not None or operation.request_seconds is not None:
+                key = object()
+            if operation.messages is None:
+                return key, 1 + message_options.count_follow_ups(operation.then), len(operation.body)
+            count = len(operation.messages) + sum(
+                message_options.count_follow_ups(item.then) for item in operation.messages
+            )
+            return key, count, sum(len(item.body) for item in operation.messages)
+        case frames.Ack() | frames.Nack() | frames.Release() | frames.Reject() | frames.Extend():
+            receipts = operation.receipts
+            if operation.request_id is not None or operation.request_seconds is not None or not receipts:
+                return None, 0, 0
+            results = operation.results if isinstance(operation, frames.Ack) else None
+            if results is not None and len(results) != len(receipts):
+                return None, 0, 0
+            key = type(operation), _SETTLEMENT_KEYS[type(operation)](operation), results is not None
+            return key, len(receipts), sum(map(len, results or ()))
+        case _:
+            return None, 0, 0
+
+
+class CoalescedEnqueue:
+    def __init__(self, ctx: OperationContext, operations: Sequence[Enqueue]) -> None:
+        """Raises Problem 413 or 422."""
+        first = operations[0]
+        messages: list[Any] = []
+        for item in operations:
+            messages += [item] if item.messages is None else enqueue.checked_messages(ctx, item)
+        if ctx.token is not None:
+            batch_access.authorize_locally(ctx, messages)
+        # One bracket for each message, which `message_content.plain` expects of a request.
+        ctx.body = b"{".join([b"", *(item.body for item in messages)])
+        parts = split_into_parts(messages, enqueue.pack_messages(ctx, messages, first), sender_name(ctx))
+        request = request_key(first.request_id, first.request_seconds)
+        self.command = downgrade_command(
+            ctx, message_options.enqueue_command(ctx, ctx.queue, messages, parts, request, first.auto_create)
+        )
+        self.bytes = len(ctx.body)
+        self.operations = operations
+        self._ctx = ctx
+
+    def responses(self, committed: Committed, frame_format: FrameFormat) -> list[bytes]:
+        """Return the answer of each operation."""
+        reply: replies.Enqueued = committed.reply
+        record_producer(self._ctx, self._ctx.queue, reply, committed.wall_ms)
+        enqueued = iter(reply.messages())
+        responses = []
+        for operation in self.operations:
+            if operation.messages is None:
+                queue_number, priority, number, duplicate = next(enqueued)
+                message_id = b"%d-%d-%d" % (queue_number, priority, number)
+                responses.append(frame_format.enqueued(operation.id, message_id, duplicate, committed.index))
+            else:
+                own = list(islice(enqueued, len(operation.messages)))
+                part = replies.Enqueued(0, None, [item[1:] for item in own], queue_numbers=[item[0] for item in own])
+                response = enqueue.enqueue_response(self._ctx, part, committed.index)
+                responses.append(frame_format.item(operation.id, b"answer", response.body))
+        return responses
+
+
+class CoalescedSettlement:
+    def __init__(
+        self, ctx: OperationContext, operations: Sequence[Settlement], leases: dict[int, list[commands.Slots]]
+    ):
+        """`leases` holds the distinct receipts, all for one queue number. Raises Problem 422."""
+        [(self._number, self._slots)] = leases.items()
+        payload = operations[0]
+        if isinstance(payload, frames.Ack) and payload.results is not None:
+            receipts, results = (
+                [item for operation in operations for item in getattr(operation, name)] for name in _LISTS
+            )
+            payload = replace(payload, receipts=receipts, results=results)
+        factory = _FACTORY_BUILDERS[type(payload)](ctx.queue, payload, ctx.content_type)
+        self.command = factory(self._number, self._slots)
+        self.bytes = sum(map(len, payload.results or ())) if isinstance(payload, frames.Ack) else 0
+        self.operations = operations
+        self._ctx = ctx
+
+    def responses(self, committed: Committed, frame_format: FrameFormat) -> list[bytes]:
+        """Return the answer of each operation."""
+        reply: replies.Settled = committed.reply
+        receipts = _distinct_receipts(self.operations)
+        statuses = settlements.statuses_in_order(receipts, {self._number: (self._slots, reply)})
+        status_by_receipt = dict(zip(receipts, statuses, strict=True))
+        cancelled = settlements.cancelled_receipts(self._number, self._slots, reply)
+        responses = []
+        for item in self.operations:
+            results = [status_by_receipt[receipt] for receipt in item.receipts]
+            own = [receipt for receipt in cancelled if receipt in item.receipts]
+            response = settlements.settle_response(self._ctx, item.receipts, results, reply.deadline_ms, own)
+            responses.append(frame_format.item(item.id, b"answer", response.body))
+        return responses
+
+
+CoalescedCommand = CoalescedEnqueue | CoalescedSettlement
+
+
+def coalesce(ctx: OperationContext, operations: Sequence[Any]) -> CoalescedCommand | None:
+    """Join operations with equal keys. Return None when each needs the handler of its HTTP route. Raises Problem when
+    they cannot be done as one: some of them may still succeed alone."""
+    if type(operations[0]) is Enqueue:
+        return CoalescedEnqueue(ctx, operations)
+    receipts = _distinct_receipts(operations)
+    leases = identifiers.parse_receipts(receipts)
+    if len(leases) > 1 or len(receipts) > ctx.node.limits.lease_messages:
+        return None
+    coalesced = CoalescedSettlement(ctx, operations, leases)
+    # The handler of the HTTP route finds out whether the cluster's version is too low, or only this node's.
+    return coalesced if coalesced.command.since <= ctx.shared.version else None
+
+
+def _distinct_receipts(operations: Sequence[Settlement]) -> list[str]:
+    return list(dict.fromkeys(receipt for item in operations for receipt in item.receipts))

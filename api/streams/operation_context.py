@@ -1,0 +1,62 @@
+"""An operation of a stream, in the form that the handlers of the HTTP routes take."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from raftq.api.http.problems import Problem
+from raftq.api.http.request_schemas import Schema
+from raftq.api.request import auth
+from raftq.api.request.context import RequestContext
+from raftq.api.streams.stream_writer import StreamWriter
+from raftq.queues.commands import Scope
+
+T = TypeVar("T")
+
+
+class OperationContext(RequestContext):
+    """`given` is the decoded operation. It has all fields of the struct that the HTTP route decodes."""
+
+    __slots__ = ("_stream", "operation", "unsubscribed")
+
+    def __init__(self, stream: StreamWriter, operation: Any, scope: Scope) -> None:
+        """Raises Problem 403 unless the token has the scope on the operation's queue."""
+        handshake_ctx = stream.handshake_ctx
+        super().__init__(handshake_ctx.shared, handshake_ctx.connection, handshake_ctx.request)
+        self.parameters = [operation.queue]
+        self.content_type = self.response_type = stream.format.content_type
+        self.token, self.pattern, self.proxied = handshake_ctx.token, handshake_ctx.pattern, True
+        # When the leader changes, the stream ends: an operation that is repeated later could overtake others.
+        self.leader_wait_seconds = None
+        self._stream = stream
+        self.operation = operation
+        #: The call belongs to a subscription that has ended.
+        self.unsubscribed = False
+        self._require(scope)
+
+    def _require(self, scope: Scope) -> None:
+        queue = self.parameters[0]
+        try:
+            auth.require(self, scope, queue)
+        except Problem as problem:
+            self.shared.audit.record(self, problem.status, self.operation.__struct_config__.tag, queue)
+            raise
+
+    @property
+    def disconnected(self) -> bool:
+        return self.unsubscribed or self._stream.ending
+
+    @contextmanager
+    def on_disconnect(self, callback: Callable[[], object]) -> Iterator[None]:
+        waiting = self._stream.waiting
+        waiting[callback] = self
+        try:
+            yield
+        finally:
+            del waiting[callback]
+
+    async def decode(self, schema: Schema[T]) -> T:  # noqa: ARG002 - the operation is decoded
+        operation: T = self.operation
+        return operation

@@ -1,0 +1,301 @@
+"""GET /v1/stream: many operations in flight on one WebSocket, and messages pushed while a subscription has credit.
+
+How an enqueue is done: it is decoded with its frame, joined with its neighbours into one command (`stream_batches.py`)
+and proposed. The future's callback answers it, in one frame with everything else that was answered in the same pass of
+the event loop. It needs no task. All streams together propose a bounded number of batches in a pass. Settlements are
+done in the same way. When a batch is refused, or contains an invalid operation, each operation is proposed alone. A
+task does every other operation, with the handler of its HTTP route.
+
+No further operation is begun while IN_FLIGHT_MAX operations, or PROPOSED_BYTES_MAX bytes of commands, have no answer
+that the socket has taken. When the leader changes, or an outcome is unknown, the node answers what is in flight and
+closes with 1012: so no enqueue overtakes an earlier one, which its client may repeat.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Hashable, Sequence
+from contextlib import nullcontext, suppress
+from functools import partial
+from typing import Any
+
+from aiohttp import WSCloseCode, WSMsgType
+from aiohttp.web_ws import WebSocketResponse
+
+from raftq.api.http import identifiers, problems
+from raftq.api.http.problems import Problem
+from raftq.api.http.responses import Response
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import confirm_version
+from raftq.api.request.routing import Handler
+from raftq.api.routes.messages import batch_duplicates, leases, settlements, value_conversion
+from raftq.api.state.loop_throttle import run_in_steps
+from raftq.api.streams import coalescing, follower_catch_up, frames, websocket
+from raftq.api.streams.coalescing import CoalescedCommand
+from raftq.api.streams.frames import (
+    FORMATS,
+    AddCredit,
+    Enqueue,
+    FrameFormat,
+    InvalidOperation,
+    Settlement,
+    Subscribe,
+    Unsubscribe,
+)
+from raftq.api.streams.operation_context import OperationContext
+from raftq.api.streams.stream_writer import StreamWriter
+from raftq.api.streams.subscriptions import Subscriptions
+from raftq.api.streams.websocket import CLOSE_TIMEOUT_SECONDS, UpgradedResponse
+from raftq.queues import commands, replies
+from raftq.replication.replica import Committed, DiskReserve, NotLeader
+
+IN_FLIGHT_MAX = 1024
+PROPOSED_BYTES_MAX = 8 * 1024 * 1024
+#: Maximum number of leases at once, including those that wait for messages or whose answer was not sent. The answer to
+#: one lease can take 8 MiB.
+LEASES_MAX = 16
+#: Size of the bodies after which a batch is full: a command should fit well into an entry.
+COALESCED_BYTES_MAX = 256 * 1024
+#: Weight in `LoopThrottle` of an operation, and of each of its messages or receipts.
+_OPERATION_WEIGHT, _MESSAGE_WEIGHT = 0.1, 0.01
+
+_HANDLERS: dict[type[Any], Handler] = {
+    frames.Lease: leases.lease,
+    frames.Ack: settlements.ack,
+    frames.Nack: settlements.nack,
+    frames.Release: settlements.release,
+    frames.Reject: settlements.reject,
+    frames.Extend: settlements.extend,
+}
+
+
+async def stream(ctx: RequestContext) -> Response:
+    """GET /v1/stream: Open a WebSocket, for many operations in flight on one connection."""
+    protocol = websocket.negotiate_protocol(ctx)
+    websocket.check_upgrade(ctx)
+    if not ctx.node.replica.accepts_commands():
+        raise problems.no_leader()
+    await confirm_version(ctx, commands.VERSION_MAX)  # enqueues keep their order, so they cannot wait for it later
+    socket = await websocket.accept(ctx, ctx.node.limits.batch_bytes)
+    await Stream(ctx, socket, FORMATS[protocol]).serve()
+    return UpgradedResponse()
+
+
+class Stream(StreamWriter):
+    def __init__(self, ctx: RequestContext, socket: WebSocketResponse, frame_format: FrameFormat) -> None:
+        super().__init__(ctx, socket, frame_format)
+        self._loop = asyncio.get_running_loop()
+        self._subscriptions = Subscriptions(self)
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._leases = asyncio.Semaphore(LEASES_MAX)
+        self._proposed_bytes = 0
+        self._leader = self.node.replica.status().leader
+        #: The leader has changed, or an outcome is unknown: no enqueue or settlement is proposed any more.
+        self._restarting = False
+        #: The operations that gather for the next batch; their key; their messages or receipts; bytes of their bodies.
+        self._pending: list[Any] = []
+        self._pending_key: Hashable | None = None
+        self._pending_count = self._pending_bytes = 0
+
+    async def serve(self) -> None:
+        """Return when the stream has ended."""
+        self.open_sockets.add(self)
+        reader, writer = self.run(self._read()), self.run(self.write())
+        try:
+            if self.node.stopping:
+                self.stop()
+            await self.wait_for_end()
+            reader.cancel()
+            self._stop_waiting()
+            await asyncio.wait([writer], timeout=CLOSE_TIMEOUT_SECONDS)
+        finally:
+            self.ending = True
+            self._stop_waiting()
+            reader.cancel()
+            writer.cancel()
+            await asyncio.wait([writer])
+            self.discard_unsent()
+            self.open_sockets.discard(self)
+        await self.close()
+
+    def _stop_waiting(self) -> None:
+        self.stop_waiting()
+        self._subscriptions.end()
+
+    def on_leader_change(self, leader: str | None) -> None:
+        if leader != self._leader:
+            self._restart("the leader has changed: connect again")
+
+    def _restart(self, reason: str) -> None:
+        self._restarting = True
+        self.end(WSCloseCode.SERVICE_RESTART, reason)
+
+    # Frames
+
+    async def _read(self) -> None:
+        """Raises Problem 400 for a frame that cannot be decoded."""
+        while True:
+            message = await self.receive()
+            if message.type is not self.format.frame_type:
+                return self._refuse_frame(message.type)
+            operations = await run_in_steps(self.format.decode(message.data))
+            for start in range(0, len(operations), IN_FLIGHT_MAX):
+                chunk = operations[start : start + IN_FLIGHT_MAX]
+                if len(message.data) > value_conversion.STEP_BYTES:
+                    await value_conversion.convert_in_steps(chunk, self.format.content_type)
+                if self.handshake_ctx.token is not None:
+                    await follower_catch_up.catch_up_if_refused(self.handshake_ctx, chunk)
+                await self._dispatch(chunk)
+                while self.in_flight >= IN_FLIGHT_MAX or self._proposed_bytes >= PROPOSED_BYTES_MAX:
+                    self.drained = self._loop.create_future()
+                    await self.drained
+
+    def _refuse_frame(self, kind: WSMsgType) -> None:
+        wrong = kind in (WSMsgType.TEXT, WSMsgType.BINARY)
+        code = WSCloseCode.UNSUPPORTED_DATA if wrong else WSCloseCode.OK
+        self.end(code, "JSON goes in text frames, msgpack in binary ones")
+
+    async def _dispatch(self, operations: Sequence[Any]) -> None:
+        throttle = self.handshake_ctx.shared.throttle
+        for operation in operations:
+            key, count, size = coalescing.key_and_size(operation)
+            if key is None or key != self._pending_key or self._is_full(operation, count):
+                self._propose_pending()
+                await throttle.wait_turn(_OPERATION_WEIGHT + count * _MESSAGE_WEIGHT)
+            self.in_flight += 1
+            if key is None:
+                self._start(operation)
+                continue
+            if not self._pending:
+                self._pending_key = key
+                # Frames that arrived together are taken before the event loop calls this.
+                self._loop.call_soon(self._propose_pending)
+            self._pending.append(operation)
+            self._pending_count += count
+            self._pending_bytes += size
+
+    def _is_full(self, operation: Any, count: int) -> bool:
+        limits = self.node.limits
+        maximum = limits.batch_messages if type(operation) is Enqueue else limits.lease_messages
+        return self._pending_count + count > maximum or self._pending_bytes > COALESCED_BYTES_MAX
+
+    # Operations that are proposed in batches
+
+    def _propose_pending(self) -> None:
+        operations, self._pending = self._pending, []
+        self._pending_key = None
+        self._pending_count = self._pending_bytes = 0
+        if operations:
+            self._propose(operations)
+
+    def _propose(self, operations: Sequence[Any]) -> None:
+        if self._restarting:  # an earlier enqueue may have been refused, and its client will repeat it
+            return self._refuse(operations, self.to_problem(NotLeader(None)))
+        try:
+            ctx = self._context(operations[0])
+        except Exception as error:
+            return self._refuse(operations, self.to_problem(error))
+        try:
+            coalesced = coalescing.coalesce(ctx, operations)
+            if coalesced is None:
+                for operation in operations:
+                    self._start(operation)
+            else:
+                future = self.node.replica.propose(coalesced.command, ctx.client, ctx.token)
+                future.add_done_callback(partial(self._on_committed, coalesced))
+                self._proposed_bytes += coalesced.bytes
+        except Problem as problem:
+            self._propose_each(operations, problem)
+        except Exception as error:
+            self._on_failed(operations, error)
+
+    def _on_committed(self, coalesced: CoalescedCommand, done: asyncio.Future[Committed]) -> None:
+        operations = coalesced.operations
+        self._proposed_bytes -= coalesced.bytes
+        try:
+            committed = done.result()
+            if isinstance(committed.reply, replies.Refused) and committed.reply.reason == batch_duplicates.BATCH_ENDED:
+                committed = batch_duplicates.as_duplicates(self.node.replica.stale(), coalesced.command) or committed
+            if isinstance(committed.reply, replies.Refused):
+                queue = identifiers.queue_key(operations[0].queue)
+                self._propose_each(
+                    operations, problems.from_refusal(committed.reply.reason, committed.reply.detail, queue)
+                )
+            else:
+                self._respond(coalesced.responses(committed, self.format), operations)
+        except Exception as error:
+            self._on_failed(operations, error)
+
+    def _on_failed(self, operations: Sequence[Any], error: Exception) -> None:
+        if isinstance(error, DiskReserve) and isinstance(operations[0], frames.Ack):
+            for operation in operations:  # alone, each succeeds without its result
+                self._start(operation)
+        else:
+            self._refuse(operations, self.to_problem(error))
+
+    def _propose_each(self, operations: Sequence[Any], problem: Problem) -> None:
+        """A batch was refused with `problem`. Each of its operations may still succeed alone."""
+        if len(operations) == 1:
+            self._refuse(operations, problem)
+        else:
+            for operation in operations:
+                self._propose([operation])
+
+    # Operations that have a task
+
+    def _start(self, operation: Any) -> None:
+        task = asyncio.ensure_future(self._perform(operation))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _perform(self, operation: Any) -> None:
+        async with self._leases if type(operation) is frames.Lease else nullcontext():
+            size = 0
+            try:
+                item = self.format.item(operation.id, b"answer", await self._execute(operation))
+                size = len(item)
+                self._respond([item], [operation])
+                del item  # once it is sent, it takes no more memory
+            except Exception as error:
+                self._refuse([operation], self.to_problem(error))
+            if type(operation) is frames.Lease and not self.ending:
+                with suppress(ConnectionError):
+                    await self.flush(size)
+
+    async def _execute(self, operation: Any) -> bytes:
+        """Do the operation, and return the body of its answer. Raises Problem, ReplicaError, and ConnectionResetError
+        when the stream ended while the operation waited for messages."""
+        match operation:
+            case InvalidOperation():
+                raise operation.problem
+            case AddCredit():
+                return self.format.encode(self._subscriptions.add_credit(operation))
+            case Subscribe():
+                return self.format.encode(await self._subscriptions.subscribe(operation))
+            case Unsubscribe():
+                return self.format.encode(await self._subscriptions.unsubscribe(operation))
+            case _:
+                ctx = self._context(operation)
+                try:
+                    return (await ctx.run_handler(_HANDLERS[type(operation)])).body
+                finally:
+                    ctx.release_held_bytes()  # `all_sent` counts the answer from here on
+
+    def _context(self, operation: Any) -> OperationContext:
+        """Raises Problem 403."""
+        return OperationContext(self, operation, "produce" if type(operation) is Enqueue else "consume")
+
+    # Answers
+
+    def _respond(self, items: list[bytes], operations: Sequence[Any]) -> None:
+        self.send(items, responses=len(items))
+        if isinstance(operations[0], Settlement):
+            for operation in operations:
+                self._subscriptions.on_settled(operation)
+
+    def _refuse(self, operations: Sequence[Any], problem: Problem) -> None:
+        if problem.kind == "forbidden":
+            self.handshake_ctx.shared.counters.forbidden += len(operations)
+        elif problem.kind == "outcome-unknown":
+            self._restart("an outcome is unknown: connect again")
+        self.send([self.format.problem(operation.id, problem) for operation in operations], responses=len(operations))

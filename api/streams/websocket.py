@@ -1,0 +1,155 @@
+"""WebSockets: their handshake, and `WebSocket`, the base class of all kinds.
+
+A handler that accepts a WebSocket returns `UpgradedResponse` when it has ended, since the dispatch has nothing left to send.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any
+
+import structlog
+from aiohttp import WSCloseCode, WSMessage, hdrs
+from aiohttp.web_request import BaseRequest
+from aiohttp.web_ws import WebSocketResponse
+
+from raftq.api.http import problems
+from raftq.api.http.fast_parser import BufferedRequest, Request
+from raftq.api.http.problems import Problem
+from raftq.api.http.responses import NO_STORE, Response
+from raftq.api.interfaces import ClientConnection
+from raftq.api.request.context import RequestContext
+from raftq.api.streams.frames import FORMATS
+
+#: A client that was silent for this time gets a ping, and has half this time to answer.
+HEARTBEAT_SECONDS = 20.0
+#: At the end of a WebSocket: maximum wait for operations in flight, and then for the client's close frame.
+CLOSE_TIMEOUT_SECONDS = 2.0
+#: Maximum length of the reason in a close frame.
+_REASON_BYTES_MAX = 120
+
+_log = structlog.get_logger("raftq.api")
+
+
+class UpgradedResponse(Response):
+    """The answer to a request that became a WebSocket: nothing more is sent."""
+
+    status: int = 101
+    close: bool = True
+
+    async def write(self, connection: ClientConnection, request: Request) -> None:  # noqa: ARG002 - nothing is sent
+        self.keep_alive = False
+
+
+def negotiate_protocol(ctx: RequestContext) -> str:
+    """Return the first subprotocol offered that raftq has; JSON when none is offered. Raises Problem 400."""
+    offered = ctx.request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
+    if offered is None:
+        return next(iter(FORMATS))
+    for name in offered.split(","):
+        if name.strip() in FORMATS:
+            return name.strip()
+    raise Problem(
+        "malformed", f"Sec-WebSocket-Protocol is unknown: offer {' or '.join(FORMATS)}, or leave the header out."
+    )
+
+
+def check_upgrade(ctx: RequestContext) -> BaseRequest:
+    """Return the request. Raises Problem 400 unless it opens a WebSocket, and 429 when the node has its maximum."""
+    maximum = ctx.node.limits.streams
+    if len(ctx.shared.websockets) >= maximum:
+        raise ctx.limit_problem(
+            "streams_max",
+            f"The node has its maximum of {maximum:,} WebSockets. Try another node, or retry.",
+            retry_after=1,
+        )
+    request = ctx.request
+    if isinstance(request, BufferedRequest) or not WebSocketResponse(protocols=FORMATS).can_prepare(request):
+        detail = "This path is a WebSocket (version 13): connect with a WebSocket client, such as websocat."
+        raise Problem("malformed", detail, header=(hdrs.SEC_WEBSOCKET_VERSION, "13"))
+    return request
+
+
+async def accept(ctx: RequestContext, bytes_max: int) -> WebSocketResponse:
+    """Accept the WebSocket. A frame of more than `bytes_max` closes it with 1009. Raises Problem 400 and 429."""
+    negotiate_protocol(ctx)
+    request = check_upgrade(ctx)
+    socket = WebSocketResponse(
+        protocols=FORMATS,
+        heartbeat=HEARTBEAT_SECONDS,
+        timeout=CLOSE_TIMEOUT_SECONDS,
+        compress=False,
+        max_msg_size=bytes_max,
+        decode_text=False,
+    )
+    socket.headers[hdrs.CACHE_CONTROL] = NO_STORE
+    await socket.prepare(request)
+    ctx.connection.upgrade()
+    ctx.release_permit()
+    return socket
+
+
+class WebSocket:
+    """A WebSocket, from its handshake until its end."""
+
+    def __init__(self, ctx: RequestContext, socket: WebSocketResponse) -> None:
+        self.socket = socket
+        self.open_sockets, self._counters = ctx.shared.websockets, ctx.shared.counters
+        #: The WebSocket ends when this token is revoked or expires. None: none is required, or the leader checks it.
+        self.token = ctx.token
+        #: The WebSocket is about to end, and takes in nothing more.
+        self.ending = False
+        self._end: asyncio.Future[tuple[int, str]] = asyncio.get_running_loop().create_future()
+        self._http = ctx.connection
+        self._http.on_memory_limit = self._on_memory_limit
+
+    async def receive(self) -> WSMessage:
+        """Return the next frame. While a large frame arrives, its bytes count against the client's memory budget."""
+        message = await self.socket.receive()
+        self._http.release_frame_bytes()
+        return message
+
+    def _on_memory_limit(self) -> None:
+        self._counters.limit_hits["held_bytes_max"] += 1
+        self.end(WSCloseCode.TRY_AGAIN_LATER, "the node holds too much for you: send smaller frames, and connect again")
+
+    def end(self, code: int, reason: str) -> None:
+        """Begin to close. The first call determines code and reason."""
+        self.ending = True
+        if not self._end.done():
+            self._end.set_result((code, reason))
+
+    def stop(self) -> None:
+        self.end(WSCloseCode.GOING_AWAY, "the node is stopping: connect to another")
+
+    def on_leader_change(self, leader: str | None) -> None:
+        """The leader or the term has changed."""
+
+    def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task. An exception in it closes the WebSocket."""
+        task = asyncio.ensure_future(work)
+        task.add_done_callback(self._on_task_done)
+        return task
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        error = None if task.cancelled() else task.exception()
+        match error:
+            case None:
+                pass
+            case ConnectionError():
+                self.end(WSCloseCode.OK, "")  # The client has left.
+            case Problem():
+                self.end(WSCloseCode.INVALID_TEXT, error.detail)
+            case _:
+                _log.error("a WebSocket failed", **problems.log_fields(error))
+                self.end(WSCloseCode.INTERNAL_ERROR, problems.internal_error(error).detail)
+
+    async def wait_for_end(self) -> tuple[int, str]:
+        """Wait for `end`, and return its code and reason."""
+        return await self._end
+
+    async def close(self) -> None:
+        """Send the close frame with the code and reason of `end`."""
+        code, reason = await self._end
+        await self.socket.close(code=code, message=reason.encode()[:_REASON_BYTES_MAX])

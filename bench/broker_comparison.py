@@ -1,0 +1,296 @@
+"""`make peers`: raftq beside RabbitMQ and NATS on this machine, with a cluster of three nodes each.
+
+Every answer is synced on a majority: RabbitMQ has quorum queues and confirms, NATS a JetStream with three replicas and
+`sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`. The load is a Go program
+(`peers_load/`), so that it takes little of the machine. One system runs at a time: idle nodes of the others would slow
+it down. The speed of a machine changes within minutes, so the systems take turns, and a ratio is that of one round.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Annotated, Final, NamedTuple
+
+from raftq.bench import cluster, system_stats
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.thresholds import at_least
+from raftq.free_ports import free_port_range
+
+SYSTEMS: Final = ("raftq", "rabbitmq", "nats")
+_NODES: Final = 3
+_TRIES: Final = 3
+#: Pause after the start of a system, before it is measured.
+_SETTLE_SECONDS: Final = 2.0
+_LOAD: Final = Path(__file__).parent / "peers_load"
+#: A folder with the programs of the others and the libraries that they need.
+_DEBIAN: Final = Path(__file__).resolve().parents[1] / "build" / "peers"
+#: The folder of a cluster, as these programs see it.
+_HOME: Final = Path("/mnt")
+_RABBITMQ: Final = "/usr/lib/rabbitmq"
+_NATS: Final = "/usr/sbin/nats-server"
+_INSTALL_HINT: Final = (
+    "make peers needs Go and some packages: apt-get install --no-install-recommends mmdebstrap golang-go "
+    "golang-github-rabbitmq-amqp091-go-dev golang-github-nats-io-go-nats-dev golang-github-gorilla-websocket-dev"
+)
+
+
+#: Output of the load: messages a second, the latency of a request in ms, and the CPU time of all nodes for 10,000
+#: messages.
+Result = dict[str, float]
+
+
+class Scenario(NamedTuple):
+    name: str
+    #: Arguments of the load.
+    load: tuple[str, ...]
+    #: Least ratio that raftq's rate should have to that of the faster one of the others.
+    ratio_min: float
+
+
+class RunningSystem(NamedTuple):
+    """A system that runs: HOST:PORT of each node, and the ids of all its processes."""
+
+    hosts: list[str]
+    pids: list[int]
+
+
+SCENARIOS: Final = (
+    Scenario("1 connection, 1 in flight", ("-connections=1",), 1.0),
+    Scenario("32 connections, 1 in flight each", ("-connections=32",), 1.25),
+    Scenario("256 connections, 1 in flight each", ("-connections=256",), 1.25),
+    Scenario("1 connection, 256 in flight", ("-kind=stream",), 2.5),
+    Scenario("8 connections, batches of 100", ("-kind=batch", "-connections=8"), 4.0),
+    Scenario("enqueue, deliver, ack, in bulk", ("-kind=cycle",), 6.0),
+)
+
+
+def run(
+    folder: Path, *, rounds: Annotated[int, "over all systems"] = 3, seconds: Annotated[int, "per measurement"] = 3
+) -> BenchmarkResult:
+    """Compare raftq with RabbitMQ and NATS."""
+    results: dict[str, dict[str, list[Result]]] = {
+        scenario.name: {one: [] for one in SYSTEMS} for scenario in SCENARIOS
+    }
+    idle: dict[str, list[float]] = {system: [] for system in SYSTEMS}
+    with tempfile.TemporaryDirectory(prefix="peers-", dir=folder) as name:
+        data = Path(name).absolute()
+        program = _build_load_program(data)
+        _unpack()
+        for round_index in range(rounds):
+            for system in SYSTEMS:
+                with _STARTERS[system](data) as running:
+                    time.sleep(_SETTLE_SECONDS)
+                    idle[system].append(system_stats.memory(running.pids).pss)
+                    for at, scenario in enumerate(SCENARIOS):
+                        print_progress(f"round {round_index + 1}: {system}, {scenario.name}")
+                        command = [str(program), f"-system={system}", f"-hosts={','.join(running.hosts)}"]
+                        command += [f"-pids={','.join(map(str, running.pids))}", f"-seconds={seconds}", *scenario.load]
+                        results[scenario.name][system].append(_run_load(command, f"queue-{at}"))
+    return build_result(rounds, seconds, results, idle, _versions())
+
+
+def _unpack() -> None:
+    """Unpack the others with all that they need, unless it was done before. They are not installed."""
+    mmdebstrap = shutil.which("mmdebstrap")
+    if mmdebstrap is None:
+        raise SystemExit(_INSTALL_HINT)
+    if not _DEBIAN.exists():
+        print_progress("unpacking RabbitMQ and NATS")
+        new, apt = _DEBIAN.with_suffix(".new"), _DEBIAN.with_suffix(".apt")
+        _DEBIAN.parent.mkdir(exist_ok=True)
+        known = subprocess.run(["/usr/bin/apt-config", "dump"], capture_output=True, text=True, check=True).stdout
+        apt.write_text("".join(line for line in known.splitlines(keepends=True) if line.startswith("Acquire")))
+        packages = ("--include=?essential", "--include=rabbitmq-server", "--include=nats-server")
+        subprocess.run(
+            [mmdebstrap, "--quiet", "--variant=extract", f"--aptopt={apt}", *packages, "testing", new], check=True
+        )
+        apt.unlink()
+        (new / "mnt").mkdir(exist_ok=True)
+        (new / "etc" / "hosts").write_text("127.0.0.1 localhost\n")
+        new.rename(_DEBIAN)
+
+
+def _versions() -> dict[str, str]:
+    """Return the versions of the others."""
+    [rabbitmq] = (_DEBIAN / "usr/lib/rabbitmq/lib").glob("rabbitmq_server-*")
+    nats = subprocess.run(["/usr/sbin/chroot", _DEBIAN, _NATS, "--version"], capture_output=True, text=True, check=True)
+    return {"rabbitmq": rabbitmq.name.partition("-")[2], "nats": nats.stdout.strip().rpartition("v")[2]}
+
+
+def _build_load_program(folder: Path) -> Path:
+    """Compile the load with Debian's Go packages."""
+    go = shutil.which("go")
+    if go is None or not Path("/usr/share/gocode/src/github.com/nats-io").exists():
+        raise SystemExit(_INSTALL_HINT)
+    path = folder / "peers_load"
+    packages = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOCACHE": str(folder / "go-cache")}
+    subprocess.run([go, "build", "-o", path, "."], cwd=_LOAD, env=os.environ | packages, check=True)
+    return path
+
+
+def _run_load(command: Sequence[str], queue: str) -> Result:
+    """Measure again if the load failed: with so many processes, a machine with few cores may elect a new leader."""
+    for attempt in range(_TRIES):
+        done = subprocess.run([*command, f"-queue={queue}-{attempt}"], capture_output=True, text=True, check=False)
+        if done.returncode == 0:
+            results: Result = json.loads(done.stdout)
+            return results
+        print_progress(f"again, because the load failed: {done.stderr.strip()[-300:]}")
+    raise BenchmarkError(f"the load failed {_TRIES} times")
+
+
+# Clusters
+
+
+@contextmanager
+def _raftq(folder: Path) -> Iterator[RunningSystem]:
+    with cluster.running(folder, _NODES) as started:
+        nodes = started.nodes()
+        yield RunningSystem([node.api_url.removeprefix("http://") for node in nodes], [node.pid for node in nodes])
+
+
+def _chroot_command(folder: Path, *command: str) -> list[str]:
+    """Return the command that runs a program of `build/peers`, with `folder` as _HOME. Needs root."""
+    script = 'mount --bind "$1" "$0/mnt" && mount -t proc proc "$0/proc" && shift && exec chroot "$0" "$@"'
+    return ["unshare", "--mount", "sh", "-c", script, str(_DEBIAN), str(folder), *command]
+
+
+@contextmanager
+def _rabbitmq(folder: Path) -> Iterator[RunningSystem]:
+    """Three nodes with a port mapper, a cookie and folders of their own."""
+    first = free_port_range(_NODES, 100)
+    ports, mapper = range(first, first + _NODES), first + 100 + _NODES
+    home = Path(tempfile.mkdtemp(prefix="rabbitmq-", dir=folder))
+    (home / ".erlang.cookie").write_text("raftq-peers")
+    (home / ".erlang.cookie").chmod(0o400)
+    (home / "none").write_text("[].")
+    members = "".join(
+        f"cluster_formation.classic_config.nodes.{at} = p{port}@localhost\n" for at, port in enumerate(ports, 1)
+    )
+    with ExitStack() as stack:
+        common = {"HOME": str(_HOME), "ERL_EPMD_PORT": str(mapper), "ERL_EPMD_ADDRESS": "127.0.0.1"}
+        epmd = _chroot_command(home, "epmd", "-port", str(mapper), "-address", "127.0.0.1")
+        stack.enter_context(cluster.running_process(epmd, home, common))
+        cluster.wait_until(lambda: cluster.is_listening(mapper), "the port mapper of RabbitMQ listens")
+        programs = []
+        for port in ports:
+            (home / f"{port}.conf").write_text(
+                f"listeners.tcp.1 = 127.0.0.1:{port}\n{members}"
+                "cluster_formation.peer_discovery_backend = classic_config\n"
+                "cluster_formation.discovery_retry_interval = 300\n"
+                "raft.segment_max_entries = 32768\n"  # RabbitMQ's documentation advises it for small messages
+            )
+            own = {
+                "RABBITMQ_NODENAME": f"p{port}@localhost",
+                "RABBITMQ_NODE_PORT": str(port),
+                "RABBITMQ_DIST_PORT": str(port + 100),
+                "RABBITMQ_CONFIG_FILE": str(_HOME / f"{port}.conf"),
+                "RABBITMQ_MNESIA_BASE": str(_HOME / "data"),
+                "RABBITMQ_LOG_BASE": str(_HOME / "log"),
+                "RABBITMQ_CONF_ENV_FILE": "/dev/null",
+                "RABBITMQ_ENABLED_PLUGINS_FILE": str(_HOME / "none"),
+                "RABBITMQ_PID_FILE": str(_HOME / f"{port}.pid"),
+                "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": "-kernel inet_dist_use_interface {127,0,0,1}",
+            }
+            server = _chroot_command(home, f"{_RABBITMQ}/bin/rabbitmq-server")
+            programs.append(stack.enter_context(cluster.running_process(server, home, common | own)))
+        cluster.wait_until(lambda: all(map(cluster.is_listening, ports)), "RabbitMQ listens")
+        joined = _chroot_command(
+            home, f"{_RABBITMQ}/bin/rabbitmqctl", "--node", f"p{first}@localhost", "await_online_nodes", str(_NODES)
+        )
+        subprocess.run(joined, env=os.environ | common, stdout=subprocess.DEVNULL, check=True)
+        yield RunningSystem([f"127.0.0.1:{port}" for port in ports], _processes(programs))
+
+
+@contextmanager
+def _nats(folder: Path) -> Iterator[RunningSystem]:
+    first = free_port_range(_NODES, 100)
+    ports = range(first, first + _NODES)
+    home = Path(tempfile.mkdtemp(prefix="nats-", dir=folder))
+    routes = ", ".join(f'"nats://127.0.0.1:{port + 100}"' for port in ports)
+    with ExitStack() as stack:
+        programs = []
+        for at, port in enumerate(ports):
+            (home / f"{port}.conf").write_text(
+                f'server_name: "{at}"\nlisten: "127.0.0.1:{port}"\n'
+                f'jetstream {{ store_dir: "{_HOME}/{port}", sync_interval: always }}\n'
+                f'cluster {{ name: peers, listen: "127.0.0.1:{port + 100}", routes: [{routes}] }}\n'
+            )
+            command = _chroot_command(home, _NATS, "-c", f"{_HOME}/{port}.conf")
+            programs.append(stack.enter_context(cluster.running_process(command, home)))
+        cluster.wait_until(lambda: all(map(cluster.is_listening, ports)), "NATS listens")
+        yield RunningSystem([f"127.0.0.1:{port}" for port in ports], _processes(programs))
+
+
+_STARTERS: Final = {"raftq": _raftq, "rabbitmq": _rabbitmq, "nats": _nats}
+
+
+def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
+    """Return the ids of these programs and all their children."""
+    sessions = {program.pid for program in programs}
+    pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
+    members = []
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            if os.getsid(pid) in sessions:
+                members.append(pid)
+    return members
+
+
+def build_result(
+    rounds: int,
+    seconds: float,
+    results: dict[str, dict[str, list[Result]]],
+    idle: dict[str, list[float]],
+    versions: dict[str, str],
+) -> BenchmarkResult:
+    """`found` has the results of each round, by scenario and system; `versions` those of the other systems."""
+
+    def figures(name: str) -> list[Row]:
+        """Return the medians of one figure."""
+        return [
+            (scenario, *(system_stats.median(one[name] for one in by_system[system]) for system in SYSTEMS))
+            for scenario, by_system in results.items()
+        ]
+
+    ratios = [
+        [
+            system_stats.median(
+                own["rate"] / one["rate"] for own, one in zip(by_system["raftq"], by_system[other], strict=True)
+            )
+            for other in SYSTEMS[1:]
+        ]
+        for by_system in results.values()
+    ]
+    rates = [
+        (*row, *(f"{one:.2f}" for one in row_ratios)) for row, row_ratios in zip(figures("rate"), ratios, strict=True)
+    ]
+    thresholds = [
+        at_least(f"{scenario.name}: to the faster one", min(row_ratios), scenario.ratio_min, "of its rate")
+        for scenario, row_ratios in zip(SCENARIOS, ratios, strict=True)
+    ]
+    parts = (
+        Table(("messages a second", *SYSTEMS, *(f"raftq / {other}" for other in SYSTEMS[1:])), rates),
+        Table(("median latency, ms", *SYSTEMS), [row for row in figures("p50_ms") if "1 in flight" in str(row[0])]),
+        Table(("CPU seconds for 10,000 messages", *SYSTEMS), figures("cpu_seconds")),
+        Table(
+            ("memory of three nodes, MiB", *SYSTEMS),
+            [("idle", *(system_stats.median(idle[system]) / system_stats.MIB for system in SYSTEMS))],
+        ),
+        "Three nodes each, on one machine with the load; one system runs at a time. Medians of "
+        f"{rounds} rounds of {seconds:g} s; a ratio is the median of those of each round. Each answer is synced on a "
+        "majority of the nodes. raftq is asked over HTTP, and for many in flight and deliveries over its WebSocket. "
+        f"RabbitMQ {versions['rabbitmq']} has quorum queues, confirms and `raft.segment_max_entries = 32768`. NATS "
+        f"{versions['nats']} has a JetStream with three replicas, `sync_interval: always` and atomic batches. Other "
+        "settings are the defaults.",
+    )
+    return BenchmarkResult(parts, thresholds)

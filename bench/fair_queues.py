@@ -1,0 +1,132 @@
+"""One customer has many messages: how long another one waits, and what turns cost.
+
+Workers that need a fixed time for each message empty a queue in which a few messages of a quiet customer follow many of
+another. Then the CPU of all nodes for a message is measured in a plain queue and in a fair one, in turn.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from threading import Barrier
+from typing import Annotated, Any
+
+from raftq.bench import cluster, request_scripts
+from raftq.bench.cluster import Cluster
+from raftq.bench.connection import Connection
+from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.system_stats import medians
+from raftq.bench.thresholds import at_most
+
+#: Setting -> what the queue is defined with.
+QUEUES: Mapping[str, dict[str, Any]] = {
+    "none": {},
+    "`max_leased_per_group` 3": {"max_leased_per_group": 3},
+    "`fair`": {"fair": True},
+}
+WORKERS = 10
+WORK_SECONDS = 0.045
+#: Messages of the quiet customer.
+QUIET = 3
+#: Highest CPU of a message in a fair queue, divided by that in a plain one.
+CPU_RATIO_MAX = 1.5
+CONNECTIONS = 16
+#: Messages of each request whose CPU is measured, and the number of their groups.
+SIZES = (1, 10, 100)
+GROUPS = 10
+#: Messages that wait while it is measured.
+WAITING = (0, 20_000)
+
+
+def run(
+    folder: Path,
+    *,
+    messages: Annotated[int, "of the large customer"] = 600,
+    rounds: Annotated[int, "of alternating measurements"] = 5,
+    seconds: Annotated[int, "per measurement"] = 3,
+) -> BenchmarkResult:
+    """Measure how long a quiet customer waits behind a large one, and the CPU of a fair queue."""
+    with cluster.running(folder) as nodes:
+        waits = [_measure_quiet_customer(nodes, setting, settings, messages) for setting, settings in QUEUES.items()]
+        for queue, settings in (("plain", {}), ("fair", {"fair": True})):
+            nodes.request("PUT", f"/v1/queues/{queue}", settings)
+        costs = []
+        for waiting in WAITING:
+            for queue in ("plain", "fair") if waiting else ():
+                _fill(nodes, queue, waiting)
+            costs += [(waiting, *_costs(nodes, size, rounds, seconds)) for size in SIZES]
+    return build_result(messages, waits, costs)
+
+
+def _measure_quiet_customer(nodes: Cluster, setting: str, settings: dict[str, Any], count: int) -> Row:
+    """Return the position of the first quiet message among all that were begun, and when all were done."""
+    print_progress(f"{WORKERS} workers: {setting}")
+    queue = f"/v1/queues/customers-{len(settings)}-{'fair' in settings}"
+    nodes.request("PUT", queue, settings)
+    for customer, number in (("large", count), ("quiet", QUIET)):
+        nodes.request("POST", f"{queue}/messages", {"messages": [{"body": customer, "group": customer}] * number})
+    url, ready = nodes.leader().api_url, Barrier(WORKERS + 1)
+
+    def work(_: int) -> list[tuple[float, str]]:
+        started = []
+        with Connection(url) as connection:
+            ready.wait()
+            while leased := connection.json("POST", f"{queue}/lease", {"wait_seconds": 1})["messages"]:
+                started.append((time.monotonic(), leased[0]["body"]))
+                time.sleep(WORK_SECONDS)
+                connection.json("POST", f"{queue}/ack", {"receipts": [leased[0]["receipt"]]})
+        return started
+
+    with ThreadPoolExecutor(WORKERS) as pool:
+        working = pool.map(work, range(WORKERS))
+        ready.wait()
+        start = time.monotonic()
+        started = sorted(one for some in working for one in some)
+    first = next(at for at, (_, customer) in enumerate(started, 1) if customer == "quiet")
+    return setting, first, started[-1][0] + WORK_SECONDS - start
+
+
+def _fill(nodes: Cluster, queue: str, count: int) -> None:
+    for _ in range(count // 1_000):
+        nodes.request("POST", f"/v1/queues/{queue}/messages", request_scripts.messages(1_000, groups=GROUPS))
+
+
+def _costs(nodes: Cluster, size: int, rounds: int, seconds: int) -> Sequence[float]:
+    """Return the number of messages in a request, the CPU of all nodes for each in a plain and a fair queue, and the
+    ratio."""
+    print_progress(f"CPU of messages in requests of {size}")
+
+    def cpu_us(queue: str) -> float:
+        script = request_scripts.cycle(queue, size, groups=GROUPS)
+        return nodes.run_load(script, connections=CONNECTIONS, seconds=seconds).cpu_us
+
+    pairs = [(cpu_us("plain"), cpu_us("fair")) for _ in range(rounds)]
+    return size, *medians((plain, fair, fair / plain) for plain, fair in pairs)
+
+
+def build_result(count: int, waits: Sequence[Row], costs: Sequence[Sequence[float]]) -> BenchmarkResult:
+    text = (
+        f"{WORKERS} workers lease one message at a time and need {WORK_SECONDS * 1000:.0f} ms for it. The queue has "
+        f"{count:,} messages of one customer, then {QUIET} of another. CPU is that of all nodes for a message from "
+        f"enqueue to ack, on {CONNECTIONS} connections, with {GROUPS} groups."
+    )
+    *_, (_, first, _) = waits
+    assert isinstance(first, int)
+    thresholds = [at_most("start of the quiet customer in a fair queue", first, WORKERS + 1, "th")]
+    thresholds += [
+        at_most(f"CPU in requests of {size} while {waiting:,} wait", ratio, CPU_RATIO_MAX, "times plain")
+        for waiting, size, _, _, ratio in costs
+    ]
+    return BenchmarkResult(
+        [
+            Table(("setting", "the quiet customer starts as number", "all done after s"), waits),
+            Table(
+                ("messages that wait", "messages in a request", "CPU µs in a plain queue", "in a fair one", "ratio"),
+                costs,
+            ),
+            text,
+        ],
+        thresholds,
+    )

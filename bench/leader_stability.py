@@ -1,0 +1,89 @@
+"""Elections under a full mixed load without faults. There must be none.
+
+One load enqueues, leases and acks batches; the other enqueues single messages into the same queue. The first one leases
+these too, so the queue stays small.
+"""
+
+from __future__ import annotations
+
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated
+
+from raftq.bench import cluster, load_generator, load_result, request_scripts, system_stats
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.report import BenchmarkResult, print_progress
+from raftq.bench.request_scripts import Script
+from raftq.bench.thresholds import at_most, format_number
+
+QUEUE = "steady"
+CYCLE_CONNECTIONS = 8
+SINGLE_CONNECTIONS = 32
+BATCH = 100
+#: More than a cycle enqueues, to include the single messages.
+LEASE_MAX = 500
+PROGRESS_SECONDS = 10
+PART_SECONDS = 30
+
+
+@dataclass
+class ContinuousLoad:
+    """One kind of load in parts of `PART_SECONDS`, each sent to the current leader."""
+
+    nodes: cluster.Cluster
+    script: Script
+    connections: int
+    parts: list[load_result.LoadResult] = field(default_factory=list)
+    #: Errors that ended a part of the load, such as a change of leader.
+    failures: list[str] = field(default_factory=list)
+
+    def run(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        while (left := end - time.monotonic()) >= 1:
+            try:
+                url, length = self.nodes.leader().api_url, min(PART_SECONDS, left)
+                result = load_generator.run_load(url, self.script, connections=self.connections, seconds=length)
+                self.parts.append(result.require_success())
+            except (BenchmarkError, OSError) as error:
+                self.failures.append(str(error))
+                time.sleep(1)
+
+    @property
+    def rate(self) -> float:
+        return sum(part.rate for part in self.parts) / max(len(self.parts), 1)
+
+    @property
+    def worst_p99_ms(self) -> float:
+        return max((part.latency.p99_ms for part in self.parts), default=0.0)
+
+
+def run(folder: Path, *, minutes: Annotated[float, "of load"] = 10.0) -> BenchmarkResult:
+    """Count elections under a full mixed load without faults."""
+    with cluster.running(folder) as nodes, ThreadPoolExecutor(2) as pool:
+        cycles = ContinuousLoad(nodes, request_scripts.cycle(QUEUE, BATCH, lease_max=LEASE_MAX), CYCLE_CONNECTIONS)
+        singles = ContinuousLoad(nodes, request_scripts.enqueue(QUEUE), SINGLE_CONNECTIONS)
+        pids = [node.pid for node in nodes.nodes()]
+        term, before, start = nodes.term(), sum(map(system_stats.cpu_seconds, pids)), time.monotonic()
+        loads = [pool.submit(stream.run, minutes * 60) for stream in (cycles, singles)]
+        while wait(loads, timeout=PROGRESS_SECONDS).not_done:
+            try:
+                state = f"{nodes.term() - term} elections, leader {nodes.leader().id}"
+            except (OSError, BenchmarkError) as error:
+                state = f"no answer: {error}"
+            print_progress(f"{time.monotonic() - start:.0f} s: {state}")
+        for ended in loads:
+            ended.result()
+        cores = (sum(map(system_stats.cpu_seconds, pids)) - before) / (time.monotonic() - start)
+        elections, failures = nodes.term() - term, cycles.failures + singles.failures
+    text = (
+        f"{CYCLE_CONNECTIONS} connections enqueue {BATCH} messages, lease up to {LEASE_MAX} and ack them: "
+        f"{format_number(cycles.rate)} messages a second. Meanwhile, {SINGLE_CONNECTIONS} connections enqueue "
+        f"{format_number(singles.rate)} single messages a second into the same queue. In the worst {PART_SECONDS} s, the p99 "
+        f"of these is {format_number(singles.worst_p99_ms)} ms, and that of the three requests together "
+        f"{format_number(cycles.worst_p99_ms)} ms. The nodes use {format_number(cores)} cores. There were {elections} elections and "
+        f"{len(failures)} failures."
+    )
+    thresholds = [at_most(f"elections in {minutes:.1f} minutes", elections, 0, "without a fault")]
+    return BenchmarkResult([text], thresholds, {"failures": failures})

@@ -1,0 +1,101 @@
+"""Result of a load: rates, latencies and failures."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+
+from raftq.bench.connection import BenchmarkError
+from raftq.bench.system_stats import percentile
+
+#: When a piece of work was due, sent and complete, and its messages. All processes of a machine share this clock.
+OperationTiming = tuple[float, float, float, int]
+
+
+@dataclass(frozen=True)
+class Latency:
+    """Not a number if there was no work."""
+
+    p50_ms: float
+    p99_ms: float
+    worst_ms: float = math.nan
+    count: int = 0
+
+
+@dataclass
+class LoadResult:
+    """Rates and latencies are those of the time from `began` to `ended`. All else includes the warm-up."""
+
+    #: Whether each connection sent again as soon as it was answered.
+    closed: bool = False
+    began: float = 0.0
+    ended: float = math.inf
+    done: list[OperationTiming] = field(default_factory=list)
+    #: Answers 429 with Retry-After.
+    refused: list[OperationTiming] = field(default_factory=list)
+    #: Other answers and failures.
+    errors: Counter[str] = field(default_factory=Counter)
+    #: Pieces of work that were due but found no free connection.
+    unsent: int = 0
+    #: Seconds of each request, for work with several.
+    steps: list[tuple[float, ...]] = field(default_factory=list)
+    #: CPU used by the load itself.
+    cores: float = 0.0
+
+    def between(self, start: float, ended: float) -> LoadResult:
+        return replace(self, began=start, ended=ended)
+
+    def require_success(self) -> LoadResult:
+        """Raise Failed if any request failed or was refused: the figures would be useless."""
+        if self.errors or self.refused or not self.done:
+            raise BenchmarkError(
+                f"{len(self.done)} succeeded, {len(self.refused)} were refused, and errors: {dict(self.errors)}"
+            )
+        return self
+
+    @property
+    def messages(self) -> int:
+        return sum(count for *_, count in self.done)
+
+    @property
+    def rate(self) -> float:
+        """Messages per second."""
+        return self._rate(self.done)
+
+    @property
+    def refused_rate(self) -> float:
+        return self._rate(self.refused)
+
+    def _rate(self, timings: Sequence[OperationTiming]) -> float:
+        return sum(count for *_, at, count in timings if self.began <= at < self.ended) / (self.ended - self.began)
+
+    @property
+    def latency(self) -> Latency:
+        """Time from when the work was due until it was complete."""
+        return self._latency(self.done)
+
+    @property
+    def latency_since_sent(self) -> Latency:
+        return self._latency(self.done, since=1)
+
+    @property
+    def refused_latency(self) -> Latency:
+        return self._latency(self.refused)
+
+    def _latency(self, timings: Sequence[OperationTiming], since: int = 0) -> Latency:
+        durations = (timing[2] - timing[since] for timing in timings if self.began <= timing[0] < self.ended)
+        return latency((seconds * 1e3 for seconds in durations), closed=self.closed)
+
+
+def latency(milliseconds: Iterable[float], *, closed: bool = False) -> Latency:
+    """In a closed loop, an answer that took n times the mean counts as the n requests that would have waited."""
+    waited = sorted(milliseconds)
+    if not waited:
+        return Latency(math.nan, math.nan)
+    count = len(waited)
+    if closed:
+        mean = sum(waited) / count
+        waited = sorted(each - late * mean for each in waited for late in range(max(math.ceil(each / mean) - 1, 1)))
+    return Latency(percentile(waited, 0.5), percentile(waited, 0.99), waited[-1], count)

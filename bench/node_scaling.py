@@ -1,0 +1,141 @@
+"""Measure the leader's CPU for requests that reach a follower, and the throughput of more nodes and more clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Annotated
+
+from raftq.bench import cluster, load_generator, request_scripts
+from raftq.bench.cluster import Cluster, Node
+from raftq.bench.connection import encode_request
+from raftq.bench.cpu_limits import limit_cpu
+from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
+from raftq.bench.request_scripts import Script
+from raftq.bench.system_stats import cpu_seconds, medians
+from raftq.bench.thresholds import at_most
+from raftq.client.discovery import MANY_NODES
+from raftq.client.request_retries import LEADER_ONLY_REQUESTS_MAX
+
+CONNECTIONS = 64
+SHARE_MAX = 0.4
+SIZES = (3, 5, 7)
+#: Clusters side by side.
+CLUSTERS = (1, 2, 4)
+#: Requests at a time, for the number from which on all nodes do more than the leader alone.
+CONCURRENCIES = (8, 16, 24, 48)
+QUEUE = "jobs"
+
+#: Lets a follower forward a request, which it would redirect.
+FORWARDED = {"Raftq-Forward": "proxy"}
+ENQUEUE = request_scripts.enqueue(QUEUE, headers=FORWARDED)
+KINDS = {
+    "enqueue": ENQUEUE,
+    "enqueue, lease and ack": request_scripts.cycle(QUEUE, 1, headers=FORWARDED),
+    "linearizable read": request_scripts.repeat(encode_request("GET", f"/v1/queues/{QUEUE}", headers=FORWARDED)),
+}
+
+
+def run(
+    folder: Path,
+    *,
+    rounds: Annotated[int, "of alternating measurements"] = 5,
+    seconds: Annotated[int, "per measurement"] = 5,
+    cores: Annotated[float, "of a node"] = 0.15,
+) -> BenchmarkResult:
+    """Measure the leader's CPU for requests at followers, and the throughput of more nodes."""
+    costs = {}
+    spreads: list[Row] = []
+    capacities: list[Row] = []
+    with cluster.running(folder) as nodes:
+        leader, follower, *_ = _leader_first(nodes)
+        for what, script in KINDS.items():
+            print_progress(f"the leader's CPU: {what}")
+            pairs = [[_cpu_us(leader, node, script, seconds) for node in (leader, follower)] for _ in range(rounds)]
+            costs[what] = medians((*pair, pair[1] / pair[0]) for pair in pairs)
+    for size in SIZES:
+        print_progress(f"{size} nodes")
+        with cluster.running(folder, size) as nodes:
+            all_nodes = _leader_first(nodes)
+            with limit_cpu([node.pid for node in all_nodes], cores):
+                capacities.append((size, *medians(_capacity(all_nodes, seconds, cores) for _ in range(rounds))))
+                for count in CONCURRENCIES if size == SIZES[0] else ():
+                    pairs = [
+                        [_rate(targets, count, seconds) for targets in (all_nodes[:1], all_nodes)]
+                        for _ in range(rounds)
+                    ]
+                    spreads.append((count, *medians(pairs)))
+    print_progress(f"{CLUSTERS[-1]} clusters")
+    with ExitStack() as stack:
+        clusters = [_leader_first(stack.enter_context(cluster.running(folder))) for _ in range(CLUSTERS[-1])]
+        stack.enter_context(limit_cpu([node.pid for nodes in clusters for node in nodes], cores))
+        leaders = [leader for leader, *_ in clusters]
+        rates = [[_rate(leaders[:count], CONNECTIONS * count, seconds) for count in CLUSTERS] for _ in range(rounds)]
+    gains = medians([rate / each[0] for rate in each] for each in rates)
+    return build_result(cores, costs, capacities, spreads, list(zip(CLUSTERS, medians(rates), gains, strict=True)))
+
+
+def _leader_first(nodes: Cluster) -> list[Node]:
+    nodes.request("PUT", f"/v1/queues/{QUEUE}", {})
+    return [nodes.leader(), *nodes.followers()]
+
+
+def _cpu_us(leader: Node, target: Node, script: Script, seconds: int) -> float:
+    """Return the leader's CPU time for each message."""
+    with load_generator.running(target.api_url, script, connections=CONNECTIONS, seconds=seconds) as load:
+        before = cpu_seconds(leader.pid)
+        done = load.wait().require_success()
+    return (cpu_seconds(leader.pid) - before) / done.messages * 1e6
+
+
+def _capacity(nodes: Sequence[Node], seconds: int, cores: float) -> tuple[float, ...]:
+    """Return the rate with clients at the leader alone, the rate with clients spread as the Python client does it, and
+    their ratio; then the parts of their CPU that the leader and the busiest other node use for spread clients."""
+    alone, before = _rate(nodes[:1], CONNECTIONS, seconds), [cpu_seconds(node.pid) for node in nodes]
+    spread = _rate(nodes[1:] if len(nodes) >= MANY_NODES else nodes, CONNECTIONS, seconds)
+    allowed = cores * (load_generator.WARMUP_SECONDS + seconds)
+    leader, *others = ((cpu_seconds(node.pid) - then) / allowed for node, then in zip(nodes, before, strict=True))
+    return alone, spread, spread / alone, leader, max(others)
+
+
+def _rate(targets: Sequence[Node], connections: int, seconds: int) -> float:
+    """Return the single enqueues a second on so many connections, which are shared among the nodes."""
+
+    def one(node: Node) -> float:
+        each = connections // len(targets)
+        return load_generator.run_load(node.api_url, ENQUEUE, connections=each, seconds=seconds).require_success().rate
+
+    with ThreadPoolExecutor(len(targets)) as pool:
+        return sum(pool.map(one, targets))
+
+
+def build_result(
+    cores: float,
+    costs: Mapping[str, Sequence[float]],
+    capacities: Sequence[Row],
+    spreads: Sequence[Row],
+    cluster_rows: Sequence[Row],
+) -> BenchmarkResult:
+    """`costs` are the leader's CPU for each message at the leader and through a follower, and their ratio. The others
+    are the rows of the tables."""
+    parts = (
+        Table(
+            ("nodes", "clients at the leader", "spread", "ratio", "leader busy", "busiest other node"),
+            [(*rates, f"{leader:.0%}", f"{other:.0%}") for *rates, leader, other in capacities],
+        ),
+        f"Single enqueues a second on {CONNECTIONS} connections. Each node may use {cores:g} of a core. Spread clients "
+        f"ask all nodes, and from {MANY_NODES} nodes on all but the leader. It still orders every command, and every "
+        "node applies it.",
+        Table(("requests at a time, 3 nodes", "clients at the leader", "at all nodes"), spreads),
+        f"The Python client asks the leader alone with up to {LEADER_ONLY_REQUESTS_MAX} requests at a time, and spreads more.",
+        "### Clusters",
+        Table(("clusters", "single enqueues a second", "ratio"), cluster_rows),
+        "Clusters of three nodes side by side, each with clients at its leader.",
+    )
+    thresholds = [
+        at_most(f"leader's CPU through a follower: {what}", share, SHARE_MAX, "of a direct one")
+        for what, (_, _, share) in costs.items()
+    ]
+    return BenchmarkResult(parts, thresholds, {"costs": costs})

@@ -1,0 +1,234 @@
+"""CPU, memory, disk and commits of processes, and facts about the machine, read from /proc and `/metrics`."""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from importlib.metadata import version
+from pathlib import Path
+
+#: Records of the log: one fdatasync each. The checkpoints of the tables, at most five a second, come on top.
+COMMITS_METRIC = "raftq_commit_seconds_count"
+#: Time spent in these commits.
+COMMIT_SECONDS_METRIC = "raftq_commit_seconds_sum"
+
+MIB = 1 << 20
+
+_TICKS = os.sysconf("SC_CLK_TCK")
+
+
+def percentile(ordered: Sequence[float], share: float) -> float:
+    """Return the smallest sorted value that at least `share` (0 to 1) of the values do not exceed."""
+    if not ordered:
+        raise ValueError("no values")
+    rank = -int(-share * len(ordered) // 1)
+    return ordered[max(rank, 1) - 1]
+
+
+def median(values: Iterable[float]) -> float:
+    return percentile(sorted(values), 0.5)
+
+
+def medians(rounds: Iterable[Iterable[float]]) -> list[float]:
+    """Return the median of each column."""
+    return [median(column) for column in zip(*rounds, strict=True)]
+
+
+def cpu_seconds(pid: int) -> float:
+    """User and system time of all threads of the process so far."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / _TICKS
+
+
+def cores(pid: int, seconds: float) -> float:
+    """Measure the CPU use of the process over the next `seconds`."""
+    start, before = time.monotonic(), cpu_seconds(pid)
+    time.sleep(seconds)
+    return (cpu_seconds(pid) - before) / (time.monotonic() - start)
+
+
+@dataclass(frozen=True)
+class Memory:
+    """Memory in bytes. `pss` counts a page shared by n processes as 1/n, so it can be added over processes. It includes
+    mapped pages of the data file (`pss_file`), which the kernel can take back."""
+
+    rss: int
+    pss: int
+    pss_file: int
+
+    @property
+    def anonymous(self) -> int:
+        return self.pss - self.pss_file
+
+    def __add__(self, other: Memory) -> Memory:
+        return Memory(self.rss + other.rss, self.pss + other.pss, self.pss_file + other.pss_file)
+
+
+def parse_smaps(text: str) -> Memory:
+    kib = {name: int(size) for name, size in re.findall(r"^(\w+): +(\d+) kB$", text, re.MULTILINE)}
+    return Memory(kib["Rss"] * 1024, kib["Pss"] * 1024, kib["Pss_File"] * 1024)
+
+
+def memory(pids: Iterable[int]) -> Memory:
+    """Add the memory of all processes."""
+    total = Memory(0, 0, 0)
+    for pid in pids:
+        total += parse_smaps(Path(f"/proc/{pid}/smaps_rollup").read_text())
+    return total
+
+
+def anonymous_bytes(pids: Iterable[int]) -> int:
+    """Add the memory of the processes that no file backs. Cheap enough to sample during a measurement."""
+    pages = "".join(Path(f"/proc/{pid}/status").read_text() for pid in pids)
+    return sum(1024 * int(kib) for kib in re.findall(r"^RssAnon:\s+(\d+) kB$", pages, re.MULTILINE))
+
+
+@contextmanager
+def sampled(value: Callable[[], int]) -> Iterator[list[int]]:
+    """Call `value` every 0.1 s until the end of the block."""
+    samples, ended = [value()], threading.Event()
+
+    def sample() -> None:
+        while not ended.wait(0.1):
+            samples.append(value())
+
+    thread = threading.Thread(target=sample)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        ended.set()
+        thread.join()
+
+
+def allocated_bytes(folder: Path) -> int:
+    """Return the allocated blocks in bytes: the data file is sparse."""
+    return sum(path.lstat().st_blocks for path in (folder, *folder.rglob("*"))) * 512
+
+
+def metric(text: str, name: str) -> float:
+    """Add the values of a metric in the Prometheus text format over all label sets. Raises KeyError."""
+    values = re.findall(rf"^{re.escape(name)}(?:{{[^}}]*}})? (\S+)", text, re.MULTILINE)
+    if not values:
+        raise KeyError(f"/metrics has no {name}")
+    return sum(map(float, values))
+
+
+def wait_until_stable(value: Callable[[], int], *, stable_seconds: float = 2.0, timeout_seconds: float = 30.0) -> int:
+    """Return `value()` once it has not changed for `still_seconds`, or at the latest after `most_seconds`."""
+    last, since, end = value(), time.monotonic(), time.monotonic() + timeout_seconds
+    while time.monotonic() < min(since + stable_seconds, end):
+        time.sleep(0.1)
+        now = value()
+        if now != last:
+            last, since = now, time.monotonic()
+    return last
+
+
+@dataclass(frozen=True)
+class SyncLatency:
+    """Latency of appending 4 KiB to a file with fdatasync."""
+
+    p50_ms: float
+    p99_ms: float
+    per_second: float
+
+
+def sync_latency(folder: Path, seconds: float = 1.0) -> SyncLatency:
+    durations: list[float] = []
+    path = folder / "sync-latency"
+    file = os.open(path, os.O_CREAT | os.O_WRONLY | os.O_APPEND)
+    try:
+        now = time.perf_counter()
+        end = now + seconds
+        while now < end:
+            start = now
+            os.write(file, b"x" * 4096)
+            os.fdatasync(file)
+            now = time.perf_counter()
+            durations.append(now - start)
+    finally:
+        os.close(file)
+        path.unlink()
+    ordered = sorted(durations)
+    return SyncLatency(percentile(ordered, 0.5) * 1e3, percentile(ordered, 0.99) * 1e3, len(durations) / sum(durations))
+
+
+@dataclass(frozen=True)
+class Machine:
+    """Facts that the figures depend on. The host's name is not one of them."""
+
+    cores: int
+    #: CPU used by other programs just before the run.
+    busy_cores: float
+    processor: str
+    memory_bytes: int
+    system: str
+    file_system: str
+    sync: SyncLatency
+    python: str
+    versions: dict[str, str]
+    commit: str
+
+
+def describe_machine(folder: Path) -> Machine:
+    """Return facts about this machine and the disk under `folder`. Takes two seconds, during which nothing else should
+    run."""
+    return Machine(
+        cores=len(os.sched_getaffinity(0)),
+        busy_cores=busy_cores(),
+        processor=_processor(),
+        memory_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+        system="Linux " + ".".join(platform.release().split(".")[:2]),
+        file_system=file_system(folder, Path("/proc/mounts").read_text()),
+        sync=sync_latency(folder),
+        python=platform.python_version(),
+        versions={name: version(name) for name in ("raftq", "aiohttp", "uvloop", "lmdb", "msgspec", "pysyncobj")},
+        commit=_commit(),
+    )
+
+
+def busy_cores(seconds: float = 1.0) -> float:
+    """Measure the CPU use of the whole machine over the next `seconds`."""
+    before = busy_ticks(Path("/proc/stat").read_text())
+    time.sleep(seconds)
+    return (busy_ticks(Path("/proc/stat").read_text()) - before) / _TICKS / seconds
+
+
+def busy_ticks(stat: str) -> int:
+    """Return the busy time in /proc/stat: everything except idle time and waiting for the disk."""
+    user, nice, system, _idle, _waiting, *others = map(int, stat.splitlines()[0].split()[1:9])
+    return user + nice + system + sum(others)
+
+
+def _processor() -> str:
+    match = re.search(r"^model name\s*: (.*)$", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return match[1] if match else platform.machine()
+
+
+def file_system(folder: Path, mounts: str) -> str:
+    """Return the file system type of the longest mount point above `folder`."""
+    found = ("", "unknown")
+    for line in mounts.splitlines():
+        _, point, kind, *_ = line.split(" ")
+        if folder.resolve().is_relative_to(point) and len(point) >= len(found[0]):
+            found = (point, kind)
+    return found[1]
+
+
+def _commit() -> str:
+    """Return the measured commit, with a + if there are uncommitted changes."""
+    git = shutil.which("git")
+    if git is None:
+        return "unknown"
+    command = [git, "-C", str(Path(__file__).resolve().parent), "describe", "--always", "--dirty=+", "--exclude=*"]
+    completed = subprocess.run(command, capture_output=True, text=True, check=False)
+    return completed.stdout.strip() or "unknown"

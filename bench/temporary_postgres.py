@@ -1,0 +1,67 @@
+"""A temporary PostgreSQL server for a test or a benchmark, on a socket in its own folder."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+#: Debian keeps the programs of each version in a folder that is not in PATH.
+SEARCH_PATH = os.pathsep.join(
+    [os.environ.get("PATH", ""), *map(str, sorted(Path("/usr/lib/postgresql").glob("*/bin")))]
+)
+
+
+def why_unavailable() -> str | None:
+    """Return why PostgreSQL cannot run here, or None."""
+    missing = [name for name in ("initdb", "pg_ctl") if shutil.which(name, path=SEARCH_PATH) is None]
+    return f"{' and '.join(missing)} of PostgreSQL are not installed: apt-get install postgresql" if missing else None
+
+
+class Database(NamedTuple):
+    url: str
+    stop: Callable[[], None]
+    start: Callable[[], None]
+
+
+@contextmanager
+def running(*settings: str, encoding: str = "UTF8") -> Iterator[Database]:
+    """Start PostgreSQL. It refuses to run as root, and then runs as the user nobody.
+
+    settings: such as `fsync=on`. By default, it does not sync."""
+    user = "nobody" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
+    folder = Path(tempfile.mkdtemp(prefix="raftq-pg-"))  # short: the path of a socket has 107 bytes at most
+    data = folder / "data"
+
+    def run(program: str, *arguments: str) -> None:
+        command = [shutil.which(program, path=SEARCH_PATH) or program, f"--pgdata={data}", *arguments]
+        as_user = {"user": user, "extra_groups": []} if os.geteuid() == 0 else {}
+        completed = subprocess.run(command, cwd=folder, check=False, stdout=subprocess.DEVNULL, stderr=-1, **as_user)  # type: ignore[call-overload]
+        assert completed.returncode == 0, completed.stderr
+
+    try:
+        shutil.chown(folder, user)
+        run("initdb", "--username=test", "--auth=trust", "--no-sync", "--locale=C", f"--encoding={encoding}")
+        options = " -c ".join(
+            [f"-k {folder}", "listen_addresses=", "fsync=off", "max_prepared_transactions=5", *settings]
+        )
+
+        def start() -> None:
+            run("pg_ctl", "start", "--wait", f"--log={folder / 'log'}", f"--options={options}")
+
+        def stop() -> None:
+            run("pg_ctl", "stop", "--wait", "--mode=immediate")
+
+        start()
+        try:
+            yield Database(f"postgresql://test@/postgres?host={folder}", stop, start)
+        finally:
+            stop()
+    finally:
+        shutil.rmtree(folder)

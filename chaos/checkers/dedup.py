@@ -1,0 +1,82 @@
+"""A dedup id, or a request id, enqueues once, however often it is sent.
+
+Clients repeat each request until it is answered, and sometimes after that.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Generator
+from typing import Any, Final
+
+from raftq.chaos.checkers.verdict import Findings, Verdict
+from raftq.chaos.checkers.workload import Op, OpResult, Sleep, Steps, Workload, unique_keys
+from raftq.chaos.history_db import HistoryDb
+
+_QUEUE: Final = "once"
+_LEASE_SECONDS: Final = 5.0
+_WINDOW_SECONDS: Final = 300.0
+
+#: All messages that were reported or acked for an enqueue with an id.
+_IDS: Final = """
+SELECT e.queue, e.key, {id} AS id, count(DISTINCT coalesce(leased.numbered, e.numbered)) AS messages,
+  max(op.first) - min(op.first) AS apart
+FROM enqueued e JOIN op ON op.id = e.op
+LEFT JOIN leased ON leased.key = e.key AND leased.home = e.queue AND NOT dead
+  AND EXISTS (SELECT 1 FROM settled WHERE settled.receipt = leased.receipt AND verb = 'ack' AND status = 'done')
+WHERE {id} IS NOT NULL GROUP BY e.queue, {id}{more}"""
+_REPORTED_IDS: Final = """
+SELECT enqueued.queue, key, dedup_id AS id, count(DISTINCT numbered) AS messages, max(first) - min(first) AS apart
+FROM enqueued JOIN op ON op.id = enqueued.op WHERE dedup_id IS NOT NULL GROUP BY enqueued.queue, dedup_id"""
+
+
+def _produce(client: str, rng: random.Random) -> Steps:
+    names = unique_keys(client)
+    while True:
+        batch = [next(names) for _ in range(rng.choice((1, 1, 5)))]
+        given: dict[str, Any] = {"messages": [{"key": key, "dedup_id": key} for key in batch]}
+        if rng.random() < 0.5:
+            given["request_id"] = f"r-{batch[0]}"
+            if rng.random() < 0.5:
+                given["messages"] = [{"key": key} for key in batch]
+        yield from _retry_until_ok(Op("enqueue", _QUEUE, given), rng)
+        yield Sleep(rng.uniform(0, 0.05))
+
+
+def _work(client: str, rng: random.Random) -> Steps:
+    names = unique_keys(client)
+    while True:
+        given = {"max": 10, "lease_seconds": _LEASE_SECONDS, "wait_seconds": 0.5, "request_id": f"l-{next(names)}"}
+        leased = yield from _retry_until_ok(Op("lease", _QUEUE, given), rng, again=0.0)
+        if leased.messages:
+            receipts = [message["receipt"] for message in leased.messages]
+            yield from _retry_until_ok(Op("ack", _QUEUE, {"receipts": receipts}), rng)
+        else:
+            yield Sleep(rng.uniform(0, 0.05))
+
+
+def _retry_until_ok(op: Op, rng: random.Random, again: float = 0.1) -> Generator[Op | Sleep, OpResult, OpResult]:
+    """Repeat `op` until it succeeds, and return the answer. With the probability `again`, send it once more."""
+    while (response := (yield op)).outcome != "ok":
+        yield Sleep(rng.uniform(0.02, 0.2))
+    if rng.random() < again:
+        yield op
+    return response
+
+
+WORKLOAD: Final = Workload(
+    summary="clients repeat everything, also what may have happened: once all the same",
+    queues={_QUEUE: {"lease_seconds": _LEASE_SECONDS, "dedup_window_seconds": 600}},
+    clients={"p": (4, _produce), "w": (4, _work)},
+)
+
+
+def check(db: HistoryDb) -> Verdict:
+    findings = Findings(db)
+    for query in (_IDS.format(id="dedup_id", more=""), _REPORTED_IDS, _IDS.format(id="request", more=", e.key")):
+        for queue, key, name, messages, apart in db.query(f"SELECT * FROM ({query}) WHERE messages > 1"):
+            if apart < db.setting(queue, "dedup_window_seconds", _WINDOW_SECONDS):
+                findings.add_messages(f"{name} of {queue} was enqueued {messages} times", queue, key)
+    ids = db.scalar("SELECT count(DISTINCT dedup_id) FROM enqueued")
+    again = db.scalar("SELECT count(*) FROM enqueued WHERE duplicate")
+    return findings.verdict("ids were enqueued more than once", f"{ids:,} ids, {again:,} duplicates told")

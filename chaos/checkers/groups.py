@@ -1,0 +1,62 @@
+"""With a limit of one leased message per group, acks follow the order of enqueue, whatever workers do."""
+
+from __future__ import annotations
+
+import random
+from typing import Final
+
+from raftq.chaos.checkers.leases import overlap_query
+from raftq.chaos.checkers.total_queue import LEASE_SECONDS, settle
+from raftq.chaos.checkers.verdict import Findings, Verdict
+from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_keys
+from raftq.chaos.history_db import STRICT_ORDER_QUEUES, HistoryDb
+
+_QUEUE: Final = "ordered"
+#: Groups of each producer. Only one producer enqueues into a group, so its order is that of the keys.
+_GROUPS: Final = 3
+
+_CHECKED_LEASES: Final = f"grp IS NOT NULL AND NOT dead AND home IN ({STRICT_ORDER_QUEUES})"
+#: A delay of an enqueue and a dead letter change the order of a group, so they are left out.
+_OUT_OF_ORDER: Final = f"""
+SELECT home, key, 'acked after a later one of its group' FROM (
+  SELECT home, key, numbered, max(numbered) OVER (PARTITION BY queue_number, priority, grp ORDER BY fence
+    ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS highest FROM leased JOIN settled USING (receipt)
+  WHERE verb = 'ack' AND status = 'done' AND {_CHECKED_LEASES}
+  AND NOT EXISTS (SELECT 1 FROM enqueued e WHERE e.key = leased.key AND e.queue = home AND delay > 0))
+WHERE highest > numbered"""
+
+
+def _produce(client: str, rng: random.Random) -> Steps:
+    names = unique_keys(client)
+    while True:
+        group = f"{client}-{rng.randrange(_GROUPS)}"
+        messages = [{"key": next(names), "group": group} for _ in range(rng.choice((1, 1, 5)))]
+        yield Op("enqueue", _QUEUE, {"messages": messages})
+        yield Sleep(rng.uniform(0, 0.05))
+
+
+def _work(_client: str, rng: random.Random) -> Steps:
+    while True:
+        given = {"max": rng.choice((1, 5)), "lease_seconds": LEASE_SECONDS, "wait_seconds": 0.5}
+        leased = yield Op("lease", _QUEUE, given)
+        if leased.messages:
+            yield from settle(leased, rng, _QUEUE)
+        else:
+            yield Sleep(rng.uniform(0, 0.05))
+
+
+WORKLOAD: Final = Workload(
+    summary="messages of a group come one at a time, in their order",
+    queues={_QUEUE: {"lease_seconds": LEASE_SECONDS, "max_leased_per_group": 1}},
+    clients={"p": (4, _produce), "w": (6, _work)},
+)
+
+
+def check(db: HistoryDb) -> Verdict:
+    findings = Findings(db)
+    for query in (_OUT_OF_ORDER, overlap_query("queue_number, grp", _CHECKED_LEASES)):
+        for home, key, text in db.query(query):
+            findings.add_messages(f"{key} of {home}: {text}", home, key)
+    groups = db.scalar(f"SELECT count(DISTINCT queue_number || '/' || grp) FROM leased WHERE {_CHECKED_LEASES}")
+    summary = f"{groups:,} groups in order" if groups else "no queue with groups in strict order"
+    return findings.verdict("messages out of the order of their group", summary)

@@ -1,0 +1,38 @@
+"""Set the wall clock of one process with libfaketime (Debian: `apt-get install libfaketime`). The monotonic clock is
+unchanged, as when an administrator sets a machine's clock."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+_NAME = "libfaketimeMT.so.1"
+_FOLDERS = ("/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/faketime", "/usr/lib/faketime")
+
+
+def find_library() -> Path | None:
+    """Return None if libfaketime is not installed."""
+    return next((path for folder in _FOLDERS if (path := Path(folder, _NAME)).exists()), None)
+
+
+def why_unavailable() -> str | None:
+    return None if find_library() else "clocks are set by libfaketime, which is not here: apt-get install libfaketime"
+
+
+def environment(clock: Path, *, seen_as: str | None = None, preload: str | None = None) -> dict[str, str]:
+    """Return the environment of a process that reads the file `clock` once a second. In a container, the file and the
+    library have other paths."""
+    write_clock(clock, 0.0)
+    return {
+        "LD_PRELOAD": preload or str(find_library()),
+        "FAKETIME_TIMESTAMP_FILE": seen_as or str(clock),
+        "FAKETIME_CACHE_DURATION": "1",
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # Otherwise Python's timed waits between threads would take ten times as long.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+    }
+
+
+def write_clock(clock: Path, ahead_seconds: float, speed: float = 1.0) -> None:
+    part = clock.with_suffix(".part")
+    part.write_text(f"{ahead_seconds:+.3f}" + ("" if speed == 1.0 else f" x{speed}") + "\n")
+    part.replace(clock)

@@ -1,0 +1,191 @@
+"""Nodes that lose their data or leave the cluster, and return with an empty folder, like with `raftq cluster replace`.
+
+Only one node at a time: Raft promises nothing when a majority has lost data. A node must refuse a damaged folder.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from raftq.chaos.clusters.cluster import NodeExit
+from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, nemesis
+from raftq.client.client import AsyncClient
+from raftq.client.errors import NotApplied, OutcomeUnknown
+from raftq.client.request_retries import Patience
+
+#: Exit codes of a node with a damaged folder, and of one that may not take part.
+EXIT_CODES: Final = (13, 21)
+_PAGE_BYTES: Final = 4096
+#: Longest time until a node notices that it may not take part.
+_DETECTION_SECONDS: Final = 20.0
+#: Longest time for a change of the members, and for a new node to catch up.
+_CHANGE_SECONDS: Final = 60.0
+_PATIENCE: Final = Patience(timeout_seconds=5.0, attempt_seconds=2.0, look_seconds=0.5)
+
+
+@asynccontextmanager
+async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[str, str, asyncio.Future[NodeExit]]]:
+    """Yield a description of a node, its name, and how it ends by itself. Replace it after the block."""
+    async with context.one_at_a_time:
+        target_name, [node] = await context.choose_targets("one", "leader")
+        with context.restarter.reserve(node) as exited:
+            yield target_name, node, exited
+            await context.cluster.kill(node)
+            await _replace(context, node)
+
+
+async def _replace(context: NemesisContext, node: str) -> None:
+    """Start a dead node with an empty folder, and return when it votes. Raises TimeoutError."""
+    address = await context.cluster.start_empty(node)
+
+    async def ask(client: AsyncClient) -> bool:
+        await client.add_node(node, address, replaces=node if node in await _members(client) else None)
+        return True
+
+    async def votes(_: AsyncClient) -> bool:
+        return node in (await context.probes.voters() or ())
+
+    async with _client(context, node) as client:
+        await _retry_until(f"{node} is asked in", client, ask)
+        await _retry_until(f"{node} votes again", client, votes)
+
+
+async def _members(client: AsyncClient) -> list[str]:
+    return [member.id for member in (await client.cluster(of_leader=True)).nodes]
+
+
+async def _retry_until(what: str, client: AsyncClient, done: Callable[[AsyncClient], Awaitable[bool]]) -> None:
+    """Repeat until `done`. A change may be refused during another change or an election. Raises TimeoutError with the
+    last refusal."""
+    refusal: object = "nothing was refused"
+    try:
+        async with asyncio.timeout(_CHANGE_SECONDS):
+            while True:
+                try:
+                    if await done(client):
+                        return
+                except (NotApplied, OutcomeUnknown) as error:
+                    refusal = error
+                await asyncio.sleep(0.1)
+    except TimeoutError:
+        raise TimeoutError(f"not within {_CHANGE_SECONDS:.0f} s: {what}; {refusal}") from None
+
+
+def _client(context: NemesisContext, node: str) -> AsyncClient:
+    """Return a client that uses the other nodes."""
+    urls = [context.cluster.direct_url(other) for other in context.cluster.nodes if other != node]
+    return AsyncClient(urls, patience=_PATIENCE)
+
+
+@nemesis("a node removed, and added again with an empty folder", needs=("data",), exits=EXIT_CODES)
+async def change_members(context: NemesisContext) -> AsyncIterator[None]:
+    """Remove a node, possibly the leader, and add it again as a new one."""
+    async with _reserve_and_replace(context) as (target_name, node, _):
+        context.tell(f"{target_name} is removed, and comes back empty", [node])
+
+        async def gone(client: AsyncClient) -> bool:
+            if node not in await _members(client):
+                return True
+            await client.remove_node(node)
+            return False
+
+        async with _client(context, node) as client:
+            await _retry_until(f"{node} is removed", client, gone)
+        yield
+
+
+def damage_nemesis(
+    summary: str, what: str, damage: Callable[[Path, random.Random], None], *, refused: bool = True
+) -> Nemesis:
+    """refused: the node must end by itself. Otherwise it may run until it reads damaged data."""
+
+    @nemesis(summary, needs=("data",), exits=EXIT_CODES)
+    async def fault(context: NemesisContext) -> AsyncIterator[None]:
+        async with _reserve_and_replace(context) as (target_name, node, exited):
+            context.tell(f"{what} of {target_name}", [node])
+            await context.cluster.kill(node)
+            await asyncio.to_thread(damage, context.cluster.data(node), context.rng)
+            await context.cluster.start(node)
+            yield
+            if refused:
+                await _expect_refusal(context, node, exited)
+
+    return fault
+
+
+async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Future[NodeExit]) -> None:
+    """Report a node that takes part, or that ends for another reason. A node that was replaced earlier starts with
+    `join`, and may wait to be added."""
+    try:
+        async with asyncio.timeout(_DETECTION_SECONDS):
+            code = (await asyncio.shield(exited)).code
+    except TimeoutError:
+        if await context.probes.get(node, "/readyz") is not None:
+            context.blame(f"{node} went on with a folder that it may not use")
+        return
+    if code not in EXIT_CODES:
+        context.blame(f"{node} ended with {code}, and not for its folder")
+
+
+def flip_bits(folder: Path, rng: random.Random) -> None:
+    """Flip a bit in every eighth page."""
+    path = folder / "data.mdb"
+    with path.open("r+b") as file:
+        for page in range(2, _used_pages(path), 8):
+            at = page * _PAGE_BYTES + rng.randrange(_PAGE_BYTES)
+            file.seek(at)
+            byte = file.read(1)[0] ^ (1 << rng.randrange(8))
+            file.seek(at)
+            file.write(bytes([byte]))
+
+
+def truncate(folder: Path, rng: random.Random) -> None:
+    path = folder / "data.mdb"
+    os.truncate(path, rng.randrange(2, _used_pages(path)) * _PAGE_BYTES)
+
+
+def delete_folder(folder: Path, _rng: random.Random) -> None:
+    shutil.rmtree(folder)
+
+
+def _used_pages(path: Path) -> int:
+    """Return the number of pages that belong to the data. A commit that was cut off may have left more."""
+    with lmdb.open(str(path.parent), readonly=True, lock=False) as data:
+        pages: int = data.info()["last_pgno"] + 1
+    return pages
+
+
+@nemesis("the folder of a stopped node replaced by an old copy", needs=("data",), exits=EXIT_CODES)
+async def restore_old(context: NemesisContext) -> AsyncIterator[None]:
+    """Replace the folder with a copy that is some seconds old. First wait until the other nodes have all committed
+    entries: otherwise an entry that only this node and a dead one had would be lost, as Raft allows."""
+    async with _reserve_and_replace(context) as (target_name, node, exited):
+        await context.cluster.kill(node)
+        folder = context.cluster.data(node)
+        copy = folder.with_name(f"{folder.name}.old")
+        await asyncio.to_thread(shutil.rmtree, copy, ignore_errors=True)  # of a strike that broke off
+        await asyncio.to_thread(shutil.copytree, folder, copy)
+        await context.cluster.start(node)
+        await context.probes.wait_ready(node)  # what it acknowledges from here on is not in the copy
+        await asyncio.sleep(context.rng.uniform(1, 3))
+        context.tell(f"the folder of {target_name} restored from an old copy", [node])
+        await context.cluster.kill(node)
+        await context.probes.wait_caught_up([other for other in context.cluster.nodes if other != node])
+        await asyncio.to_thread(_restore_copy, copy, folder)
+        await context.cluster.start(node)
+        yield
+        await _expect_refusal(context, node, exited)
+
+
+def _restore_copy(copy: Path, folder: Path) -> None:
+    shutil.rmtree(folder)
+    copy.rename(folder)

@@ -1,0 +1,69 @@
+"""Batches in the workload of the simulator, and the check that what follows each of them came exactly once."""
+
+from __future__ import annotations
+
+from collections import Counter
+from random import Random
+from typing import Any, Final
+
+import msgspec
+
+from raftq.chaos.simulation.history import Violation
+from raftq.queues import message_format, records
+from raftq.queues.commands import (
+    AppliedOption,
+    CloseBatch,
+    Command,
+    CreateBatch,
+    Enqueue,
+    EnqueuePart,
+    EnqueueWithOptions,
+    FollowUp,
+    InBatch,
+)
+from raftq.queues.views.view import View
+
+#: Gets a message from each batch. No client leases it.
+FOLLOW_UP_QUEUE: Final = "default/after"
+#: No run has more batches, or messages in that queue.
+_READ_LIMIT: Final = 10_000
+
+
+def batch_commands(rng: Random, name: str, enqueues: list[Enqueue]) -> list[Command]:
+    """Return commands that make these messages the parts of a new batch. Others follow some parts, and may be parts."""
+    sequence: list[Command] = [
+        CreateBatch(
+            f"default/{name}", [_follow_up(FOLLOW_UP_QUEUE)], rng.choice((3_000, 60_000)), 5_000, rng.random() < 0.5
+        )
+    ]
+    for enqueue in enqueues:
+        chain = [_follow_up(enqueue.queue, *([InBatch(f"default/{name}")] if rng.random() < 0.5 else []))]
+        option = InBatch(f"default/{name}", chain if rng.random() < 0.3 else [])
+        fields = {field: getattr(enqueue, field) for field in Enqueue.__struct_fields__}
+        sequence.append(EnqueueWithOptions(**fields, options=[AppliedOption(_encode_option(option))]))
+    return [*sequence, CloseBatch(f"default/{name}")]
+
+
+def _follow_up(queue: str, *options: InBatch) -> FollowUp:
+    part = EnqueuePart(0, None, message_format.pack([message_format.pack_message(b'"follows"')]))
+    return FollowUp(queue, part, [_encode_option(option) for option in options], takes_result=bool(options))
+
+
+def _encode_option(option: InBatch) -> msgspec.Raw:
+    return msgspec.Raw(records.encode(option))
+
+
+def check(view: View) -> None:
+    """Raise Violation unless each batch that is done has sent its message once, and no other batch has.
+
+    The audit of the tables finds a batch that was done too early: it has parts that live."""
+    sent: Counter[Any] = Counter()
+    if view.queue(FOLLOW_UP_QUEUE) is not None:
+        for message in view.peek(FOLLOW_UP_QUEUE, "ready", _READ_LIMIT)[0]:
+            sent[msgspec.json.decode(message_format.unpack_message(message.data).attributes)["batch"]] += 1
+    done = [
+        batch.key.partition("/")[2] for batch in view.batches("default", limit=_READ_LIMIT)[0] if batch.state == "done"
+    ]
+    if sent != Counter(done):
+        wrong = {name: sent[name] for name in {*sent, *done} if sent[name] != (name in done)}
+        raise Violation("what follows a batch comes once", f"messages by batch: {wrong}; done: {sorted(done)}")

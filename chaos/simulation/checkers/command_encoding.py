@@ -1,0 +1,66 @@
+"""Checks that a node applies the commands which it was given as the other nodes apply what they decode.
+
+Invariant: a command equals what its encoded form decodes to, with the same types all through, and nothing changes it
+from its proposal until after it was applied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import msgspec
+
+from raftq.replication import commands, entries
+from raftq.replication.proposals import LocalProposal
+from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.replica import View
+
+
+class CheckedReplica(RaftReplica[View]):
+    def __init__(self, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self._apply_unchecked, self._applier.apply_entry = self._applier.apply_entry, self._apply_entry  # type: ignore[method-assign]
+
+    def _apply_entry(self, command: bytes, index: int, term: int) -> None:
+        waiters = self._applier.proposals.waiters(index, term)
+        if waiters is None or command[:1] != REGULAR:
+            self._apply_unchecked(command, index, term)
+            return
+        encoded = zip(waiters, entries.decode(command, 1)[1], strict=True)
+        originals = [(waiter.command, bytes(data)) for waiter, data in encoded if isinstance(waiter, LocalProposal)]
+        for original, data in originals:
+            if data[1] not in commands.TAGS:
+                check(original, data, self._applier.machine.decode(data))
+        self._apply_unchecked(command, index, term)
+        for original, data in originals:
+            if commands.encode(original) != data:
+                raise AssertionError(f"{data[:200]!r} was changed while it was applied: {original!r:.200}")
+
+
+def check(original: Any, data: bytes, decoded: Any) -> None:
+    """Raise AssertionError unless the command is what the other nodes apply: `decoded`, from `data`."""
+    if commands.encode(original) != data:
+        raise AssertionError(f"{data[:200]!r} was changed after it was proposed: {original!r:.200}")
+    for difference in differences(original, decoded, type(original).__name__):
+        raise AssertionError(f"other nodes decode another command: {difference}")
+
+
+def differences(value: Any, other: Any, where: str) -> Iterator[str]:
+    """Yield where two values differ, in their types or otherwise."""
+    if type(value) is not type(other):
+        yield f"{where} is {value!r:.100} here, and {other!r:.100} there"
+    elif isinstance(value, msgspec.Struct):
+        for name in value.__struct_fields__:
+            yield from differences(getattr(value, name), getattr(other, name), f"{where}.{name}")
+    elif isinstance(value, list | tuple | dict):
+        if len(value) != len(other):
+            yield f"{where} has {len(value)} items here, and {len(other)} there"
+        pairs: Iterable[tuple[Any, Any]] = zip(value, other, strict=False)
+        if isinstance(value, dict):
+            pairs = zip(value.items(), other.items(), strict=False)
+        for index, (first, second) in enumerate(pairs):
+            yield from differences(first, second, f"{where}[{index}]")
+    elif value != other:
+        yield f"{where} is {value!r:.100} here, and {other!r:.100} there"

@@ -1,0 +1,86 @@
+"""Equal tables on every node: compared with each other, and with the log run through the state machine in memory."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from xxhash import xxh3_128
+
+from raftq.chaos.simulation.history import History, NodeView, Violation, decode_entry
+from raftq.chaos.simulation.reference import table_audit
+from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
+from raftq.queues import commands
+from raftq.queues.invariants import InvariantBroken
+from raftq.queues.machine import Machine
+from raftq.queues.views.view import View
+from raftq.replication.state_machine import Meta, Tables
+from raftq.storage.digest import SIZES
+
+_AFTER_ALL: Final = b"\xff"
+
+
+class InMemoryReplica:
+    """The state machine on the canonical log, with tables in memory."""
+
+    def __init__(self) -> None:
+        self.tables = MemoryTxn()
+        self._machine = Machine(self.tables)
+
+    def apply(self, index: int, term: int, entry: bytes) -> None:
+        payload = decode_entry(entry)
+        if payload is None:
+            return
+        meta = Meta(index, 0, term, *payload[0])
+        for position, data in enumerate(payload[1]):
+            meta.position = position
+            self._machine.run(meta, commands.decode(data))
+        self._machine.end_entry(meta)
+
+    def view(self) -> View:
+        return self._machine.view()
+
+
+def digest(tables: Tables) -> str:
+    """Return the digest that `storage.digest` would give for these tables."""
+    hashed = xxh3_128()
+    for key, value in tables.scan(b"", _AFTER_ALL):
+        hashed.update(SIZES.pack(len(key), len(value)) + key + value)
+    return hashed.hexdigest()
+
+
+class Digests:
+    """Equal tables at equal indexes: on all nodes, at any time, and in the replica."""
+
+    def __init__(self) -> None:
+        #: Index -> (digest, node that gave it first).
+        self.by_index: dict[int, tuple[str, str]] = {}
+
+    def record(self, node: str, index: int, digest: str) -> None:
+        first = self.by_index.setdefault(index, (digest, node))
+        if first[0] != digest:
+            raise Violation(
+                "equal digests", f"at index {index} the digest of {node} is {digest}, that of {first[1]} is {first[0]}"
+            )
+
+
+def check_final_tables(history: History, digests: Digests, nodes: list[NodeView]) -> View:
+    """Read all tables of every node, and run the whole canonical log. Return the state at its end."""
+    for node in nodes:
+        _audit(node.id, node.tables())
+        digests.record(node.id, node.applied_index, digest(node.tables()))
+    replica = InMemoryReplica()
+    for index in range(1, history.known + 1):
+        entry = history.log.get(index)
+        if entry is not None:
+            replica.apply(index, entry.term, entry.command)
+        if index in digests.by_index:
+            digests.record("the canonical log", index, digest(replica.tables))
+    _audit("the canonical log", replica.tables)
+    return replica.view()
+
+
+def _audit(name: str, tables: Tables) -> None:
+    try:
+        table_audit.check(tables)
+    except InvariantBroken as error:
+        raise Violation("one holder a message", f"tables of {name}: {error}") from error

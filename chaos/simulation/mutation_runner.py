@@ -1,0 +1,136 @@
+"""Show that the simulator's checkers find errors: run each mutation of the engine until a seed fails.
+
+A row is a mutation and a seed known to find it. If that seed finds nothing any more, all seeds from 0 on are tried, up
+to `SEEDS_MAX`. The controls run the seeds that found something on the unchanged engine, and must find nothing: so each
+finding is caused by its mutation. Each row runs in a process of its own, which changes the source before it imports
+the engine.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor, as_completed
+from typing import Final, NamedTuple
+
+import click
+import msgspec
+
+from raftq.chaos.simulation import mutations, seed_runner
+from raftq.chaos.simulation.run_results import Options, Result
+from raftq.cpu_cores import usable_cores
+
+#: Number of seeds tried before a mutation counts as missed.
+SEEDS_MAX: Final = 60
+
+
+class Trial(NamedTuple):
+    name: str
+    options: Options
+    #: The seed tried first.
+    seed: int = 0
+    #: The seeds of a control, which must find nothing. Empty for a mutation.
+    control: tuple[int, ...] = ()
+
+    @property
+    def seeds(self) -> Iterator[int]:
+        if self.control:
+            yield from self.control
+            return
+        yield self.seed
+        yield from (seed for seed in range(SEEDS_MAX) if seed != self.seed)
+
+
+class TrialResult(NamedTuple):
+    trial: Trial
+    result: Result | None
+    tried: int
+
+    @property
+    def passed(self) -> bool:
+        """A mutation was found, or a control found nothing."""
+        failed = self.result is not None and self.result.failure is not None
+        return failed != bool(self.trial.control)
+
+    @property
+    def line(self) -> str:
+        failure = None if self.result is None else self.result.failure
+        name = self.trial.name
+        if failure is None or self.result is None:
+            return f"{'ok    ' if self.passed else 'MISSED'} {name}: nothing on {self.tried} seeds"
+        command = self.trial.options.command(self.result.seed)
+        summary = f"{name}: {failure.invariant}, after {failure.at:.1f} s of `{command}`"
+        return f"ok     {summary}" if self.passed else f"BAD    {summary}: {failure.details}"
+
+
+def mutation_trials() -> list[Trial]:
+    return [
+        Trial(mutation.name, Options(mutation=mutation.name, weather=mutation.weather), mutation.seed)
+        for mutation in mutations.MUTATIONS.values()
+    ]
+
+
+def control_trials(outcomes: Sequence[TrialResult]) -> list[Trial]:
+    """Return the seeds that found something, to be run on the unchanged engine: one row for equal options."""
+    trials: dict[str, Trial] = {}
+    for outcome in outcomes:
+        if outcome.result is not None and outcome.passed:
+            options = msgspec.structs.replace(outcome.trial.options, mutation=None)
+            name = f"control: {_conditions(options)}"
+            seeds = {outcome.result.seed, *(trials[name].control if name in trials else ())}
+            trials[name] = Trial(name, options, control=tuple(sorted(seeds)))
+    return list(trials.values())
+
+
+def _conditions(options: Options) -> str:
+    conditions = ["unchanged engine"]
+    conditions += [f"{options.nodes} nodes"] if options.nodes is not None else []
+    conditions += [f"{options.weather} weather"] if options.weather is not None else []
+    return ", ".join(conditions)
+
+
+def run_trial(trial: Trial) -> TrialResult:
+    """Run the seeds of `row` until one fails. Needs a process of its own."""
+    seed_runner.prepare(trial.options)
+    tried, result = 0, None
+    for seed in trial.seeds:
+        tried += 1
+        result = seed_runner.run(seed, trial.options)
+        if result.failure is not None:
+            break
+    return TrialResult(trial, result, tried)
+
+
+def run(wanted: Sequence[Trial], jobs: int, report: Callable[[TrialResult], None]) -> list[TrialResult]:
+    """Return the results in the order of `wanted`. `report` is called for each as it ends."""
+    context = multiprocessing.get_context("spawn")
+    outcomes: dict[str, TrialResult] = {}
+    with ProcessPoolExecutor(jobs, context, max_tasks_per_child=1) as pool:
+        for future in as_completed([pool.submit(run_trial, trial) for trial in wanted]):
+            outcome = future.result()
+            outcomes[outcome.trial.name] = outcome
+            report(outcome)
+    return [outcomes[trial.name] for trial in wanted]
+
+
+@click.command()
+@click.option("--name", "names", multiple=True, help="Run only mutations whose name contains this.")
+@click.option("--jobs", type=int, help="Number of processes.  [default: one per core]")
+def main(names: tuple[str, ...], jobs: int | None) -> None:
+    """Run mutations until the simulator finds them. Exits with 1 if one is missed or a control finds something."""
+    wanted = [trial for trial in mutation_trials() if not names or any(name in trial.name for name in names)]
+    jobs = jobs or usable_cores()
+    began = time.perf_counter()
+    outcomes = run(wanted, jobs, lambda outcome: click.echo(outcome.line))
+    outcomes += run(control_trials(outcomes), jobs, lambda outcome: click.echo(outcome.line))
+    failed = [outcome for outcome in outcomes if not outcome.passed]
+    click.echo(f"{len(outcomes) - len(failed)} of {len(outcomes)} passed in {time.perf_counter() - began:.0f} s")
+    if failed:
+        click.echo("failed: " + ", ".join(outcome.trial.name for outcome in failed))
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()

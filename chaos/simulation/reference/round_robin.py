@@ -1,0 +1,40 @@
+"""The turns of the groups in a fair queue. The state machine keeps them in `queues/features/groups/fair_rotation.py`."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+
+class RoundRobin:
+    def __init__(self) -> None:
+        #: Priority -> the groups with a message that can be leased. The first one is served next.
+        self.rings: dict[int, list[str]] = {}
+
+    def update(self, leasable: list[Any]) -> None:
+        """Let groups join at the end, or leave, after a change of these messages."""
+        rings = {}
+        for priority in {message.priority for message in leasable}:
+            groups = dict.fromkeys(message.group for message in leasable if message.priority == priority)
+            stay = [group for group in self.rings.get(priority, ()) if group in groups]
+            rings[priority] = stay + [group for group in groups if group not in stay]
+        self.rings = rings
+
+    def order(self, leasable: list[Any]) -> list[Any]:
+        """Return these messages as they are leased: one of each group, then the second of each, and so on."""
+        leasable = sorted(leasable, key=lambda message: message.position or message.number)
+        counts = Counter[tuple[int, str]]()
+        sort_keys = []
+        for index, message in enumerate(leasable):
+            counts[message.priority, message.group] += 1
+            rank = self.rings[message.priority].index(message.group)
+            sort_keys.append((-message.priority, counts[message.priority, message.group], rank, index))
+        return [leasable[index] for *_, index in sorted(sort_keys)]
+
+    def mark_served(self, leased: list[Any]) -> None:
+        """Put the group of each message at the end, in this order."""
+        for message in leased:
+            ring = self.rings.get(message.priority, [])
+            if message.group in ring:
+                ring.remove(message.group)
+                ring.append(message.group)

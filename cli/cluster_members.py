@@ -1,0 +1,322 @@
+"""`raftq cluster add`, `remove`, `replace` and `transfer`.
+
+With --data they also start and stop nodes of a cluster that `raftq up` runs, through its `cluster.json`. `raftq up`
+starts a node that is added there, and drops a leaving one when the cluster has removed it. If the cluster refuses the
+change, or was not asked for it, the file is restored.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from raftq.cli.connection import (
+    ErrorHints,
+    call_cluster,
+    connection_options,
+    print_json,
+    print_result,
+    resolve_credentials,
+    store_cleaned_option,
+    wants_json,
+)
+from raftq.cli.local_nodes import read_node, require_running_cluster, wait_or_fail
+from raftq.cli.option_types import FOLDER
+from raftq.client.client import AsyncClient
+from raftq.client.models import Cluster, ClusterNode
+from raftq.node import config_sources, http_probe
+from raftq.node.cluster_file import ClusterFile, LocalClusterState, LocalNode
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.local_cluster import new_joining_node
+
+POLL_SECONDS = 0.3
+#: How long to wait for a node that is unreachable or not a member.
+STALL_TIMEOUT_SECONDS = 60.0
+
+_HINTS = ErrorHints(unknown="check with raftq cluster whether it happened")
+_NO_ADDRESS = "add --peer-address HOST:PORT, or --data of a cluster that raftq up runs"
+
+
+def _member_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add --data, --url and --json."""
+    data = click.option(
+        "--data", type=FOLDER, callback=store_cleaned_option, help="Folder of a cluster that `raftq up` runs."
+    )
+    return data(connection_options(command))
+
+
+def _joining_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    address = click.option("--peer-address", metavar="HOST:PORT", help="Address at which other nodes reach it.")
+    wait = click.option("--wait/--no-wait", default=True, help="Wait until the node votes.  [--wait]")
+    return address(wait(_member_options(command)))
+
+
+@click.command()
+@click.argument("node")
+@_joining_options
+def add(node: str, peer_address: str | None, wait: bool, data: Path | None) -> None:
+    """Add a node to the cluster.
+
+    Start the node with an empty folder, before or after this command: raftq node --join. It votes once it has caught
+    up. With --data, this command creates and starts the node on this machine.
+    """
+    config_sources.parse_setting("node_id", node, "NODE")
+    if data is not None:
+        _LocalCluster(data).join(node, None, wait)
+    elif peer_address is not None:
+        _join(node, peer_address, None, wait)
+    else:
+        raise click.UsageError(_NO_ADDRESS)
+
+
+@click.command()
+@click.argument("old")
+@click.argument("new")
+@_joining_options
+def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path | None) -> None:
+    """Replace a node by a new one. OLD may be down.
+
+    Once NEW has caught up, it votes and OLD is removed. NEW may be the same name as OLD, if it starts with an empty
+    folder: stop OLD first, then start the new node with raftq node --join. With --data, this command does both.
+    """
+    config_sources.parse_setting("node_id", new, "NEW")
+    if data is not None:
+        _LocalCluster(data).join(new, old, wait)
+        return
+    if peer_address is None and old == new:
+        state = call_cluster(lambda client: client.cluster(), hints=_HINTS)
+        peer_address = next((member.peer_address for member in state.nodes if member.id == old), None)
+    if peer_address is None:
+        raise click.UsageError(_NO_ADDRESS)
+    _join(new, peer_address, old, wait)
+
+
+@click.command()
+@click.argument("node")
+@_member_options
+def remove(node: str, data: Path | None) -> None:
+    """Remove a node from the cluster.
+
+    Its process ends by itself, and the cluster does not accept its folder again. If the node leads, it transfers
+    leadership first.
+    """
+    if data is not None:
+        _LocalCluster(data).remove(node)
+        return
+    index = call_cluster(lambda client: client.remove_node(node), hints=_HINTS)
+    print_result({"index": index}, f"removed {node}; its process ends by itself with exit code {Exit.FENCED:d}")
+
+
+@click.command()
+@click.argument("node", required=False)
+@connection_options
+def transfer(node: str | None) -> None:
+    """Transfer leadership to a node, or to the follower with the longest log."""
+    leader = call_cluster(lambda client: client.transfer(node), hints=_HINTS)
+    print_result({"leader": leader}, f"{leader} leads")
+
+
+def _join(node: str, address: str, replaces: str | None, wait: bool) -> None:
+    index = call_cluster(lambda client: client.add_node(node, address, replaces=replaces), hints=_HINTS)
+    _print_progress(f"{node} is now a learner (entry {index:,})")
+    _wait_and_report(node, replaces, index, wait)
+
+
+def _wait_and_report(node: str, replaces: str | None, index: int | None, wait: bool, url: str | None = None) -> None:
+    if wait:
+        progress = _JoinProgress(node, None if replaces == node else replaces)
+        call_cluster(progress.follow, hints=_HINTS, url=url)
+    if wants_json():
+        state = call_cluster(lambda client: client.cluster(), hints=_HINTS, url=url)
+        print_json({"index": index, "node": next((member for member in state.nodes if member.id == node), None)})
+
+
+def _print_progress(line: str) -> None:
+    """Print a line of progress. With --json, stdout is only for the result."""
+    click.echo(line, err=wants_json())
+
+
+class _JoinProgress:
+    """Shows the progress of a learner until it votes and the replaced node is removed."""
+
+    def __init__(self, node: str, replaces: str | None) -> None:
+        self._node, self._replaces = node, replaces
+        self._last_line = ""
+        self._reachable_at = time.monotonic()
+
+    async def follow(self, client: AsyncClient) -> None:
+        """Return when the change is complete. Raises Fatal(NOT_READY) if the node is unreachable for too long."""
+        while not self._is_complete(await client.cluster(of_leader=True)):
+            await asyncio.sleep(POLL_SECONDS)
+
+    def _is_complete(self, cluster: Cluster) -> bool:
+        members = {member.id: member for member in cluster.nodes}
+        member, leader = members.get(self._node), members.get(cluster.leader or "")
+        if member is None or leader is None:  # the asked node is behind, or there is no leader at the moment
+            self._check_stall_timeout()
+            return False
+        if member.voter and self._replaces not in members:
+            self._show(f"{self._node} votes" + (f", and {self._replaces} is removed" if self._replaces else ""))
+            return True
+        self._show(self._status_line(member, leader))
+        if member.reachable:  # loading a snapshot may take long
+            self._reachable_at = time.monotonic()
+        self._check_stall_timeout()
+        return False
+
+    def _status_line(self, member: ClusterNode, leader: ClusterNode) -> str:
+        if not member.reachable:
+            return f"waiting for {self._node} at {member.peer_address}: start it with raftq node --join"
+        if member.voter:
+            return f"{self._node} votes; waiting for the removal of {self._replaces}"
+        if leader.match_index is None:  # only the leader itself knows it
+            return f"{self._node} is catching up"
+        return f"{self._node} has {member.match_index or 0:,} of {leader.match_index:,} entries"
+
+    def _show(self, line: str) -> None:
+        if line != self._last_line:
+            self._last_line = line
+            _print_progress(line)
+
+    def _check_stall_timeout(self) -> None:
+        if time.monotonic() - self._reachable_at > STALL_TIMEOUT_SECONDS:
+            state = self._last_line or "it is not a member"
+            line = (
+                f"{self._node} makes no progress ({state}): check its log. The cluster continues the change by itself"
+            )
+            raise Fatal(Exit.NOT_READY, line)
+
+
+class _LocalCluster:
+    """A cluster that `raftq up` runs on this machine, changed together with its `cluster.json`."""
+
+    def __init__(self, data: Path) -> None:
+        self._file: ClusterFile = require_running_cluster(data)
+        self._folder = data.absolute()
+
+    def join(self, node: str, replaces: str | None, wait: bool) -> None:
+        before = self._state()
+        old = None if replaces is None else before.node(replaces)
+        if replaces == node:
+            self._check_quorum_without(node)
+        new_node = self._add_to_file(node, replaces)
+        try:
+            old_pid = old.pid if old is not None and replaces == node else None
+            wait_or_fail(
+                lambda: self._is_running(node, old_pid), f"raftq up to start {node}; its log is {new_node.log}"
+            )
+        except BaseException:  # also Ctrl-C
+            self._restore_file(node, before)
+            raise
+        try:
+            index = self._add_to_cluster(new_node, replaces)
+        except Fatal as error:
+            if error.code in (Exit.REFUSED, Exit.UNAVAILABLE):
+                self._restore_file(node, before)
+            raise
+        _print_progress(f"{node} is now a learner: {new_node.api_url}, with its data in {new_node.data}")
+        _wait_and_report(node, replaces, index, wait, self._other_urls(node))
+        if old is not None and replaces == node:
+            _print_progress(f"the old data of {node} is still in {old.data}")
+        elif old is not None and wait:
+            self._wait_until_dropped(old)
+
+    def remove(self, node: str) -> None:
+        leaving = self._set_leaving(node, True)
+        try:
+            index = call_cluster(lambda client: client.remove_node(node), hints=_HINTS, url=self._other_urls(node))
+        except Fatal as error:
+            if error.code in (Exit.REFUSED, Exit.UNAVAILABLE):
+                self._set_leaving(node, False)
+            raise
+        self._wait_until_dropped(leaving)
+        if wants_json():
+            print_json({"index": index})
+
+    def _check_quorum_without(self, node: str) -> None:
+        """Raises Fatal(REFUSED) if the cluster would lose its quorum while `node` is restarted with an empty folder."""
+        url = self._other_urls(node)
+        members = call_cluster(lambda client: client.cluster(of_leader=True), hints=_HINTS, url=url).nodes
+        voters = [member for member in members if member.voter]
+        reachable = [member.id for member in voters if member.reachable and member.id != node]
+        needed = len(voters) // 2 + 1
+        if len(reachable) < needed:
+            missing = ", ".join(member.id for member in voters if member.id not in (node, *reachable))
+            hint = f"start {missing} first" if missing else "add another node first"
+            line = f"without {node} only {len(reachable)} voters are reachable, and writes need {needed}: {hint}"
+            raise Fatal(Exit.REFUSED, line)
+
+    def _add_to_file(self, node: str, replaces: str | None) -> LocalNode:
+        """Add the new node to the file, where `raftq up` finds it. An interrupted command may have added it already."""
+        with self._file.change() as state:
+            existing = state.find(node)
+            if existing is not None and replaces != node:
+                if not existing.joins:
+                    raise Fatal(Exit.USAGE, f"{node} is already in {self._file.path}: choose another name")
+                new_node = existing
+            else:
+                new_node = new_joining_node(self._folder, state, node)
+                new_node.pid = existing.pid if existing else None
+                state.nodes = [entry if entry is not existing else new_node for entry in state.nodes]
+                if existing is None:
+                    state.nodes.append(new_node)
+            if replaces not in (None, node):
+                state.node(str(replaces)).leaves = True
+        return new_node
+
+    def _is_running(self, node: str, old_pid: int | None) -> bool:
+        """Return whether `raftq up` has started the node, after the process `ended` if that is not None."""
+        current = read_node(self._file, node)
+        return (
+            current.pid not in (None, old_pid)
+            and http_probe.cluster_status(current.api_url, credentials=resolve_credentials()) is not None
+        )
+
+    def _add_to_cluster(self, new_node: LocalNode, replaces: str | None) -> int | None:
+        """Return the index of the change, or None if an interrupted command has already made it."""
+        node, url = new_node.id, self._other_urls(new_node.id)
+        if replaces != node:
+            members = call_cluster(lambda client: client.cluster(), hints=_HINTS, url=url).nodes
+            if any(member.id == node for member in members):
+                return None
+        return call_cluster(
+            lambda client: client.add_node(node, new_node.peer_address, replaces=replaces), hints=_HINTS, url=url
+        )
+
+    def _restore_file(self, node: str, before: LocalClusterState) -> None:
+        """Restore the file, except for processes that `raftq up` has started or ended since then."""
+        with self._file.change() as state:
+            restored = []
+            for entry in state.nodes:
+                if (previous := before.find(entry.id)) is not None:
+                    previous.pid, previous.kept_down = entry.pid, entry.kept_down
+                    restored.append(previous)
+                elif entry.id != node:
+                    restored.append(entry)
+            state.nodes = restored
+
+    def _set_leaving(self, node: str, leaves: bool) -> LocalNode:
+        with self._file.change() as state:
+            marked = state.node(node)
+            marked.leaves = leaves
+        return marked
+
+    def _wait_until_dropped(self, leaving: LocalNode) -> None:
+        wait_or_fail(lambda: self._state().find(leaving.id) is None, f"raftq up to drop {leaving.id}")
+        _print_progress(f"{leaving.id} has left the cluster; its data is still in {leaving.data}")
+
+    def _other_urls(self, node: str) -> str:
+        """Return --url, or else the URLs of all nodes except `node`."""
+        return click.get_current_context().meta.get("raftq.url") or ",".join(
+            entry.api_url for entry in self._state().nodes if entry.id != node
+        )
+
+    def _state(self) -> LocalClusterState:
+        state = self._file.read()
+        assert state is not None, f"{self._file.path} is gone"
+        return state

@@ -1,0 +1,43 @@
+"""Messages as the command line prints them: unchanged for scripts, without control characters on a terminal."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import click
+import msgspec
+
+from raftq.client.body_encoding import encode_json
+from raftq.client.models import Message
+
+
+def as_json(message: Message) -> dict[str, Any]:
+    """Return the message as the HTTP API shows it, for `encode_json`. Bytes become base64."""
+    fields = msgspec.structs.asdict(message)
+    fields.pop("encoding", None)
+    return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
+
+
+def print_body(prefix: str, body: Any) -> None:
+    """Print `before` and the body. A pipe or a file gets the bytes of the body as they were enqueued."""
+    if sys.stdout.isatty():
+        click.echo(prefix + one_line(body))
+    else:
+        click.echo(prefix.encode() + (body if isinstance(body, bytes) else _body_text(body).encode()))
+
+
+def one_line(body: Any) -> str:
+    """Return the whole body as printable text in one line."""
+    return escape_unprintable(_body_text(body))
+
+
+def escape_unprintable(text: str) -> str:
+    """Escape control characters and line ends, so that a message cannot control the terminal."""
+    return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+
+
+def _body_text(body: Any) -> str:
+    if isinstance(body, bytes):
+        return body.decode(errors="backslashreplace")
+    return body if isinstance(body, str) else encode_json(body).decode()

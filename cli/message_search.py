@@ -1,0 +1,89 @@
+"""`raftq messages find`: finds messages of all queues by a text."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlencode
+
+import click
+import msgspec
+
+from raftq.cli import message_output
+from raftq.cli.connection import call_cluster, queue_options
+from raftq.cli.paged_lists import Columns, print_pages
+from raftq.cli.table_output import format_utc
+
+if TYPE_CHECKING:
+    from raftq.client.client import AsyncClient
+
+_PAGE_MESSAGES = 100
+
+
+class SearchHit(NamedTuple):
+    queue: str
+    message: dict[str, Any]
+
+
+@click.command()
+@click.argument("text")
+@queue_options
+def find(text: str) -> None:
+    """Find messages of all queues by a text.
+
+    TEXT is in the body, an attribute, the group or a reason. Or it is the id of a message. Large queues take a while:
+    Ctrl-C ends the search.
+    """
+
+    async def run(client: AsyncClient) -> None:
+        if not await print_pages(_search(client, text), "messages", lambda _: _COLUMNS, _as_json):
+            click.echo(f"no message has the text {text}", err=True)
+
+    call_cluster(run)
+
+
+async def _search(client: AsyncClient, text: str) -> AsyncIterator[list[SearchHit]]:
+    """Yield what a first look finds in each queue, then the rest of large ones."""
+    cursor: str | None = None
+    unfinished: list[tuple[str, str]] = []
+    while True:
+        page = await client.read(_search_path("/v1/messages", text, cursor), dict[str, Any])
+        for queue in page["queues"]:
+            yield [SearchHit(queue["queue"], message) for message in queue["messages"]]
+            if queue["cursor"] is not None:
+                unfinished.append((queue["queue"], queue["cursor"]))
+        cursor = page["cursor"]
+        if cursor is None:
+            break
+    for name, start in unfinished:
+        before, after = "", start
+        while after != before:
+            page = await client.read(
+                _search_path(f"/v1/queues/{name}/messages", text, after, state="any"), dict[str, Any]
+            )
+            yield [SearchHit(name, message) for message in page["messages"]]
+            before, after = after, page["cursor"]
+
+
+def _search_path(path: str, text: str, cursor: str | None, **extra: str) -> str:
+    parameters = {"text": text, "limit": _PAGE_MESSAGES, "cursor": cursor, **extra}
+    return f"{path}?{urlencode({name: value for name, value in parameters.items() if value is not None})}"
+
+
+def _row(hit: SearchHit) -> tuple[str, ...]:
+    message = hit.message
+    body = message["body"] if isinstance(message["body"], str) else msgspec.json.encode(message["body"]).decode()
+    return (
+        hit.queue,
+        message["id"],
+        message["state"],
+        format_utc(message["enqueued_at_ms"]),
+        message_output.escape_unprintable(body),
+    )
+
+
+def _as_json(hit: SearchHit) -> dict[str, Any]:
+    return {"queue": hit.queue} | hit.message
+
+
+_COLUMNS = Columns(("queue", "id", "state", "enqueued", "body"), _row)

@@ -1,0 +1,99 @@
+"""Options of `raftq queues create` and `raftq queues set` for the settings of a queue. The node checks their limits."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import click
+
+from raftq import units
+
+#: A value that restores a setting's default.
+DEFAULT = "default"
+#: Highest factor of a backoff without a maximum.
+_FACTOR_WITHOUT_CAP_MAX = 10
+
+
+def _parse_queue(text: str) -> str:
+    """Raises ValueError for a word that was probably meant to remove the dead-letter queue."""
+    if text.lower() in ("none", "null", "no", "off"):
+        raise ValueError(f"{text!r} would be a queue with that name: write another name")
+    return text
+
+
+def _parse_yes_no(text: str) -> bool:
+    if text not in ("yes", "no"):
+        raise ValueError(f"{text!r} is unclear: write yes or no")
+    return text == "yes"
+
+
+def _parse_backoff(text: str) -> dict[str, float]:
+    """Raises ValueError, also for a second part that may be a time or a maximum, as in 1:30 and 1:60."""
+    first, *rest = text.split(":", 2)
+    backoff = {"initial_seconds": units.seconds(first)}
+    if rest:
+        backoff["factor"] = units.number(rest[0])
+    if len(rest) == 2:
+        backoff["max_seconds"] = units.seconds(rest[1])
+    elif rest and (backoff["factor"] > _FACTOR_WITHOUT_CAP_MAX or re.fullmatch(r"0\d", rest[0])):
+        forms = f"{first}:2:{rest[0]} for a maximum, {first}:{rest[0]}:1h for a factor of {backoff['factor']:g}"
+        raise ValueError(f"{text!r} is ambiguous: write {forms}")
+    return backoff
+
+
+class _Setting(NamedTuple):
+    metavar: str
+    #: Raises ValueError.
+    parse: Callable[[str], Any]
+    help: str
+
+    def convert(self, raw: str) -> Any:
+        try:
+            value = raw if raw == DEFAULT else self.parse(raw)
+            if isinstance(value, int) and abs(value) >= 1 << 63:
+                raise ValueError(f"{raw!r} is too large: write a smaller number")
+            return value
+        except ValueError as error:
+            raise click.BadParameter(f"{error}, or {DEFAULT}") from None
+
+
+#: Field of the API -> its option.
+SETTINGS = {
+    "lease_seconds": _Setting("DURATION", units.seconds, "Length of a lease that names none.  [30s]"),
+    "delay_seconds": _Setting("DURATION", units.seconds, "Delay of a message that names none.  [0]"),
+    "dead_letter_queue": _Setting("QUEUE", _parse_queue, "Where a message goes after --max-failures failures.  [none]"),
+    "max_failures": _Setting(
+        "NUMBER", units.integer, "Failures that a message may have.  [20 with a dead-letter queue]"
+    ),
+    "backoff": _Setting("FIRST[:FACTOR[:MAX]]", _parse_backoff, "How long a nack delays a message, as 1s:2:5m.  [0]"),
+    "retention_seconds": _Setting("DURATION", units.seconds, "How long a message is kept.  [no limit]"),
+    "dedup_window_seconds": _Setting("DURATION", units.seconds, "How long a dedup id is remembered.  [5m]"),
+    "max_messages": _Setting("NUMBER", units.integer, "Maximum number of messages in the queue.  [no limit]"),
+    "max_bytes": _Setting("SIZE", units.size, "Maximum size of all messages in the queue.  [no limit]"),
+    "max_leased_per_group": _Setting(
+        "NUMBER", units.integer, "Maximum number of leased messages of one group key; 1 keeps their order.  [no limit]"
+    ),
+    "fair": _Setting(
+        "yes|no", _parse_yes_no, "Groups take turns, so that a large one does not delay the others.  [no]"
+    ),
+    "rate_limit": _Setting(
+        "NUMBER", units.integer, "Messages that all workers together may lease in any --rate-seconds.  [no limit]"
+    ),
+    "group_rate_limit": _Setting("NUMBER", units.integer, "The same for each group key.  [no limit]"),
+    "rate_seconds": _Setting("DURATION", units.seconds, "Time that the rate limits count in.  [1s]"),
+    "result_seconds": _Setting("DURATION", units.seconds, "How long results and reasons of failures are kept.  [0]"),
+}
+
+
+def settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    for name, setting in reversed(SETTINGS.items()):
+        flag = f"--{name.replace('_', '-')}"
+        command = click.option(flag, name, type=setting.convert, metavar=setting.metavar, help=setting.help)(command)
+    return command
+
+
+def to_api_settings(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the options that were given, as the API takes them."""
+    return {name: None if value == DEFAULT else value for name, value in settings.items() if value is not None}

@@ -1,0 +1,199 @@
+"""Encodes messages and results.
+
+Both are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums and pydantic models, which are
+recognised by their method `model_dump`.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import structs
+
+from raftq.client.errors import one_line
+from raftq.client.models import NewMessage, NextMessage, following
+from raftq.client.tracing import outgoing_attributes
+from raftq.requests import DELAY_SECONDS_MAX
+
+M = TypeVar("M", bound=NewMessage)
+
+#: Nodes refuse JSON that is nested deeper.
+DEPTH_MAX = 64
+#: Nodes refuse messages with more attributes, or with longer ones as JSON.
+ATTRIBUTES_MAX, ATTRIBUTES_BYTES_MAX = 64, 8192
+#: Nodes refuse more messages in one `then`.
+THEN_MAX = 10
+
+
+class DecodedText(str):
+    """Text that a codec has decoded, and that itself begins like an encoded value."""
+
+    __slots__ = ()
+
+
+class DecodedBytes(bytes):
+    """Like `DecodedText`, for a binary body."""
+
+    __slots__ = ()
+
+
+def encode_hook(value: Any) -> Any:
+    """Convert a value that msgspec does not support. Raises TypeError, and ValueError for any error of the program's
+    own conversion. SystemExit would end the event loop."""
+    if isinstance(value, DecodedText | DecodedBytes):
+        return str(value) if isinstance(value, str) else bytes(value)
+    try:
+        dump = None if isinstance(value, type) else getattr(value, "model_dump", None)
+        if dump is not None:
+            return dump(mode="json")
+    except BaseException as error:
+        raise ValueError(f"{type(value).__name__} cannot be converted: {one_line(error)}") from error
+    raise TypeError(f"a body cannot contain {type(value).__name__}: use bytes or a JSON value")
+
+
+_encode = msgspec.msgpack.Encoder(enc_hook=encode_hook).encode
+
+
+def encode_limited(value: Any, bytes_max: int) -> bytes:
+    """Return a result or a progress as msgpack. Raises TypeError and ValueError for all that cannot be kept."""
+    try:
+        return _encode_limited(value, bytes_max)
+    except (RecursionError, MemoryError) as error:
+        raise ValueError(one_line(error)) from error
+
+
+def _encode_limited(value: Any, bytes_max: int) -> bytes:
+    text = msgspec.json.encode(value, enc_hook=encode_hook)
+    if len(text) > bytes_max:
+        raise ValueError(f"it has {len(text):,} bytes as JSON, and may have {bytes_max:,}")
+    if b"null" in text:  # msgspec writes NaN and infinity so
+        json.dumps(msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True), allow_nan=False)
+    decoded = msgspec.json.decode(text)
+    if text.count(b"[") + text.count(b"{") > DEPTH_MAX and is_too_deep(decoded):
+        raise ValueError(f"it is nested more than {DEPTH_MAX} deep")
+    try:
+        return _encode(decoded)
+    except OverflowError:
+        raise ValueError("an integer has more than 64 bits: return it as text") from None
+
+
+def is_too_deep(value: Any) -> bool:
+    """Return whether the lists and objects of a JSON value are nested more than DEPTH_MAX deep."""
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        level = [node for node in level if isinstance(node, list | dict)]
+        if not level:
+            return False
+        level = [item for node in level for item in (node.values() if isinstance(node, dict) else node)]
+    return True
+
+
+def encode(request: Any) -> bytes:
+    """Return a request or a message as msgpack. Raises TypeError and ValueError for values that cannot be sent."""
+    try:
+        return _encode(request)
+    except OverflowError:  # an integer of more than 64 bits
+        try:
+            return _encode(_with_json_text_bodies(request))
+        except OverflowError:
+            raise ValueError("only a body can contain integers of more than 64 bits: send others as text") from None
+
+
+def _with_json_text_bodies(value: Any) -> Any:
+    """Replace bodies that msgpack cannot represent by JSON texts."""
+    if isinstance(value, list | tuple):
+        return [_with_json_text_bodies(item) for item in value]
+    if not isinstance(value, dict | msgspec.Struct):
+        return value
+    fields = value if isinstance(value, dict) else structs.asdict(value)
+    changed = {
+        name: _with_json_text_bodies(field) for name, field in fields.items() if name not in ("body", "attributes")
+    }
+    if fields.get("body", msgspec.UNSET) is not msgspec.UNSET and not _fits_msgpack(fields["body"]):
+        text = json.dumps(
+            msgspec.to_builtins(fields["body"], enc_hook=encode_hook), ensure_ascii=False, allow_nan=False
+        )
+        changed |= {"body": text, "encoding": "json"}
+    return {**value, **changed} if isinstance(value, dict) else structs.replace(value, **changed)
+
+
+def _fits_msgpack(body: Any) -> bool:
+    try:
+        _encode(body)
+    except OverflowError:
+        return False
+    return True
+
+
+def as_new_message(message: NewMessage, queue: str) -> NewMessage:
+    """Return a message of a handler as one that is sent now. Raises ValueError if it has to follow another."""
+    if not isinstance(message, NextMessage):
+        return message
+    if message.queue != queue:
+        raise ValueError(f"the message is for the queue {message.queue}, not {queue}: enqueue it there")
+    if message.takes_result or message.when is not None:
+        raise ValueError("`when` and with_result() need a step before the message: pass it in `then`")
+    return NewMessage(**{name: getattr(message, name) for name in NewMessage.__struct_fields__})
+
+
+def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
+    """Return new messages as the API takes them: with a delay instead of a time, and with the current trace, if they
+    have none of their own, and room for it."""
+    has_eta = any(getattr(message, "eta", None) for message in messages)  # a mapping has none
+    messages = [_eta_to_delay(message) for message in messages] if has_eta else messages
+    trace = outgoing_attributes()
+    return [_with_trace(message, trace) for message in messages] if trace else messages
+
+
+def _eta_to_delay(message: NewMessage) -> NewMessage:
+    """Return the message with the time left until its `eta`, by the clock of this computer. Raises ValueError."""
+    eta = getattr(message, "eta", None)
+    if eta is None:
+        return message
+    # A difference of two datetimes with one time zone would ignore its changes to and from daylight saving time.
+    delay = max(eta.timestamp() - time.time(), 0.0)
+    if delay > DELAY_SECONDS_MAX:
+        raise ValueError(f"eta is too far ahead ({eta}): a message can wait for {DELAY_SECONDS_MAX // 86_400} days")
+    return structs.replace(message, eta=None, delay_seconds=delay)
+
+
+def _with_trace(message: M, trace: Mapping[str, str]) -> M:
+    """Return the message with the trace, also in all messages that follow it."""
+    if message.then:
+        message = structs.replace(message, then=[_with_trace(follower, trace) for follower in following(message.then)])
+    if "traceparent" in message.attributes:
+        return message
+    attributes = {**trace, **message.attributes}
+    if not _within_attribute_limits(attributes) and "baggage" not in message.attributes:
+        attributes.pop("baggage", None)
+    return structs.replace(message, attributes=attributes) if _within_attribute_limits(attributes) else message
+
+
+def _within_attribute_limits(attributes: Mapping[str, Any]) -> bool:
+    return (
+        len(attributes) <= ATTRIBUTES_MAX
+        and len(msgspec.json.encode(attributes, enc_hook=encode_hook)) <= ATTRIBUTES_BYTES_MAX
+    )
+
+
+class JsonText:
+    """One JSON value in one line. Digits and escapes are not changed."""
+
+    def __init__(self, text: str | bytes) -> None:
+        """Raises msgspec.DecodeError if the text is not JSON."""
+        self.text = msgspec.json.format(text.encode() if isinstance(text, str) else text, indent=-1)
+
+
+def encode_json(value: Any) -> bytes:
+    """Encode a value that may contain JsonText."""
+    return msgspec.json.encode(value, enc_hook=_raw)
+
+
+def _raw(value: Any) -> msgspec.Raw:
+    if isinstance(value, JsonText):
+        return msgspec.Raw(value.text)
+    raise TypeError(f"{type(value).__name__} cannot be encoded as JSON")

@@ -1,0 +1,45 @@
+"""`EventLoopBinding`: the event loop in which a client works.
+
+Connections, tasks and futures belong to the loop that created them. In another loop they would wait forever. So every
+operation of a client enters here first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+
+CLOSED = "the client is closed: create another one"
+FORKED = "the client was used before this process was forked: create one in each process"
+
+
+class EventLoopBinding:
+    def __init__(self, on_new_loop: Callable[[], None]) -> None:
+        """begin: called first in each loop. It replaces everything that belonged to the previous loop."""
+        self._on_new_loop = on_new_loop
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._pid = 0
+        self.is_closed = False
+
+    def enter(self) -> None:
+        """Raises RuntimeError if the client is closed, or cannot work in the running loop."""
+        if self.is_closed:
+            raise RuntimeError(CLOSED)
+        loop = asyncio.get_running_loop()
+        if loop is self._loop:
+            return
+        if self._loop is not None:
+            if self._pid != os.getpid():
+                raise RuntimeError(FORKED)
+            if not self._loop.is_closed():
+                raise RuntimeError(
+                    "this client works in another event loop, which is still open: create an AsyncClient in each event "
+                    "loop, or share one raftq.Client between threads"
+                )
+        self._loop, self._pid = loop, os.getpid()
+        self._on_new_loop()
+
+    def has_ended(self) -> bool:
+        """Return whether the loop is closed or was never used, so that there is nothing to close in it."""
+        return self._loop is None or self._loop.is_closed()

@@ -1,0 +1,141 @@
+"""Format of lines in messages, for the writer and the reader.
+
+A line is the body of a message, as bytes, or a whole message in JSON (`LineFormat`). If a body exceeds the body limit, its
+parts are in a queue of their own, the side queue, and the line's message is a pointer with an empty body. Attributes:
+
+raftq_open_end  true: the file ended without a `\\n` after this line
+raftq_line      only on a pointer: name of the side queue
+raftq_parts     only on a pointer: number of messages in the side queue
+raftq_bytes     only on a pointer: length of the line
+"""
+
+from __future__ import annotations
+
+import codecs
+import re
+from base64 import b64decode
+from typing import Any, Literal
+
+import msgspec
+from msgspec import structs
+
+from raftq.client.body_encoding import encode_json
+from raftq.client.models import Attribute, LeasedMessage, NewMessage
+from raftq.requests import MessageFields
+
+#: Kind of the lines of a file.
+#: bytes: bodies.
+#: json: bodies too, but blank lines and a byte-order mark are skipped.
+#: messages: what `to_json_line` returns, or another message as the API accepts it.
+LineFormat = Literal["bytes", "json", "messages"]
+
+_OPEN_END: dict[str, Attribute] = {"raftq_open_end": True}
+_NAME_BYTES_MAX = 128
+#: A reader deletes the side queue that a message names. So only names that a writer generates are accepted.
+_SIDE_QUEUE = re.compile(r"[A-Za-z0-9._-]{1,80}\.line-[0-9a-f]{32}-[0-9]{1,12}")
+
+
+class _JsonMessage(MessageFields, forbid_unknown_fields=True):
+    body: msgspec.Raw
+    encoding: Literal["base64", "json"] | None = None
+    attributes: dict[str, Attribute] | None = None
+
+
+_json_message = msgspec.json.Decoder(_JsonMessage)
+
+
+class Pointer(msgspec.Struct, frozen=True):
+    side_queue: str
+    parts: int
+    line_bytes: int
+
+
+class OutputLine(msgspec.Struct, frozen=True):
+    """Line of a message, or the pointer to a long line."""
+
+    content: bytes | Pointer
+    open_end: bool
+
+
+def side_queue(queue: str, run: str, chunk: int) -> str:
+    name = f"{queue[:80]}.line-{run}-{chunk}"
+    assert len(name) <= _NAME_BYTES_MAX, name
+    return name
+
+
+def messages(lines: list[bytes], *, open_end: bool) -> list[NewMessage]:
+    """open_end: the last line has no `\\n`."""
+    new_messages = [NewMessage(body=line) for line in lines]
+    if open_end:
+        new_messages[-1].attributes = dict(_OPEN_END)
+    return new_messages
+
+
+def json_values(lines: list[bytes], *, at_start: bool) -> list[bytes]:
+    """Return the lines without blank ones. at_start: they begin the file, so a byte-order mark is removed."""
+    if at_start:
+        lines = [lines[0].removeprefix(codecs.BOM_UTF8), *lines[1:]]
+    return [line for line in lines if line.strip()]
+
+
+def json_message(line: bytes) -> NewMessage:
+    """Return the message of a line that `to_json_line` has returned. Its JSON text is not changed. Raises ValueError."""
+    decoded = _json_message.decode(line)
+    text, encoding = bytes(decoded.body), decoded.encoding
+    body = text.decode() if encoding is None else msgspec.json.decode(text, type=str)
+    fields = structs.asdict(decoded) | {"attributes": decoded.attributes or {}}
+    if encoding == "base64":
+        return NewMessage(**fields | {"body": b64decode(body, validate=True), "encoding": None})
+    return NewMessage(**fields | {"body": body, "encoding": "json"})
+
+
+def pointer_message(pointer: Pointer, *, open_end: bool) -> NewMessage:
+    attributes: dict[str, Attribute] = {
+        "raftq_line": pointer.side_queue,
+        "raftq_parts": pointer.parts,
+        "raftq_bytes": pointer.line_bytes,
+    }
+    return NewMessage(body=b"", attributes=attributes | (_OPEN_END if open_end else {}))
+
+
+class NotALine(Exception):
+    """A message cannot be a line of the file."""
+
+
+def check_is_line(message: LeasedMessage, *, json_lines: bool) -> None:
+    """Raises Unfit."""
+    if json_lines and _pointer(message.attributes):
+        raise NotALine(
+            f"message {message.id} is a line of more than 1 MiB: read it into another file without --json-lines"
+        )
+    if not json_lines and b"\n" in _body(message.body):
+        raise NotALine(f"message {message.id} has several lines: read it into another file with --json-lines")
+
+
+def to_json_line(message: LeasedMessage) -> OutputLine:
+    """Return the message as one line of JSON, as `POST /v1/queues/{queue}/messages` accepts it."""
+    encoding = {"encoding": "base64"} if isinstance(message.body, bytes) else {}
+    others = {"attributes": message.attributes, "group": message.group, "priority": message.priority}
+    fields = {"body": message.body} | encoding | {name: value for name, value in others.items() if value}
+    return OutputLine(encode_json(fields), open_end=False)
+
+
+def to_line(message: LeasedMessage) -> OutputLine:
+    """Return the body as a line: bytes unchanged, text as UTF-8, and other values as JSON."""
+    open_end = message.attributes.get("raftq_open_end") is True
+    return OutputLine(_pointer(message.attributes) or _body(message.body), open_end)
+
+
+def _pointer(attributes: dict[str, Any]) -> Pointer | None:
+    if "raftq_line" not in attributes:
+        return None
+    side_queue, parts, line_bytes = (attributes.get(key) for key in ("raftq_line", "raftq_parts", "raftq_bytes"))
+    if not isinstance(side_queue, str) or not _SIDE_QUEUE.fullmatch(side_queue):
+        return None
+    return Pointer(side_queue, parts, line_bytes) if isinstance(parts, int) and isinstance(line_bytes, int) else None
+
+
+def _body(body: Any) -> bytes:
+    if isinstance(body, bytes):
+        return body
+    return body.encode() if isinstance(body, str) else encode_json(body)

@@ -1,0 +1,276 @@
+"""The lines of `raftq read` on disk: the spool, until they are acked, and then the output.
+
+For each lease the spool is written from the start, and synced before the sidecar refers to it (`SpooledLines`). Then it
+is not changed until the sidecar no longer needs it. Another process checks the spool before it uses it.
+
+Up to the offset in the sidecar, the output has lines that were acked. After the offset there can only be lines of a
+reader that was killed while it appended them. If another program has changed the file, it is refused and not
+overwritten.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+import zlib
+from collections.abc import AsyncIterator, Iterator, Sequence
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+import msgspec
+
+from raftq.client.client import AsyncClient
+from raftq.client.errors import FileRefused, NotFound
+from raftq.client.files.line_format import NotALine, Pointer, check_is_line, to_json_line, to_line
+from raftq.client.files.sidecar import sync_folder, write_all
+from raftq.client.models import LeasedMessage
+
+_BLOCK_BYTES = 1024 * 1024
+#: Parts of a long line that are in memory at once.
+_PAGE_PARTS = 4
+
+
+class SpooledLines(msgspec.Struct, kw_only=True):
+    """Content of the spool: one piece for each receipt. A piece is a line with its `\\n`, if it has one."""
+
+    receipts: list[str]
+    lengths: list[int]
+    #: Positions of the pieces without `\\n`.
+    open_ends: list[int]
+    #: Receipt of a pointer -> the side queue to delete after the ack.
+    side_queues: dict[str, str]
+    crc: int
+
+
+class Segment(NamedTuple):
+    """Neighbouring pieces of the spool that are copied together."""
+
+    start: int
+    end: int
+    #: The last piece has no `\\n`.
+    open_end: bool
+
+
+def segments(lines: SpooledLines, done: Sequence[bool]) -> Iterator[Segment]:
+    """Yield the segments of all pieces that are `done`. A piece without `\\n` ends its segment."""
+    open_ends = set(lines.open_ends)
+    start = position = 0
+    for number, length in enumerate(lines.lengths):
+        end = position + length
+        if not done[number]:
+            if position > start:
+                yield Segment(start, position, False)
+            start = end
+        elif number in open_ends:
+            yield Segment(start, end, True)
+            start = end
+        position = end
+    if position > start:
+        yield Segment(start, position, False)
+
+
+def check_spool(lines: SpooledLines, spool: Path) -> None:
+    """Raises FileRefused unless the spool has the content that the sidecar describes."""
+    crc = length = 0
+    if spool.is_file():
+        with spool.open("rb") as file:
+            while block := file.read(_BLOCK_BYTES):
+                crc, length = zlib.crc32(block, crc), length + len(block)
+    if (crc, length) != (lines.crc, sum(lines.lengths)):
+        count = f"{len(lines.lengths):,} leased lines"
+        raise FileRefused(f"{spool} has changed or is missing: restore it, since it contains {count}")
+
+
+class Spooler:
+    """Writes the lines of a lease into the spool, including the parts of long lines, and extends the lease
+    meanwhile."""
+
+    def __init__(self, client: AsyncClient, queue: str, spool: Path, lease_seconds: float, *, json_lines: bool) -> None:
+        self._client, self._queue, self._spool, self._lease_seconds = client, queue, spool, lease_seconds
+        self._json_lines = json_lines
+
+    async def write(self, leased: Sequence[LeasedMessage]) -> SpooledLines | None:
+        """Write the lines durably. Return None if the lease has expired meanwhile.
+
+        If a message cannot be a line, it is released with all messages after it. Raises Unfit if it is the first one,
+        and FileRefused if parts of a long line are missing although its lease is valid.
+        """
+        leased = await self._valid_prefix(leased)
+        self._receipts = [message.receipt for message in leased]
+        # The lease may be old if the request was repeated, so the first long line extends it at once.
+        self._extended_at = float("-inf")
+        writer = _SpoolWriter(self._spool)
+        try:
+            for message in leased:
+                if not await self._add(writer, message):
+                    await self._client.release(self._queue, self._receipts)
+                    return None
+            return writer.finish()
+        finally:
+            writer.close()
+
+    async def _valid_prefix(self, leased: Sequence[LeasedMessage]) -> Sequence[LeasedMessage]:
+        for index, message in enumerate(leased):
+            try:
+                check_is_line(message, json_lines=self._json_lines)
+            except NotALine:
+                await self._client.release(self._queue, [rest.receipt for rest in leased[index:]])
+                if index:
+                    return leased[:index]
+                raise
+        return leased
+
+    async def _add(self, writer: _SpoolWriter, message: LeasedMessage) -> bool:
+        added = to_json_line(message) if self._json_lines else to_line(message)
+        if isinstance(added.content, Pointer):
+            if not await self._add_parts(writer, added.content, message.receipt):
+                return False
+            writer.end(message.receipt, open_end=added.open_end, side_queue=added.content.side_queue)
+        else:
+            writer.add(added.content)
+            writer.end(message.receipt, open_end=added.open_end)
+        return True
+
+    async def _add_parts(self, writer: _SpoolWriter, pointer: Pointer, receipt: str) -> bool:
+        try:
+            async for part in _parts(self._client, pointer):
+                writer.add(part)
+                await self._extend_if_due()
+        except _PartsMissing as error:
+            # A reader that acks the pointer deletes the parts. If this lease is valid, no other reader has done so.
+            [extended] = await self._client.extend(self._queue, [receipt], lease_seconds=self._lease_seconds)
+            if extended.status == "done":
+                give_up = f"to give up the line: raftq ack {self._queue} {receipt}"
+                raise FileRefused(f"parts of a long line are missing in {pointer.side_queue} ({give_up})") from error
+            return False
+        return True
+
+    async def _extend_if_due(self) -> None:
+        if time.monotonic() - self._extended_at > self._lease_seconds / 3:
+            await self._client.extend(self._queue, self._receipts, lease_seconds=self._lease_seconds)
+            self._extended_at = time.monotonic()
+
+
+class _PartsMissing(Exception):
+    """The side queue does not contain the whole line."""
+
+
+async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
+    """Yield the parts of a long line in order. They need no lease, since the pointer has one. Raises _PartsMissing,
+    possibly only at the end."""
+    count = line_bytes = 0
+    cursor: str | None = None
+    while True:
+        try:
+            page = await client.peek(pointer.side_queue, limit=_PAGE_PARTS, cursor=cursor)
+        except NotFound as error:
+            raise _PartsMissing from error
+        for message in page.messages:
+            count, line_bytes = count + 1, line_bytes + len(message.body)
+            yield message.body
+        cursor = page.cursor
+        if cursor is None:
+            break
+    if (count, line_bytes) != (pointer.parts, pointer.line_bytes):
+        raise _PartsMissing
+
+
+class _SpoolWriter:
+    """Writes pieces one after the other. They are durable when `finish` has returned."""
+
+    def __init__(self, path: Path) -> None:
+        self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        self._buffer = bytearray()
+        self._lines = SpooledLines(receipts=[], lengths=[], open_ends=[], side_queues={}, crc=0)
+        #: Length of the present piece.
+        self._length = 0
+
+    def add(self, data: bytes) -> None:
+        """Add data to the present piece."""
+        self._buffer += data
+        self._length += len(data)
+        if len(self._buffer) >= _BLOCK_BYTES:
+            self._flush()
+
+    def end(self, receipt: str, *, open_end: bool, side_queue: str | None = None) -> None:
+        """End the present piece."""
+        if open_end:
+            self._lines.open_ends.append(len(self._lines.lengths))
+        else:
+            self.add(b"\n")
+        if side_queue is not None:
+            self._lines.side_queues[receipt] = side_queue
+        self._lines.receipts.append(receipt)
+        self._lines.lengths.append(self._length)
+        self._length = 0
+
+    def finish(self) -> SpooledLines:
+        self._flush()
+        os.fsync(self._fd)
+        return self._lines
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+    def _flush(self) -> None:
+        write_all(self._fd, self._buffer)
+        self._lines.crc = zlib.crc32(self._buffer, self._lines.crc)
+        self._buffer.clear()
+
+
+def check_output_is_new(path: Path) -> None:
+    """Raises FileRefused if there is a file with content that no reader has started, or no regular file."""
+    if path.exists() and not path.is_file():
+        raise FileRefused(f"{path} is not a regular file, so it could not be continued after a crash: name a file")
+    if path.exists() and path.stat().st_size:
+        raise FileRefused(f"{path} already exists, and raftq read did not create it: choose another name")
+
+
+class OutputFile:
+    """The file into which a queue is read. Opens the file, and creates it if it is missing. Raises OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+        sync_folder(path)
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+    def check(self, offset: int, spooled_bytes: int) -> None:
+        """Raises FileRefused unless the file still has its name, and ends at `offset` or up to `spooled_bytes` after
+        it."""
+        stat, changed = os.fstat(self._fd), ""
+        if not self.path.exists() or not os.path.samestat(stat, self.path.stat()):
+            changed = f"{self.path} was moved or replaced while raftq read wrote it"
+        elif not offset <= stat.st_size <= offset + spooled_bytes:
+            changed = f"{self.path} has {stat.st_size:,} bytes, but raftq read wrote {offset:,}"
+        if changed:
+            raise FileRefused(f"{changed}: restore the file, or choose another name")
+
+    def append(self, offset: int, open_line: bool, spool: Path, segments: Iterator[Segment]) -> tuple[int, bool]:
+        """Cut the file at `offset`, and append segments of the spool durably.
+
+        Returns the new offset, and whether the last line has no `\\n`. If more lines follow such a line, it gets one.
+
+        open_line: the line before `offset` has no `\\n`."""
+        os.ftruncate(self._fd, offset)
+        os.lseek(self._fd, offset, os.SEEK_SET)
+        with spool.open("rb") as lines:
+            for segment in segments:
+                if open_line:
+                    write_all(self._fd, b"\n")
+                for block in _blocks(lines, segment.start, segment.end):
+                    write_all(self._fd, block)
+                open_line = segment.open_end
+        os.fsync(self._fd)
+        return os.lseek(self._fd, 0, os.SEEK_CUR), open_line
+
+
+def _blocks(file: BinaryIO, start: int, end: int) -> Iterator[bytes]:
+    file.seek(start)
+    while start < end:
+        block = file.read(min(_BLOCK_BYTES, end - start))
+        assert block, "the spool has become shorter since it was checked"
+        start += len(block)
+        yield block

@@ -1,0 +1,126 @@
+"""`SourceFile`: a file that is written into a queue, cut into batches of lines.
+
+A batch depends only on the file, the offset and the limits. So after a crash, a writer that knows the offset can send
+exactly the same batch again. Lines end with `\\n` and may contain any other bytes, including `\\r`. They are not
+decoded.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+
+from raftq.client.errors import FileRefused
+
+_EDGE_BYTES = 64 * 1024
+_SCAN_BYTES = 1024 * 1024
+
+
+class Limits(msgspec.Struct, frozen=True, kw_only=True):
+    """Sizes of batches. They are saved in the sidecar, so that another version of raftq continues with the same
+    sizes."""
+
+    batch_lines: int = 1000
+    #: Body limit of the nodes, and maximum size of a batch. Longer lines are sent in parts.
+    line_bytes: int = 1024 * 1024
+    part_bytes: int = 512 * 1024
+
+
+class FileIdentity(msgspec.Struct, frozen=True):
+    """Identifies a file by its content and time. A restored copy with the same time counts as the same file."""
+
+    size: int
+    mtime_ns: int
+    #: Digest of the first and the last 64 KiB.
+    digest: str
+
+
+class Chunk(msgspec.Struct, frozen=True):
+    """Complete lines from `offset` to `end`, without their `\\n`."""
+
+    offset: int
+    end: int
+    lines: list[bytes]
+    #: The last line has no `\\n`, since the file ends there.
+    open_end: bool
+
+
+class LongLine(msgspec.Struct, frozen=True):
+    """One line over the limit, from `offset` to `end`, including its `\\n`. It is read only in parts."""
+
+    offset: int
+    end: int
+    open_end: bool
+
+    @property
+    def line_bytes(self) -> int:
+        return self.end - self.offset - (not self.open_end)
+
+
+class SourceFile:
+    """Opens the file. Raises OSError, and FileRefused if it is not a regular file."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        # O_NONBLOCK: opening a pipe would wait for a program that writes it.
+        self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+        try:
+            if not path.is_file():
+                raise FileRefused(f"{path} is not a regular file, so it could not be read again after a crash")
+            self.identity = self._identify()
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        os.close(self._fd)
+
+    def check_unchanged(self) -> None:
+        """Raises FileRefused if the file has changed since it was opened."""
+        stat = os.fstat(self._fd)
+        if (stat.st_size, stat.st_mtime_ns) != (self.identity.size, self.identity.mtime_ns):
+            raise FileRefused(
+                f"{self.path} has changed while it was written into the queue: write a copy of it instead"
+            )
+
+    def read_chunk(self, offset: int, limits: Limits) -> Chunk | LongLine | None:
+        """Return the batch or the long line at `offset`, or None at the end of the file."""
+        block = os.pread(self._fd, limits.line_bytes + 1, offset)
+        if not block:
+            return None
+        at_end = offset + len(block) == self.identity.size
+        lines = block.split(b"\n", limits.batch_lines)
+        rest = lines.pop()
+        if rest and at_end and len(lines) < limits.batch_lines and len(rest) <= limits.line_bytes:
+            return Chunk(offset, offset + len(block), [*lines, rest], open_end=True)
+        if lines:
+            return Chunk(offset, offset + len(block) - len(rest), lines, open_end=False)
+        return self._long_line(offset, offset + len(block))
+
+    def parts(self, line: LongLine, part_bytes: int) -> Iterator[bytes]:
+        stop = line.offset + line.line_bytes
+        for offset in range(line.offset, stop, part_bytes):
+            yield os.pread(self._fd, min(part_bytes, stop - offset), offset)
+
+    def as_chunk(self, line: LongLine) -> Chunk:
+        """Return a batch of only this line."""
+        return Chunk(line.offset, line.end, list(self.parts(line, line.line_bytes)), open_end=line.open_end)
+
+    def _long_line(self, offset: int, scanned: int) -> LongLine:
+        while block := os.pread(self._fd, _SCAN_BYTES, scanned):
+            found = block.find(b"\n")
+            if found >= 0:
+                return LongLine(offset, scanned + found + 1, open_end=False)
+            scanned += len(block)
+        return LongLine(offset, scanned, open_end=True)
+
+    def _identify(self) -> FileIdentity:
+        stat = os.fstat(self._fd)
+        edges = hashlib.blake2b(digest_size=16)
+        edges.update(os.pread(self._fd, _EDGE_BYTES, 0))
+        edges.update(os.pread(self._fd, _EDGE_BYTES, max(0, stat.st_size - _EDGE_BYTES)))
+        return FileIdentity(stat.st_size, stat.st_mtime_ns, edges.hexdigest())

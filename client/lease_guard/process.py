@@ -1,0 +1,207 @@
+"""The program of the process that extends leases while the process that holds them is blocked: see `guard.py`.
+
+It imports only the standard library, and little of that until it has to extend a lease. Both processes share a memory
+with one record for each message that the program works on. Each process writes only its own fields, and reads the
+other's. Lines of JSON on standard input say how to reach the cluster.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import select
+import struct
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+#: How long leases are extended for a silent process, if its work has no limit of its own.
+SILENT_SECONDS_MAX = 1800.0
+#: A lease is extended if less than half of it is left, and the other process was silent for a quarter of it. That
+#: process would have extended the lease long before.
+REMAINING_FRACTION = 0.5
+SILENT_FRACTION = 0.25
+#: The same for messages that the other process has leased, but not read. Later it extends leases that are older than
+#: half their length before it uses them, and so notices that they were given back.
+UNREAD_REMAINING_FRACTION = 0.4
+#: Number of checks during the shortest lease.
+CHECKS_PER_LEASE = 12
+#: Longest wait for the answer of a node.
+REQUEST_TIMEOUT_SECONDS_MAX = 5.0
+
+#: The memory begins with the monotonic time at which the other process was seen last, and the end of the used
+#: records.
+HEADER = struct.Struct("<dQ")
+#: Fields of a record: number of the delivery (0: none); monotonic time until which the lease lasts, and until which it
+#: may be extended (0: no limit); length of the lease; length of the text that follows: queue, blank and receipt.
+#: A lease request without an answer has its JSON instead of a receipt.
+TEXT_BYTES = 440
+HELD = struct.Struct("<QdddH")
+#: Fields of the answer: number of the delivery, and monotonic time until which this process has extended the lease.
+EXTENDED = struct.Struct("<Qd")
+EXTENDED_AT = 496
+RECORD_BYTES = 512
+RECORDS = 1024
+MEMORY_BYTES = RECORD_BYTES * RECORDS
+
+
+class OverdueLease(NamedTuple):
+    """A lease that the other process should have extended."""
+
+    offset: int
+    number: int
+    queue: str
+    receipt: str
+    lease_seconds: float
+
+    @property
+    def is_request(self) -> bool:
+        return self.receipt.startswith("{")
+
+
+def overdue_leases(memory: mmap.mmap, now: float) -> Iterator[OverdueLease]:
+    heartbeat_at, end = HEADER.unpack_from(memory)
+    for offset in range(RECORD_BYTES, end, RECORD_BYTES):
+        number, until, limit, lease_seconds, length = HELD.unpack_from(memory, offset)
+        if not number or now > (limit or heartbeat_at + SILENT_SECONDS_MAX):
+            continue
+        extended_number, extended_until = EXTENDED.unpack_from(memory, offset + EXTENDED_AT)
+        left = (max(until, extended_until) if extended_number == number else until) - now
+        if left < lease_seconds * REMAINING_FRACTION and now - heartbeat_at > lease_seconds * SILENT_FRACTION:
+            text_at = offset + HELD.size
+            queue, _, receipt = memory[text_at : text_at + length].decode().partition(" ")
+            found = OverdueLease(offset, number, queue, receipt, lease_seconds)
+            if left < lease_seconds * UNREAD_REMAINING_FRACTION or not found.is_request:
+                yield found
+
+
+class Guard:
+    def __init__(self, memory: mmap.mmap) -> None:
+        self._memory = memory
+        #: The newest line of the other process.
+        self._access: dict[str, Any] = {}
+        #: Deliveries that the cluster has taken away, and requests whose messages were given back.
+        self._gone: set[int] = set()
+
+    def run(self) -> None:
+        """Return when the other process has ended."""
+        line = b""
+        while True:
+            lease_seconds = self._access.get("lease_seconds", 1.0)
+            if select.select([0], [], [], lease_seconds / CHECKS_PER_LEASE)[0]:
+                read = os.read(0, 65536)
+                if not read:
+                    return
+                *lines, line = (line + read).split(b"\n")
+                if lines:
+                    import json
+
+                    self._access = json.loads(lines[-1])
+            # A process that it has forked may hold the pipe open.
+            if self._access and os.getppid() != self._access["process"]:
+                return
+            if self._access and not _is_stopped(self._access["process"]):
+                with suppress(Exception):  # an answer that is not understood must not end the guard
+                    self._handle_overdue()
+
+    def _handle_overdue(self) -> None:
+        grouped: dict[tuple[str, float], list[OverdueLease]] = {}
+        for lease in overdue_leases(self._memory, time.monotonic()):
+            if lease.number in self._gone:
+                continue
+            if lease.is_request:
+                self._release_unread(lease)
+            else:
+                grouped.setdefault((lease.queue, lease.lease_seconds), []).append(lease)
+        for (queue, lease_seconds), leases in grouped.items():
+            self._extend(queue, lease_seconds, leases)
+
+    def _extend(self, queue: str, lease_seconds: float, leases: list[OverdueLease]) -> None:
+        sent = time.monotonic()
+        receipts = [lease.receipt for lease in leases]
+        response_body = self._request(queue, "extend", lease_seconds, receipts=receipts, lease_seconds=lease_seconds)
+        if response_body is not None:
+            for lease, result in zip(leases, response_body["results"], strict=True):
+                if result["status"] == "done":
+                    EXTENDED.pack_into(self._memory, lease.offset + EXTENDED_AT, lease.number, sent + lease_seconds)
+                else:
+                    self._gone.add(lease.number)
+
+    def _release_unread(self, request: OverdueLease) -> None:
+        """Release the messages of a lease request. Repeated with its id, it returns them."""
+        import json
+
+        leased = self._request(request.queue, "lease", request.lease_seconds, **json.loads(request.receipt))
+        if leased is not None:
+            self._gone.add(request.number)
+            receipts = [message["receipt"] for message in leased["messages"]]
+            is_unread = HELD.unpack_from(self._memory, request.offset)[0] == request.number
+            if receipts and is_unread:
+                self._request(request.queue, "release", request.lease_seconds, receipts=receipts)
+
+    def _request(self, queue: str, verb: str, lease_seconds: float, /, **body: Any) -> dict[str, Any] | None:
+        """Return the answer of the first node that does what it is asked, or None."""
+        import http.client
+        import json
+
+        seconds = min(REQUEST_TIMEOUT_SECONDS_MAX, lease_seconds / 4)
+        for url in self._access["nodes"]:
+            try:
+                status, response_body = self._post(url, f"/v1/queues/{queue}/{verb}", json.dumps(body), seconds)
+                if status == 200:
+                    found: dict[str, Any] = json.loads(response_body)
+                    return found
+            except (OSError, http.client.HTTPException, ValueError):  # the next node may answer
+                continue
+        return None
+
+    def _post(self, url: str, path: str, body: str, seconds: float) -> tuple[int, bytes]:
+        import http.client
+        from urllib.parse import urlsplit
+
+        node = urlsplit(url)
+        assert node.hostname is not None
+        if node.scheme == "https":
+            context = _ssl_context(self._access["ca_file"])
+            connection: http.client.HTTPConnection = http.client.HTTPSConnection(
+                node.hostname, node.port, timeout=seconds, context=context
+            )
+        else:
+            connection = http.client.HTTPConnection(node.hostname, node.port, timeout=seconds)
+        try:
+            connection.request("POST", node.path + path, body, self._access["headers"])
+            response = connection.getresponse()
+            return response.status, response.read()
+        finally:
+            connection.close()
+
+
+def _ssl_context(ca_file: str | None) -> Any:
+    import ssl
+
+    if ca_file is None:
+        context = ssl.create_default_context()
+    else:
+        with open(ca_file, "rb") as file:  # noqa: PTH123 - pathlib is large
+            data = file.read()
+        text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # refuses an empty text
+    # The same as in `raftq.tls_trust`, which this process cannot import.
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+def _is_stopped(process: int) -> bool:
+    """Return whether a signal has stopped the process (Linux). Then others may have its messages."""
+    try:
+        with open(f"/proc/{process}/stat", "rb") as file:  # noqa: PTH123 - pathlib is large
+            return file.read().rpartition(b") ")[2][:1] == b"T"
+    except OSError:
+        return False
+
+
+if __name__ == "__main__":
+    Guard(mmap.mmap(int(sys.argv[1]), MEMORY_BYTES)).run()

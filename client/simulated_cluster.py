@@ -1,0 +1,190 @@
+"""What a cluster does with the messages of a `Recorder`: delays, dead letters, chains and batches.
+
+It never calls handlers. The rules for `when` are those of `queues/features/batches/follow_ups.py`, and a test compares them
+with a real node.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from msgspec import structs
+
+from raftq.client.models import Attribute, DeadLetter
+from raftq.client.recorded_message import RecordedMessage
+from raftq.requests import When
+
+
+@dataclass(eq=False)
+class Job:
+    """The state of a recorded message, or of one that will follow another."""
+
+    message: RecordedMessage
+    then: list[Job]
+    #: Simulated time at which the message is ready.
+    due_seconds: float = 0.0
+    #: Attributes that the cluster adds to a message that follows others, and the results of the batch that it follows.
+    attributes: dict[str, Attribute] = field(default_factory=dict)
+    batch_results: list[Any] | None = None
+    deliveries: int = 0
+    failures: int = 0
+    nack_reason: str | None = None
+    progress: Any = None
+    dead_letter: DeadLetter | None = None
+    #: The outcome for its chain and its batch. None: they still wait.
+    outcome: Literal["acked", "lost"] | None = None
+    result: Any = None
+
+    @property
+    def has_failure_message(self) -> bool:
+        return any(
+            follower.message.when in ("failed", "always") or follower.has_failure_message for follower in self.then
+        )
+
+
+@dataclass
+class _Batch:
+    #: None until the batch is created.
+    then: list[Job] | None = None
+    counts_dead: bool = False
+    keeps_results: bool = True
+    is_closed: bool = False
+    has_ended: bool = False
+    parts: list[Job] = field(default_factory=list)
+
+
+class SimulatedCluster:
+    """Methods that send messages return them, and the caller records them."""
+
+    def __init__(self, new_id: Callable[[], str]) -> None:
+        self._new_id = new_id
+        self.now_seconds = 0.0
+        #: Settings of the queues that the program has defined.
+        self.settings: dict[str, Mapping[str, Any]] = {}
+        #: Jobs by the id of their message. A dead letter has a new id, and stays the same job.
+        self._jobs: dict[str, Job] = {}
+        #: State of each message that has ended, as the API reports it.
+        self._final_states: dict[str, dict[str, Any]] = {}
+        self._batches: dict[str, _Batch] = defaultdict(_Batch)
+
+    def pending(self, message: RecordedMessage) -> Job | None:
+        """Return the job of a message, or None if the message has ended. The delay counts from the first call."""
+        if message.id in self._final_states:
+            return None
+        if message.id not in self._jobs:
+            self._store(self._new_job(message))
+        return self._jobs[message.id]
+
+    def status(self, message_id: str) -> dict[str, Any]:
+        return {"id": message_id, **self._final_states.get(message_id, {"state": "unknown"})}
+
+    def needs_result(self, job: Job) -> bool:
+        name = job.message.batch
+        is_kept = name is not None and self._batches[name].keeps_results
+        return job.dead_letter is None and (is_kept or any(follower.message.takes_result for follower in job.then))
+
+    def create_batch(self, name: str, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
+        """given: the fields of the request."""
+        batch = self._batches[name]
+        if batch.then is None:
+            batch.then = [self._new_job(message) for message in then]
+            batch.counts_dead, batch.keeps_results = fields.get("dead") == "count", fields.get("result_seconds") != 0
+
+    def close_batch(self, name: str) -> None:
+        self._batches[name].is_closed = True
+
+    def ack(self, job: Job, result: Any) -> list[RecordedMessage]:
+        self._final_states[job.message.id] = {"state": "acked", "result": result}
+        if job.dead_letter is not None:
+            return self._complete(job, "lost")
+        job.result = result
+        return self._complete(job, "acked")
+
+    def mark_dead(self, job: Job, reason: str) -> None:
+        """End the message, but leave its chain and its batch waiting."""
+        self._final_states[job.message.id] = {"state": "dead", "reason": reason, "nack_reason": job.nack_reason}
+
+    def give_up(self, job: Job, reason: str, dead_letter_queue: str | None) -> list[RecordedMessage]:
+        """Move the message to its dead-letter queue. Without one, discard it."""
+        self.mark_dead(job, reason)
+        if dead_letter_queue is None:
+            return self._complete(job, "lost")
+        old = job.message
+        job.dead_letter = DeadLetter(
+            queue=old.queue or "", id=old.id, reason=reason, failures=job.failures, deliveries=job.deliveries
+        )
+        job.deliveries = job.failures = 0
+        dead_letter = self._send(job, queue=dead_letter_queue, delay_seconds=None)
+        if job.has_failure_message or (old.batch is not None and self._batches[old.batch].counts_dead):
+            return [dead_letter, *self._complete(job, "lost")]
+        return [dead_letter]
+
+    def complete_batches(self) -> list[RecordedMessage]:
+        """End the closed batches whose parts have all ended."""
+        sent = []
+        for name, batch in list(self._batches.items()):
+            if batch.is_closed and not batch.has_ended and all(part.outcome for part in batch.parts):
+                batch.has_ended = True
+                succeeded = all(part.outcome == "acked" for part in batch.parts)
+                for follower in _select_followers(batch.then or (), "always", succeeded=succeeded):
+                    follower.attributes = {"batch": name, **_counts(batch.parts)}
+                    follower.batch_results = [part.result for part in batch.parts]
+                    sent.append(self._send(follower))
+        return sent
+
+    def _new_job(self, message: RecordedMessage) -> Job:
+        """Later steps are parts of their batches from now on, so those batches wait for them."""
+        job = Job(message, [])
+        if message.batch is not None:
+            self._batches[message.batch].parts.append(job)
+        job.then = [self._new_job(follower) for follower in message.then]
+        return job
+
+    def _store(self, job: Job) -> None:
+        job.due_seconds = self.now_seconds + (job.message.delay_seconds or 0.0)
+        self._jobs[job.message.id] = job
+
+    def _send(self, job: Job, **changes: Any) -> RecordedMessage:
+        job.message = structs.replace(job.message, id=self._new_id(), **changes)
+        self._store(job)
+        return job.message
+
+    def _complete(self, job: Job, outcome: Literal["acked", "lost"]) -> list[RecordedMessage]:
+        if job.outcome is not None:  # its chain stopped when it became a dead letter
+            return []
+        job.outcome = outcome
+        sent = []
+        for follower in _select_followers(job.then, "succeeded", succeeded=outcome == "acked"):
+            follower.attributes = _counts([job])
+            sent.append(
+                self._send(follower, body=job.result if follower.message.takes_result else follower.message.body)
+            )
+        return sent
+
+
+def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
+    acked = sum(part.outcome == "acked" for part in parts)
+    return {"batch_acked": acked, "batch_cancelled": 0, "batch_lost": len(parts) - acked}
+
+
+def _select_followers(then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
+    """Yield the messages that this outcome sends, and drop the others. A failure also sends the failure messages of
+    the steps that it drops."""
+    for follower in then:
+        when = follower.message.when or default
+        if when == "always" or (when == "succeeded") == succeeded:
+            yield follower
+        elif succeeded:
+            _drop(follower)
+        else:
+            follower.outcome = "lost"
+            yield from _select_followers(follower.then, "succeeded", succeeded=False)
+
+
+def _drop(job: Job) -> None:
+    job.outcome = "lost"
+    for follower in job.then:
+        _drop(follower)

@@ -1,0 +1,360 @@
+"""The methods of a decorated handler, for programs that enqueue for it.
+
+`HandlerFunction` tells type checkers which bodies its `enqueue` accepts. `EnqueueTarget` refuses arguments with which
+nothing useful would be sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence, Sized
+from datetime import datetime
+from types import NoneType
+from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+
+from msgspec import UNSET, structs
+
+from raftq.client.codec import LOOKS_ENCODED, is_encoded
+from raftq.client.delivery import Delivery
+from raftq.client.models import Attribute, BatchName, EnqueuedMessage, NewMessage, NextMessage, Then
+from raftq.client.sync import SyncDelivery
+from raftq.client.worker.kind_routing import with_kind
+from raftq.client.worker.parameters import RESULT_MARK, BodyConverter
+from raftq.requests import DedupUntil, When
+
+P = ParamSpec("P")
+B = TypeVar("B")
+R_co = TypeVar("R_co", covariant=True)
+A_contra = TypeVar("A_contra", contravariant=True)
+B_contra = TypeVar("B_contra", contravariant=True)
+
+
+class _NoArgs(Protocol[R_co]):
+    def __call__(self) -> R_co: ...
+
+
+class _OneArg(Protocol[A_contra, R_co]):
+    def __call__(self, one: A_contra, /) -> R_co: ...
+
+
+class _TwoArgs(Protocol[A_contra, B_contra, R_co]):
+    def __call__(self, one: A_contra, two: B_contra, /) -> R_co: ...
+
+
+class _Returning(Protocol[R_co]):
+    def __call__(self, *given: Any, **named: Any) -> R_co: ...
+
+
+if TYPE_CHECKING:
+
+    class _AnyDelivery(SyncDelivery, Delivery):  # type: ignore[misc, override]
+        """Fits a parameter of either type."""
+
+
+_AsyncResult = Coroutine[Any, Any, Any]
+_EnqueueCoroutine = Coroutine[Any, Any, EnqueuedMessage]
+_EnqueueManyCoroutine = Coroutine[Any, Any, list[EnqueuedMessage]]
+_Bodies = Iterable[B | NextMessage]
+
+
+class BulkOptions(TypedDict, total=False):
+    """Options that many messages can share."""
+
+    attributes: Mapping[str, Attribute] | None
+    group: str | None
+    priority: int
+    delay_seconds: float | None
+    expires_seconds: float | None
+    batch: BatchName | None
+    then: Then
+    eta: datetime | None
+
+
+class Options(BulkOptions, total=False):
+    """Arguments of `Queue.enqueue`, without the body."""
+
+    dedup_id: str | None
+    dedup_until: DedupUntil | None
+    replace_key: str | None
+
+
+class NextOptions(Options, total=False):
+    """Fields of `NextMessage`, without its queue and its body."""
+
+    when: When | None
+
+
+class HandlerFunction(Protocol[P, R_co]):
+    """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`.
+
+    `work.enqueue(body)` enqueues a message for the function, from any program that imports it. If the function is
+    async, `enqueue` must be awaited in an event loop. Elsewhere it blocks until the message is stored, and its answer
+    can still be awaited, for example with `asyncio.run`. Raises TypeError for a body that the function does not take.
+    """
+
+    __name__: str
+
+    def __call__(self, *given: P.args, **named: P.kwargs) -> R_co: ...
+
+    def result(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R_co:
+        """Return what the function has returned for the message with this id, as the type of its annotation.
+
+        If the function is async, await it. The handler needs `result_seconds`. Raises JobFailed if the message is dead,
+        TimeoutError if its work is not done within `wait_seconds`, and NotFound if its result is not kept any more."""
+        ...
+
+    @overload
+    def results(  # type: ignore[overload-overlap] # the first one that fits counts
+        self: _Returning[Coroutine[Any, Any, B]], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0
+    ) -> Coroutine[Any, Any, list[B]]: ...
+    @overload
+    def results(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
+        """Return the results of many messages, in the order of their ids, once all are there. Raises what `result`
+        raises for the first one that has none: `jobs` of the client tells them apart."""
+        ...
+
+    def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:
+        """Return a message like `message`. Its body is what the work before it returns:
+        `shrink.enqueue("cat.png", then=[send.with_result()])`."""
+        ...
+
+    @overload
+    def message(self: _NoArgs[Any], **options: Unpack[NextOptions]) -> NextMessage: ...
+    @overload
+    def message(self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[NextOptions]) -> NextMessage: ...
+    @overload
+    def message(self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
+    @overload
+    def message(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
+    @overload
+    def message(self: _OneArg[B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage:
+        """Return a message for the function that is not sent yet: for `then`, a schedule, a transaction or
+        `enqueue_many`. It takes the options of `enqueue`, but a message in `then` has no eta, dedup id or replace key.
+
+        when: `succeeded` (the default after a message), `failed` for an error callback, or `always` (the default after
+        a batch)."""
+        ...
+
+    @overload
+    def enqueue(self: _NoArgs[_AsyncResult], **options: Unpack[Options]) -> _EnqueueCoroutine: ...
+    @overload
+    def enqueue(
+        self: _OneArg[Delivery, _AsyncResult], body: Any = None, **options: Unpack[Options]
+    ) -> _EnqueueCoroutine: ...
+    @overload
+    def enqueue(
+        self: _TwoArgs[Delivery, B, _AsyncResult], body: B, **options: Unpack[Options]
+    ) -> _EnqueueCoroutine: ...
+    @overload
+    def enqueue(
+        self: _TwoArgs[B, Delivery, _AsyncResult], body: B, **options: Unpack[Options]
+    ) -> _EnqueueCoroutine: ...
+    @overload
+    def enqueue(self: _OneArg[B, _AsyncResult], body: B, **options: Unpack[Options]) -> _EnqueueCoroutine: ...
+    @overload
+    def enqueue(self: _NoArgs[Any], **options: Unpack[Options]) -> EnqueuedMessage: ...
+    @overload
+    def enqueue(self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    @overload
+    def enqueue(self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    @overload
+    def enqueue(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+    @overload
+    def enqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage: ...
+
+    @overload
+    async def aenqueue(self: _NoArgs[Any], **options: Unpack[Options]) -> EnqueuedMessage: ...
+    @overload
+    async def aenqueue(
+        self: _OneArg[_AnyDelivery, Any], body: Any = None, **options: Unpack[Options]
+    ) -> EnqueuedMessage: ...
+    @overload
+    async def aenqueue(
+        self: _TwoArgs[_AnyDelivery, B, Any], body: B, **options: Unpack[Options]
+    ) -> EnqueuedMessage: ...
+    @overload
+    async def aenqueue(
+        self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[Options]
+    ) -> EnqueuedMessage: ...
+    @overload
+    async def aenqueue(self: _OneArg[B, Any], body: B, **options: Unpack[Options]) -> EnqueuedMessage:
+        """Like `enqueue`, for async code such as a view, whether or not the handler is async."""
+        ...
+
+    @overload
+    def enqueue_many(
+        self: _NoArgs[_AsyncResult], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+    ) -> _EnqueueManyCoroutine: ...
+    @overload
+    def enqueue_many(
+        self: _OneArg[Delivery, _AsyncResult], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+    ) -> _EnqueueManyCoroutine: ...
+    @overload
+    def enqueue_many(
+        self: _TwoArgs[Delivery, B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> _EnqueueManyCoroutine: ...
+    @overload
+    def enqueue_many(
+        self: _TwoArgs[B, Delivery, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> _EnqueueManyCoroutine: ...
+    @overload
+    def enqueue_many(
+        self: _OneArg[B, _AsyncResult], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> _EnqueueManyCoroutine: ...
+    @overload
+    def enqueue_many(
+        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    def enqueue_many(
+        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    def enqueue_many(
+        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    def enqueue_many(
+        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    def enqueue_many(
+        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]:
+        """Enqueue a message for each body in one request: all or none. By default, nodes accept up to 1,000. For a
+        message with options of its own, pass `message(body, ...)` instead of its body. Await it like `enqueue`."""
+        ...
+
+    @overload
+    async def aenqueue_many(
+        self: _NoArgs[Any], bodies: _Bodies[None], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    async def aenqueue_many(
+        self: _OneArg[_AnyDelivery, Any], bodies: Iterable[Any], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    async def aenqueue_many(
+        self: _TwoArgs[_AnyDelivery, B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    async def aenqueue_many(
+        self: _TwoArgs[B, _AnyDelivery, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]: ...
+    @overload
+    async def aenqueue_many(
+        self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
+    ) -> list[EnqueuedMessage]:
+        """Like `enqueue_many`, for async code, whether or not the handler is async."""
+        ...
+
+
+_ONE_BODY = "put all values into one body, such as a dataclass"
+#: Arguments of other libraries, and what replaces them.
+_OPTION_HINTS = {
+    "args": _ONE_BODY,
+    "kwargs": _ONE_BODY,
+    "countdown": "write delay_seconds={!r}",
+    "task_id": "write dedup_id={!r}",
+    "headers": "write attributes={!r}",
+    "queue": "the handler names its queue",
+    "retry": "set `retries` of the handler",
+    "expires": "write expires_seconds={!r}",
+    "when": "to start at a time, write eta=; an error callback is then=[handler.message(body, when='failed')]",
+}
+
+
+class EnqueueTarget(NamedTuple):
+    name: str
+    queue: str
+    #: Converts the body. None: the function takes only the delivery.
+    body: BodyConverter | None
+    #: Those of the worker. They may change a body before the function takes it.
+    middlewares: Sized
+    #: Returns the kind of its messages. None: they need none.
+    kind: Callable[[], str | None] = lambda: None
+    #: Returns whether the worker has a codec. Without one, it leaves bodies that look encoded in the queue.
+    has_codec: Callable[[], bool] = lambda: True
+
+    def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
+        """Return a function that enqueues the only body with a client. Raises TypeError for other arguments, and for a
+        body that the worker would reject."""
+        body = self._body("enqueue", bodies, options, Options)
+        options["attributes"] = with_kind(options.get("attributes"), self.kind(), self.queue)
+        return lambda client: client.queue(self.queue).enqueue(body, **options)
+
+    def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> Callable[[Any], Any] | None:
+        """Like `enqueuing`, for a message for each body. Return None if there are no bodies."""
+        if isinstance(bodies, str | bytes | Mapping) or not isinstance(bodies, Iterable):
+            kind = type(bodies).__name__
+            raise TypeError(f"{self.name}.enqueue_many() takes a list of bodies, not {kind}: for one, call enqueue()")
+        for option in options.keys() & Options.__annotations__.keys() - BulkOptions.__annotations__.keys():
+            raise TypeError(f"each message needs its own {option}: pass {self.name}.message(body, {option}=...)")
+        self._check_options("enqueue_many", options, BulkOptions)
+        messages = []
+        for body in bodies:
+            if isinstance(body, NextMessage):
+                messages.append(_with_options(body, options))
+            elif isinstance(body, NewMessage):
+                raise TypeError(f"{self.name}.enqueue_many() takes no NewMessage: pass {self.name}.message(body, ...)")
+            else:
+                messages.append(self.message(body, **options))
+        return (lambda client: client.enqueue(self.queue, messages)) if messages else None
+
+    def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
+        """Return a message that is sent later. Raises like `enqueuing`."""
+        body = self._body("message", bodies, options, NextOptions)
+        return self._next_message(body=body, **options)
+
+    def with_result(self, **options: Any) -> NextMessage:
+        self._check_options("with_result", options, NextOptions)
+        may_get_none = options.get("when") in ("failed", "always")
+        if may_get_none and self.body is not None and self.body.mismatch(None, may_be_rewritten=bool(self.middlewares)):
+            raise TypeError(
+                f"a step that fails has no result, and {self.name} does not take None: "
+                f"write {self.name}.message(body, when={options['when']!r}), or add `| None` to the type of its body"
+            )
+        if self.body is not None and self.body.kind is bytes:
+            options["attributes"] = {**(options.get("attributes") or {}), RESULT_MARK: True}
+        return self._next_message(takes_result=True, **options)
+
+    def _next_message(self, attributes: Mapping[str, Attribute] | None = None, **fields: Any) -> NextMessage:
+        return NextMessage(queue=self.queue, attributes=with_kind(attributes, self.kind(), self.queue), **fields)
+
+    def _body(self, method: str, bodies: tuple[Any, ...], options: dict[str, Any], known: type) -> Any:
+        """Return the only body, which may be among the options. UNSET stands for no body."""
+        if len(bodies) == 1 and bodies[0] is UNSET:
+            bodies = ()
+        if "body" in options:
+            bodies = (*bodies, options.pop("body"))
+        self._check_options(method, options, known)
+        if not bodies and (self.body is None or self.body.kind is NoneType):
+            return None
+        if len(bodies) != 1:
+            raise TypeError(f"{self.name}.{method}() takes one body, not {len(bodies)}: {_ONE_BODY}")
+        if is_encoded(bodies[0]) and not self.has_codec():
+            raise TypeError(f"{self.name} would never get this body: {LOOKS_ENCODED}")
+        if self.body is not None and (reason := self.body.mismatch(bodies[0], may_be_rewritten=bool(self.middlewares))):
+            kind = self.body.kind
+            wanted = "no body" if kind is NoneType else kind.__name__ if isinstance(kind, type) else kind
+            raise TypeError(f"{self.name} takes {wanted}, and this body does not fit: {reason}")
+        return bodies[0]
+
+    def _check_options(self, method: str, options: dict[str, Any], known: type) -> None:
+        for option in options.keys() - known.__annotations__.keys():
+            takes = f"it takes {', '.join(known.__annotations__)}"
+            raise TypeError(
+                f"{self.name}.{method}() has no {option}: {_OPTION_HINTS.get(option, takes).format(options[option])}"
+            )
+
+
+def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessage:
+    """Return the message with the options of `enqueue_many`. Its own options and attributes take precedence."""
+    if not options:
+        return message
+    unset = NewMessage(body=None)
+    fields = structs.asdict(message)
+    fields |= {name: value for name, value in options.items() if fields[name] == getattr(unset, name)}
+    if message.eta is not None or message.delay_seconds is not None:  # they are two forms of one option
+        fields |= {"eta": message.eta, "delay_seconds": message.delay_seconds}
+    fields["attributes"] = {**(options.get("attributes") or {}), **message.attributes}
+    return NextMessage(**fields)

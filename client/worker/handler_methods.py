@@ -1,0 +1,82 @@
+"""`Method`: a method of a decorated handler, such as `enqueue`, with a signature and a docstring for `help()`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache, partial
+from inspect import Parameter, Signature, signature
+from types import NoneType
+from typing import Any, Self
+
+from raftq.client.client import Queue
+from raftq.client.worker.handler_function import BulkOptions, EnqueueTarget, NextOptions, Options
+
+_ENQUEUE = "Enqueue a message for {name} into the queue {queue}. When this returns, a majority of the nodes has it."
+_ENQUEUE_MANY = (
+    "Enqueue a message for {name} for each body, in one request: all or none. By default, nodes accept up to 1,000.\n\n"
+    "The options apply to all. Instead of a body, pass {name}.message(body, ...) to add or override options."
+)
+#: Name of a method -> its docstring, its options, and the type that it returns.
+_METHODS: dict[str, tuple[str, type, str]] = {
+    "enqueue": (_ENQUEUE, Options, "EnqueuedMessage"),
+    "aenqueue": (f"{_ENQUEUE} Await the call.", Options, "EnqueuedMessage"),
+    "enqueue_many": (_ENQUEUE_MANY, BulkOptions, "list[EnqueuedMessage]"),
+    "aenqueue_many": (f"{_ENQUEUE_MANY} Await the call.", BulkOptions, "list[EnqueuedMessage]"),
+    "message": (
+        "Return a message for {name} without sending it: for `then`, a schedule, a transaction or `enqueue_many`.",
+        NextOptions,
+        "NextMessage",
+    ),
+    "with_result": (
+        "Return a message for {name}, for `then`. Its body is the result of the step before it.",
+        NextOptions,
+        "NextMessage",
+    ),
+}
+NAMES = tuple(_METHODS)
+
+
+class HandlerMethod(partial[Any]):
+    """It is a `partial`, so that `inspect.iscoroutinefunction` looks at the function that it calls."""
+
+    @classmethod
+    def of(cls, target: EnqueueTarget, name: str, function: Callable[..., Any]) -> Self:
+        """function: takes the recipient, and then the arguments of the method."""
+        text, options, returned = _METHODS[name]
+        method = cls(function, target)
+        known = [parameter for parameter in _options() if parameter.name in options.__annotations__]
+        text = text.format(name=target.name, queue=target.queue)
+        vars(method).update(
+            __name__=name,
+            __qualname__=f"{target.name}.{name}",
+            __doc__=f"{text}\n\nOptions, as for `Queue.enqueue`: {', '.join(parameter.name for parameter in known)}.",
+            __signature__=Signature([*_body(target, name), *known], return_annotation=returned),
+        )
+        return method
+
+    def __get__(self, _instance: object, _owner: type | None = None) -> Self:
+        """With this method, `help()` shows the object as a function."""
+        return self
+
+    def __repr__(self) -> str:
+        return f"<method {vars(self)['__qualname__']}>"
+
+
+@cache
+def _options() -> list[Parameter]:
+    of_queues = [
+        parameter
+        for parameter in signature(Queue.enqueue).parameters.values()
+        if parameter.kind is parameter.KEYWORD_ONLY
+    ]
+    return [*of_queues, Parameter("when", Parameter.KEYWORD_ONLY, default=None, annotation="When | None")]
+
+
+def _body(target: EnqueueTarget, method: str) -> list[Parameter]:
+    if method == "with_result":
+        return []
+    if method.endswith("_many"):
+        return [Parameter("bodies", Parameter.POSITIONAL_OR_KEYWORD, annotation="Iterable")]
+    kind = Any if target.body is None else target.body.kind
+    default = None if target.body is None or kind is NoneType else Parameter.empty
+    return [Parameter("body", Parameter.POSITIONAL_OR_KEYWORD, default=default, annotation=kind)]

@@ -1,0 +1,215 @@
+"""Finds values that change on their way through JSON, such as an excluded field or a masked secret.
+
+A value is compared only where it has the type that the receiver declares. Anything else is a conversion that the
+program asks for: a dict for a dataclass, or a UUID inside a field of the type Any.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import typing
+from collections import deque
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from enum import Enum
+from types import NoneType, UnionType
+from typing import Any
+
+import msgspec
+
+from raftq.client.body_encoding import encode_hook
+
+#: The types that JSON preserves without a declaration.
+_JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
+_SEQUENCES = (list, tuple, deque)
+
+
+def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
+    """Return the path of a value that differs, such as `$.users[0].password`, or None. The path contains no values,
+    since they may be secrets."""
+    return next(_differences(declared, sent, received, "$", in_record=False), None)
+
+
+def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_record: bool) -> Iterator[str]:
+    """in_record: the value is inside an instance of a declared class, so validators have already normalized it. Outside
+    of records, they may change it."""
+    if sent == received or _is_plain_form(declared, sent, received):
+        return
+    options = _matching(declared, sent)
+    if not options:
+        if isinstance(sent, dict) and (fields := _fields(received.__class__)):
+            for name in [name for name in fields if name in sent and hasattr(received, name)]:
+                before, after = sent[name], getattr(received, name)
+                if before != after:
+                    yield from _differences(fields[name], before, after, f"{path}.{name}", in_record=False)
+        return
+    option = type(sent) if type(sent) in options else options[0]
+    if (fields := _fields(_class_of(option))) is not None:
+        if not _is_instance(received, option):
+            yield path
+            return
+        # With this option, pydantic replaces members by their values, except in defaults.
+        uses_values = hasattr(type(sent), "model_fields") and sent.model_config.get("use_enum_values")
+        for name, kind in fields.items():
+            before, after = getattr(sent, name, msgspec.UNSET), getattr(received, name, msgspec.UNSET)
+            if uses_values and isinstance(before, Enum):
+                before = before.value
+            yield from _differences(kind, before, after, f"{path}.{name}", in_record=True)
+    elif isinstance(sent, Mapping) and isinstance(received, Mapping):
+        yield from _in_mapping(options, sent, received, path, in_record=in_record)
+    elif isinstance(sent, _SEQUENCES) and isinstance(received, _SEQUENCES):
+        if len(sent) == len(received):
+            for index, (before, after) in enumerate(zip(sent, received, strict=True)):
+                if before != after:
+                    kind = tuple(_item_type(candidate, index) for candidate in options)
+                    yield from _differences(kind, before, after, f"{path}[{index}]", in_record=in_record)
+        elif in_record:
+            yield path
+    elif isinstance(sent, set | frozenset) and isinstance(received, set | frozenset):
+        kinds = list(_options(_item_type(option, 0)))
+        if in_record and any(_is_instance(item, kind) for item in sent - received for kind in kinds):
+            yield path
+    elif (in_record or not _is_instance(received, option)) and not _is_equal(sent, received):
+        yield path
+
+
+def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
+    """Return whether an untyped container differs only by conversions, such as of dates into text. This is much faster
+    than a comparison of each item."""
+    if not isinstance(sent, dict | list):
+        return False
+    try:
+        return _is_untyped(declared) and bool(
+            msgspec.to_builtins(sent, enc_hook=encode_hook, str_keys=True) == received
+        )
+    except TypeError:  # an unhashable annotation, or a value that only pydantic converts
+        return False
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_untyped(declared: Any, depth: int = 8) -> bool:
+    """Return whether the type consists only of those of JSON. depth: ends the search in a recursive type."""
+    return depth > 0 and all(
+        option in _JSON_TYPES or (_class_of(option) in (dict, list) and _is_untyped(typing.get_args(option), depth - 1))
+        for option in _options(declared)
+    )
+
+
+def _matching(declared: Any, value: Any) -> list[Any]:
+    """Return the members of the declared type that the value is an instance of."""
+    try:
+        members = _members(declared)
+    except TypeError:  # the metadata of an annotation may be unhashable
+        members = _members.__wrapped__(declared)
+    return [option for option, classes in members if isinstance(value, classes)]
+
+
+@functools.lru_cache(maxsize=1024)
+def _members(declared: Any) -> list[tuple[Any, tuple[type, ...]]]:
+    return [(option, _classes(option)) for option in _options(declared)]
+
+
+def _in_mapping(
+    options: list[Any], sent: Mapping[Any, Any], received: Mapping[Any, Any], path: str, *, in_record: bool
+) -> Iterator[str]:
+    for key, value in sent.items():
+        if key in received and value == received[key]:
+            continue
+        kinds = tuple(kind for option in options for kind in _value_types(option, key))
+        if key in received:
+            yield from _differences(kinds, value, received[key], f"{path}[...]", in_record=in_record)
+        elif kinds and in_record:
+            yield path
+
+
+def _value_types(mapping: Any, key: Any) -> list[Any]:
+    """Return the type of the key's value, or nothing if the mapping declares no such key."""
+    if _is_typed_dict(_class_of(mapping)):
+        hints = _hints(_class_of(mapping))
+        return [hints[key]] if key in hints else []
+    keys, values = (*typing.get_args(mapping), Any, Any)[:2]
+    return [values] if _matching(str if keys is Any else keys, key) else []
+
+
+def _item_type(sequence: Any, index: int) -> Any:
+    kinds = typing.get_args(sequence)
+    if hasattr(sequence, "_fields"):  # a NamedTuple
+        kinds = tuple(_hints(sequence).values())
+    elif _class_of(sequence) is not tuple or ... in kinds:
+        index = 0
+    return kinds[index] if index < len(kinds) else Any
+
+
+def _options(declared: Any) -> Iterator[Any]:
+    """Yield the members of a union or of a tuple of types, without aliases and annotations."""
+    origin = typing.get_origin(declared)
+    if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
+        yield from _JSON_TYPES
+    elif isinstance(declared, tuple) or origin in (typing.Union, UnionType):
+        for member in declared if isinstance(declared, tuple) else typing.get_args(declared):
+            yield from _options(member)
+    elif origin in (typing.Annotated, typing.Final):
+        yield from _options(typing.get_args(declared)[0])
+    elif origin is typing.Literal:
+        yield from map(type, typing.get_args(declared))
+    elif hasattr(declared, "__supertype__"):  # a NewType
+        yield from _options(declared.__supertype__)
+    elif hasattr(declared, "__value__"):  # a `type` statement
+        yield from _options(declared.__value__)
+    else:
+        yield NoneType if declared is None else declared
+
+
+def _class_of(option: Any) -> Any:
+    return typing.get_origin(option) or option
+
+
+def _is_typed_dict(kind: Any) -> bool:
+    """`typing.is_typeddict` does not know the classes of typing_extensions."""
+    return hasattr(kind, "__required_keys__")
+
+
+def _is_instance(value: Any, option: Any) -> bool:
+    return isinstance(value, _classes(option))
+
+
+def _classes(option: Any) -> tuple[type, ...]:
+    """Return the classes whose instances have this type."""
+    kind = _class_of(option)
+    if kind is float:
+        return int, float
+    return (dict if _is_typed_dict(kind) else kind,) if isinstance(kind, type) else ()
+
+
+@functools.lru_cache(maxsize=1024)
+def _fields(kind: Any) -> dict[str, Any] | None:
+    """Return the names and types of the fields that make up a record's value. None: the class is no record."""
+    if hasattr(kind, "model_fields"):
+        extra = {"model_extra": dict[str, Any] | None}
+        return {name: field.annotation for name, field in kind.model_fields.items()} | extra
+    if dataclasses.is_dataclass(kind):
+        names = [field.name for field in dataclasses.fields(kind) if field.compare]
+    elif issubclass(kind, msgspec.Struct):
+        names = list(kind.__struct_fields__)
+    else:
+        return None
+    return {name: _hints(kind).get(name, Any) for name in names}
+
+
+@functools.lru_cache(maxsize=1024)
+def _hints(kind: Any) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(kind)
+    except NameError:  # pydantic can resolve local names that typing cannot
+        return {}
+
+
+def _is_equal(sent: Any, received: Any) -> bool:
+    if isinstance(sent, datetime) and isinstance(received, datetime) and sent.tzinfo and received.tzinfo:
+        # In the hour that daylight saving time repeats, datetimes of different zones never compare equal.
+        return sent.astimezone(UTC) == received.astimezone(UTC)
+    compare: object = type(sent).__eq__
+    if type(sent) is type(received) and compare is object.__eq__ and not isinstance(sent, Enum):
+        return True  # the class defines no equality
+    return bool(sent == received or (sent != sent and received != received))  # NaN

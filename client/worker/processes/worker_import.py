@@ -1,0 +1,89 @@
+"""How the processes of handlers find the worker of a program, which they import again."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from types import ModuleType
+from typing import Any, NamedTuple, Protocol
+
+from raftq.client.worker.delivery import HandlerDelivery
+from raftq.client.worker.kind_routing import KindHandler
+from raftq.client.worker.processes.messages import HandlerKey
+
+#: Name of the processes.
+NAME = "raftq-handlers"
+
+
+class ChildHandler(KindHandler, Protocol):
+    name: str
+    #: None: nothing needs what it returns.
+    result_seconds: float | None
+
+    def call(self, delivery: HandlerDelivery) -> Any: ...
+
+
+class ChildProgram(NamedTuple):
+    """The part of a worker that its processes use."""
+
+    #: One for each kind of message.
+    handlers: Mapping[HandlerKey, Sequence[ChildHandler]]
+    on_start: list[Callable[[], Any]]
+    on_stop: list[Callable[[], Any]]
+
+
+class ProgramWorker(Protocol):
+    #: The place that the command line names. Its module may set up what the others need. None: the first one found.
+    place: WorkerLocation | None
+
+    def child_program(self, keys: Iterable[HandlerKey], /) -> ChildProgram: ...
+
+
+class WorkerLocation(NamedTuple):
+    """Where the program has its worker: a global variable of a module."""
+
+    module: str
+    variable: str
+
+    @classmethod
+    def of(cls, worker: ProgramWorker) -> WorkerLocation:
+        """Raises ValueError if another process could not find it."""
+        if worker.place is not None:
+            return worker.place
+        modules = [(name, module) for name, module in sys.modules.items() if isinstance(module, ModuleType)]
+        for name, module in sorted(modules, key=lambda item: item[0] in ("__main__", "__mp_main__")):
+            for variable, value in list(vars(module).items()):
+                if value is worker:
+                    return cls(name, variable)
+        raise ValueError(
+            "handlers run in processes only if the worker is a global variable of a module: write `worker = Worker()` "
+            "at its top level"
+        )
+
+    def program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
+        """Import the program, which has these handlers. Raises its errors, and ValueError if it lacks something."""
+        worker: ProgramWorker | None = getattr(importlib.import_module(self.module), self.variable, None)
+        if worker is None:
+            raise ValueError(
+                f"a process that imports {self.module} finds no {self.variable}: write the program into a file, with "
+                "the worker at its top level"
+            )
+        program = worker.child_program(keys)
+        if missing := set(keys).difference(program.handlers):
+            queues = ", ".join(sorted(queue for queue, _ in missing))
+            raise ValueError(
+                f"a process that imports {self.module} finds no handler for {queues}: register handlers at the top "
+                "level of a module, not in a function or below `if __name__`"
+            )
+        return program
+
+
+def refuse_in_child() -> None:
+    """Raises RuntimeError in a process of handlers: its program would start another worker there."""
+    process: Any = sys.modules.get("multiprocessing.process")
+    if process is not None and process.current_process().name == NAME:
+        raise RuntimeError(
+            "the processes of handlers import this program, and it starts a worker then: write "
+            '`if __name__ == "__main__":` above `asyncio.run(worker.run())`'
+        )

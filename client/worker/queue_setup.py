@@ -1,0 +1,120 @@
+"""Sets what a handler needs of its queue, if that has none: a dead-letter queue, and a time for results.
+
+Settings that an operator has chosen stay. If they differ from the options of the handler, a warning is logged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any
+
+from raftq.client.client import AsyncClient
+from raftq.client.errors import NotFound, OutcomeUnknown, Refused, Unavailable
+from raftq.client.log import Log
+from raftq.client.settings import QueueState
+
+#: Default `max_failures` of a queue with a dead-letter queue.
+FAILURES_MAX = 20
+#: A message whose last lease expired gets one more attempt, in which it is handled alone.
+EXTRA_ATTEMPTS = 1
+#: Pause between two attempts while no node answers.
+PAUSE_SECONDS = 1.0
+
+_log = Log("raftq.worker")
+
+
+async def ensure_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> str | None:
+    """Make `dead` the dead-letter queue of `queue`, if that has none. Creates both if they are missing.
+
+    Returns the dead-letter queue that `queue` has, or None if a node refused the change. Repeats requests until they
+    are answered, and raises nothing: without a dead-letter queue the worker retries failed messages permanently.
+
+    retries: the queue must allow at least this many failures.
+    """
+    state = await _with_retries(
+        f"make {dead} the dead-letter queue of {queue}", lambda: _set_dead_letter_queue(client, queue, dead, retries)
+    )
+    if state is None:
+        return None
+    _warn_of_differences(state, dead, retries, f"to change that: {settings_command(client, queue)}")
+    return state["dead_letter_queue"]
+
+
+async def ensure_result_retention(client: AsyncClient, queue: str, seconds: float) -> bool:
+    """Let the queue keep results for this time, unless it keeps them for another one. Return whether it keeps them."""
+
+    async def ensure() -> QueueState:
+        try:
+            state = await client.queue_settings(queue)
+        except NotFound:
+            state = await client.define_queue(queue, {"result_seconds": seconds}, if_missing=True)
+        is_set = state.get("result_seconds") is not None
+        return state if is_set else await client.change_queue(queue, {"result_seconds": seconds})
+
+    return await _with_retries(f"keep the results of {queue}", ensure) is not None
+
+
+async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[str]) -> bool:
+    """Return whether the queue exists, and one of these settings is not set."""
+    state = await _with_retries(f"read the settings of {queue}", lambda: client.queue_settings(queue))
+    return state is not None and any(state.get(name) is None for name in settings)
+
+
+async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]]) -> QueueState | None:
+    """Repeat requests until they are answered. Return None if a node refused one."""
+    last_error = ""
+    while True:
+        try:
+            return await request()
+        except (Unavailable, OutcomeUnknown) as error:
+            if str(error) != last_error:
+                last_error = str(error)
+                _log.warning("cannot %s, retrying: %s", what, error)
+            await asyncio.sleep(PAUSE_SECONDS)
+        except Refused as error:
+            _log.warning("cannot %s: %s", what, error)
+            return None
+
+
+def settings_command(client: AsyncClient, queue: str) -> str:
+    """Return the command that changes settings of the queue, without the settings."""
+    return f"raftq queues set {f'--namespace {client.namespace} ' if client.namespace else ''}{queue}"
+
+
+async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> QueueState:
+    """Return the settings of the queue, after the change."""
+    wanted: dict[str, Any] = {"dead_letter_queue": dead}
+    if retries is not None and retries + EXTRA_ATTEMPTS >= FAILURES_MAX:
+        wanted["max_failures"] = retries + 1 + EXTRA_ATTEMPTS
+    try:
+        state = await client.queue_settings(queue)
+    except NotFound:
+        state = await client.define_queue(queue, wanted, if_missing=True)
+    if state["dead_letter_queue"] is None:
+        if state["max_failures"] is not None:
+            wanted.pop("max_failures", None)
+        # The first message may have created the queue shortly before the first worker started.
+        is_new = not (await client.stats(queue))["totals"]["delivered"]
+        state = await client.change_queue(queue, wanted)
+        level = logging.INFO if is_new else logging.WARNING
+        _log.log(level, "%s had no dead-letter queue: it is now %s", queue, dead)
+    return state
+
+
+def _warn_of_differences(state: QueueState, dead: str, retries: int | None, change: str) -> None:
+    queue, actual, max_failures = state["name"], state["dead_letter_queue"], state["max_failures"]
+    if actual != dead:
+        _log.warning(
+            "the dead-letter queue of %s is %s, not %s; %s --dead-letter-queue %s", queue, actual, dead, change, dead
+        )
+    if retries is not None and max_failures is not None and max_failures <= retries:
+        _log.warning(
+            "%s allows %d failures, too few for %d retries; %s --max-failures %d",
+            queue,
+            max_failures,
+            retries,
+            change,
+            retries + 1,
+        )

@@ -1,0 +1,458 @@
+"""`WorkerRun`: one call of `Worker.run`. It consumes the queues, and passes their messages to the handlers."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import os
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from contextvars import copy_context
+from time import monotonic
+from typing import Any, NamedTuple
+
+from raftq.client.client import AsyncClient
+from raftq.client.consumer import Consumer
+from raftq.client.delivery import Delivery
+from raftq.client.errors import LeaseLost, NotFound, RaftqError, Unavailable
+from raftq.client.leases import WorkSpec
+from raftq.client.log import Log, RateLimitedLog
+from raftq.client.stats import Stats
+from raftq.client.worker import idle_diagnostics, kind_routing, log_fields, per_job_context, queue_setup
+from raftq.client.worker.concurrency_limit import ConcurrencyLimit
+from raftq.client.worker.delivery import Rejected, WorkerLoop
+from raftq.client.worker.failure_log import FailureLog, label
+from raftq.client.worker.handler import Handler, HandlerContext, Middleware
+from raftq.client.worker.metrics import DeliveryCounts
+from raftq.client.worker.processes.worker_import import ProgramWorker
+from raftq.client.worker.thread_pool import ThreadPool, cancel_and_wait, name_of
+from raftq.cpu_cores import usable_cores
+
+#: Time between two checks whether a missing queue exists.
+MISSING_QUEUE_POLL_SECONDS = 1.0
+#: Time between two checks whether the queues are empty.
+EMPTY_POLL_SECONDS = 0.05
+#: How long a message that must be handled alone waits for running handlers. One of them may hang.
+ISOLATION_WAIT_SECONDS = 60.0
+#: For each queue, how many messages may wait for the answer to their ack while the handler works on others.
+SETTLING_MAX = 100
+
+_log = Log("raftq.worker")
+
+
+class QueueBinding(NamedTuple):
+    """A queue with its handlers, and the options of its consumer."""
+
+    queue: str
+    #: One for each kind of message.
+    handlers: list[Handler]
+    concurrency: int | None
+    options: dict[str, Any]
+    #: A client for this queue, whose cluster may be down while others work. None: that of the worker.
+    client: AsyncClient | None = None
+
+    @property
+    def work(self) -> WorkSpec:
+        """The work on all of its messages."""
+        timeouts = [handler.work.timeout_seconds or math.inf for handler in self.handlers]
+        longest = max(timeouts)
+        name = ", ".join(handler.name for handler in self.handlers)
+        return WorkSpec(name, None if longest == math.inf else longest)
+
+    @property
+    def key(self) -> tuple[str, tuple[str, ...]]:
+        return self.queue, tuple(self.options["groups"] or ())
+
+
+class Limits(NamedTuple):
+    """How many messages a worker works on at once."""
+
+    #: For each handler that sets none.
+    concurrency: int
+    #: For all handlers outside of processes.
+    total_concurrency: int | None
+    #: Number of processes; None: that of the cores, for handlers that ask for a process; 0: none, even for those.
+    processes: int | None
+
+
+class _QueueTasks:
+    """The consumer that the concurrent tasks of a queue share. After its end they share a new one, even if some still
+    handle messages of the old one.
+
+    concurrency: number of tasks that may work at once. The others wait until their messages are settled, or for work.
+    """
+
+    def __init__(self, limit: ConcurrencyLimit, concurrency: int) -> None:
+        self.limit, self.concurrency = limit, concurrency
+        self.working = asyncio.Semaphore(concurrency)
+        self.tasks: set[asyncio.Task[None]] = set()
+        #: Each task gets a copy. A task that is started during a job must not inherit that job's variables.
+        self.variables = copy_context()
+        #: Number of tasks that wait for `working`.
+        self.idle = 0
+        self.consumer: Consumer | None = None
+        #: Held by the task that waits for the queue, while it is missing.
+        self.missing = asyncio.Lock()
+        #: Queue numbers, the first part of message ids, for which the settings were checked. A queue that is deleted
+        #: and created again has a new number, and a waiting lease request does not notice the deletion.
+        self.checked_numbers: set[str] = set()
+        #: Held by the task that checks the settings.
+        self.checking = asyncio.Lock()
+        #: Held by the task that waits for a message, if the handlers share a limit.
+        self.fetching: AbstractAsyncContextManager[Any] = asyncio.Lock() if limit.has_limit else nullcontext()
+
+
+class WorkerRun:
+    """Create it in the event loop of the run."""
+
+    _context: HandlerContext
+
+    def __init__(
+        self, bindings: Sequence[QueueBinding], counts: DeliveryCounts, limits: Limits, grace_seconds: float
+    ) -> None:
+        self._bindings, self._counts = bindings, counts
+        self._concurrency, self._grace_seconds = limits.concurrency, grace_seconds
+        self._limit = ConcurrencyLimit(limits.total_concurrency)
+        #: Handlers that run in processes.
+        self._in_processes = {
+            handler: binding.key
+            for binding in bindings
+            for handler in binding.handlers
+            if limits.processes != 0
+            and (handler.process or (handler.process is None and limits.processes is not None and not handler.is_async))
+        }
+        if limits.processes and not self._in_processes:
+            _log.warning("processes=%d has no effect: async handlers run in the event loop", limits.processes)
+        self._process_count = limits.processes or usable_cores()
+        self._process_limit = ConcurrencyLimit(self._process_count)
+        self._loop = asyncio.get_running_loop()
+        self._unknown_kinds = RateLimitedLog(_log)
+        self._consumers: set[Consumer] = set()
+        self._tasks: set[asyncio.Task[None]] = set()
+        #: By `Served.key`: the settings that the handlers need, and that the queue had after it was set up.
+        self._settings: dict[tuple[str, tuple[str, ...]], set[str]] = {}
+        #: Set when the worker leases no more messages.
+        self.stopping = asyncio.Event()
+        #: Not set while a message is handled alone.
+        self._not_isolating = asyncio.Event()
+        self._not_isolating.set()
+
+    def stop(self) -> None:
+        """Any thread may call it."""
+        try:
+            is_here = asyncio.get_running_loop() is self._loop
+        except RuntimeError:
+            is_here = False
+        if is_here:
+            self._stop()
+        else:
+            with suppress(RuntimeError):  # the loop has ended
+                self._loop.call_soon_threadsafe(self._stop)
+
+    def _stop(self) -> None:
+        if self.stopping.is_set():
+            for task in self._tasks:
+                task.cancel()
+        else:
+            _log.info("stopping: running handlers have %g s to finish, or until the next signal", self._grace_seconds)
+        self.stopping.set()
+
+    @asynccontextmanager
+    async def context(
+        self,
+        client: AsyncClient,
+        loop: WorkerLoop,
+        worker: ProgramWorker,
+        middlewares: list[Middleware],
+        on_stop: Sequence[Callable[[], Any]],
+    ) -> AsyncIterator[None]:
+        """Provide everything that handlers need. At the end, call all functions `on_stop`, and raise the first of their
+        errors."""
+        threads, failures, processes = ThreadPool(), FailureLog(), None
+        if self._in_processes:
+            if not hasattr(os, "killpg"):
+                raise ValueError("handlers cannot run in processes on Windows: use threads, or run the worker in WSL")
+            from raftq.client.worker.processes.pool import ProcessPool
+
+            processes = ProcessPool(threads, worker, self._in_processes, self._process_count, self.stopping)
+        self._context = HandlerContext(client, loop, threads, failures, middlewares, processes)
+        try:
+            yield
+        finally:
+            errors = list[BaseException]()
+            try:
+                if processes is not None:
+                    await processes.close()
+                for function in on_stop:
+                    try:
+                        await threads.call(function)
+                    except BaseException as error:
+                        _log.exception("%s failed", name_of(function))
+                        errors.append(error)
+                if errors:
+                    raise errors[0]
+            finally:
+                threads.close()
+                failures.close()
+                if threads.busy:
+                    _log.warning("abandoned %d running handlers: threads cannot be cancelled", threads.busy)
+
+    async def serve(self, on_start: Sequence[Callable[[], Any]], until_empty: bool) -> None:
+        """Call the functions `on_start`, then handle messages until the worker stops."""
+        per_job_context.warn_of_shared_sessions()
+        await self._unless_stopping(self._prepare(on_start))
+        tasks = {asyncio.create_task(self._serve_queue(binding)) for binding in self._bindings}
+        watchers: set[asyncio.Task[Any]] = {asyncio.create_task(self.stopping.wait())}
+        queues = {binding.queue: self._context_of(binding).client for binding in self._bindings}
+        if until_empty:
+            watchers.add(asyncio.create_task(_wait_empty(queues)))
+        watchers |= {
+            asyncio.create_task(idle_diagnostics.log_idle_causes(client, queue, self._counts))
+            for queue, client in queues.items()
+        }
+        self._tasks = tasks
+        try:
+            await asyncio.wait(watchers | tasks, return_when=asyncio.FIRST_COMPLETED)
+            self.stopping.set()  # also if a node refused a request
+            for consumer in self._consumers:
+                consumer.close_soon()
+            await asyncio.wait(tasks, timeout=self._grace_seconds)
+        finally:
+            self.stopping.set()
+            for consumer in self._consumers:
+                consumer.close_soon()  # the client may live on
+            for task in watchers | tasks:
+                task.cancel()
+            await asyncio.wait(watchers | tasks)
+        for task in watchers | tasks:
+            if not task.cancelled():
+                task.result()
+
+    def _context_of(self, binding: QueueBinding) -> HandlerContext:
+        return self._context if binding.client is None else self._context._replace(client=binding.client)
+
+    async def _unless_stopping(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run `work`, and cancel it if the worker stops."""
+        working, stopped = asyncio.create_task(work), asyncio.create_task(self.stopping.wait())
+        try:
+            await asyncio.wait({working, stopped}, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            stopped.cancel()
+            await cancel_and_wait(working, "on_start")
+        if not self.stopping.is_set() or (working.done() and not working.cancelled()):
+            working.result()
+
+    async def _prepare(self, on_start: Sequence[Callable[[], Any]]) -> None:
+        for function in on_start:
+            try:
+                await self._context.threads.call(function)
+            except Exception:
+                _log.exception("the worker cannot start: %s failed", name_of(function))
+                raise
+        if self._context.processes is not None:
+            await self._context.processes.start()
+        await asyncio.gather(*[self._set_up_queue(binding) for binding in self._bindings if binding.client is None])
+
+    async def _serve_queue(self, binding: QueueBinding) -> None:
+        """Handle the messages of a queue until the worker stops. Raises Refused."""
+        if binding.client is not None:
+            await self._unless_stopping(self._set_up_queue(binding))
+        in_processes = any(handler in self._in_processes for handler in binding.handlers)
+        concurrency = binding.concurrency or (self._process_count if in_processes else self._concurrency)
+        queue_tasks = _QueueTasks(self._process_limit if in_processes else self._limit, concurrency)
+        for _ in range(concurrency):
+            self._start_task(binding, queue_tasks)
+        try:
+            while running := [task for task in queue_tasks.tasks if not task.done()]:
+                await asyncio.wait(running)
+        finally:
+            for task in queue_tasks.tasks:
+                task.cancel()
+            await asyncio.wait(queue_tasks.tasks)
+        for task in queue_tasks.tasks:
+            task.result()
+
+    def _start_task(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
+        queue_tasks.tasks.add(
+            asyncio.create_task(self._work(binding, queue_tasks), context=queue_tasks.variables.copy())
+        )
+
+    def _on_work_done(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
+        """Let another task work, while this one settles its message."""
+        queue_tasks.working.release()
+        if (
+            not queue_tasks.idle
+            and len(queue_tasks.tasks) < queue_tasks.concurrency + SETTLING_MAX
+            and not self.stopping.is_set()
+        ):
+            self._start_task(binding, queue_tasks)
+
+    async def _work(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
+        """Handle one message at a time. Wait for the queue if it is missing. Raises Refused."""
+        while (consumer := await self._consumer(binding, queue_tasks)) is not None:
+            try:
+                await self._consume(binding, queue_tasks, consumer)
+            except NotFound:
+                async with queue_tasks.missing:
+                    if queue_tasks.consumer is consumer:
+                        await self._unless_stopping(self._wait_for_queue(binding))
+            if queue_tasks.consumer is consumer:
+                self._consumers.discard(consumer)
+                queue_tasks.consumer = None
+
+    async def _consumer(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> Consumer | None:
+        """Return the consumer of the queue, a new one if it has none. Return None when the worker stops."""
+        await self._not_isolating.wait()  # lease nothing while a message is handled alone
+        if self.stopping.is_set():
+            return None
+        if queue_tasks.consumer is None:
+            queue_tasks.consumer = self._context_of(binding).client.queue(binding.queue).consume(**binding.options)
+            queue_tasks.consumer.serve(binding.work, is_shared=queue_tasks.limit.has_limit)
+            self._consumers.add(queue_tasks.consumer)
+        return queue_tasks.consumer
+
+    async def _consume(self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer) -> None:
+        while True:
+            async with AsyncExitStack() as slot:  # closed when the work is done, so the next message needs no ack
+                queue_tasks.idle += 1
+                try:
+                    await queue_tasks.working.acquire()
+                finally:
+                    queue_tasks.idle -= 1
+                slot.callback(self._on_work_done, binding, queue_tasks)
+                try:
+                    async with queue_tasks.fetching:
+                        delivery, has_slot = await queue_tasks.limit.next(consumer)
+                except StopAsyncIteration:
+                    return
+                if has_slot:
+                    slot.push_async_callback(self._release_slot, queue_tasks.limit)
+                await self._deliver(binding, queue_tasks, delivery, has_slot, slot)
+
+    async def _deliver(
+        self, binding: QueueBinding, queue_tasks: _QueueTasks, delivery: Delivery, has_slot: bool, slot: AsyncExitStack
+    ) -> None:
+        with (
+            log_fields.delivery_context(delivery),
+            per_job_context.error_scope(),
+            self._counts.delivery(binding.queue) as count,
+        ):
+            try:
+                async with delivery:
+                    if (number := delivery.id.partition("-")[0]) not in queue_tasks.checked_numbers:
+                        await self._check_settings(binding, queue_tasks, number)
+                    if not has_slot and (has_slot := await queue_tasks.limit.try_acquire()):
+                        slot.push_async_callback(self._release_slot, queue_tasks.limit)
+                    if has_slot and not self.stopping.is_set() and self._not_isolating.is_set():
+                        count.outcome = await self._handle(binding, delivery, slot.aclose)
+                    else:
+                        await delivery.release()
+            except LeaseLost as error:
+                count.outcome = "lost"
+                _log.warning("%s", error)
+            except RaftqError as error:
+                count.outcome = "unknown"
+                _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)
+
+    async def _release_slot(self, limit: ConcurrencyLimit) -> None:
+        """Give the place to another message, when there is a process for it."""
+        try:
+            if limit is self._process_limit and self._context.processes is not None:
+                await self._context.processes.refill()
+        finally:
+            limit.release()
+
+    async def _handle(
+        self, binding: QueueBinding, delivery: Delivery, on_work_done: Callable[[], Awaitable[None]]
+    ) -> str:
+        """Return the outcome of the delivery. `worked`: see `Handler.handle`."""
+        context = self._context_of(binding)
+        try:
+            handler = kind_routing.select_handler(binding.queue, binding.handlers, delivery)
+        except kind_routing.UnknownKind as error:
+            if not kind_routing.may_wait(delivery):
+                return await binding.handlers[0].fail(delivery, LookupError(str(error)), context)
+            self._unknown_kinds.warning(f"{error}: it is left to newer workers, and fails after an hour")
+            await on_work_done()
+            await delivery.release(delay_seconds=kind_routing.UNKNOWN_DELAY_SECONDS)
+            return "released"
+        except Rejected as error:
+            return await binding.handlers[0].refuse(delivery, error, context)
+        match await handler.isolation(delivery, context):
+            case "none":
+                return await handler.handle(delivery, context, on_work_done)
+            case "give up":
+                # An expired lease leaves no reason.
+                reason = delivery.nack_reason or f"failed {delivery.failures} times, and may crash workers"
+                return await handler.give_up(delivery, reason, context)
+        if self._not_isolating.is_set():
+            self._not_isolating.clear()
+            try:
+                _log.warning("%s may crash workers: it is handled alone", label(delivery))
+                await asyncio.gather(*(consumer.close() for consumer in self._consumers))
+                waits_until = monotonic() + ISOLATION_WAIT_SECONDS
+                while sum(self._counts.in_hand.values()) > 1 and monotonic() < waits_until:
+                    await asyncio.sleep(EMPTY_POLL_SECONDS)
+                if not self.stopping.is_set():
+                    return await handler.handle(delivery, context, on_work_done)
+            finally:
+                self._not_isolating.set()
+        await delivery.release()
+        return "released"
+
+    async def _set_up_queue(self, binding: QueueBinding) -> None:
+        client, queue, settings = self._context_of(binding).client, binding.queue, set[str]()
+        for handler in binding.handlers:
+            dead, seconds = handler.dead_letter_queue, handler.result_seconds
+            if dead is not None and await queue_setup.ensure_dead_letter_queue(
+                client, queue, dead, handler.retries.maximum
+            ):
+                settings.add("dead_letter_queue")
+            if seconds is not None and await queue_setup.ensure_result_retention(client, queue, seconds):
+                settings.add("result_seconds")
+        self._settings[binding.key] = settings
+
+    async def _check_settings(self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: str) -> None:
+        """Set the queue up again if it has lost a setting. Called before the first message of each queue number."""
+
+        async def restore(settings: set[str]) -> None:
+            if await queue_setup.lacks_settings(self._context_of(binding).client, binding.queue, settings):
+                await self._set_up_queue(binding)
+
+        async with queue_tasks.checking:
+            if queue_number not in queue_tasks.checked_numbers and (settings := self._settings.get(binding.key)):
+                await self._unless_stopping(restore(settings))
+            queue_tasks.checked_numbers.add(queue_number)
+
+    async def _wait_for_queue(self, binding: QueueBinding) -> None:
+        """Return when the queue exists. It is not created here, since it may have been deleted on purpose."""
+        _log.info("waiting for the queue %s, which does not exist: its first message creates it", binding.queue)
+        exists = False
+        while not exists:
+            await asyncio.sleep(MISSING_QUEUE_POLL_SECONDS)
+            with suppress(Unavailable):
+                exists = await _stats(self._context_of(binding).client, binding.queue) is not None
+        _log.info("the queue %s exists", binding.queue)
+        await self._set_up_queue(binding)
+
+
+async def _wait_empty(queues: Mapping[str, AsyncClient]) -> None:
+    """Return when the queues are empty, and no message has moved between them during the check."""
+    previous_totals = None
+    while True:
+        with suppress(Unavailable):
+            stats = [found for queue, client in sorted(queues.items()) if (found := await _stats(client, queue))]
+            messages = sum(found["ready"] + found["delayed"] + found["leased"] for found in stats)
+            totals = [found["totals"] for found in stats]
+            if not messages and totals == previous_totals:
+                return
+            previous_totals = totals
+        await asyncio.sleep(EMPTY_POLL_SECONDS)
+
+
+async def _stats(client: AsyncClient, queue: str) -> Stats | None:
+    """Return None if the queue does not exist."""
+    try:
+        return await client.stats(queue)
+    except NotFound:
+        return None

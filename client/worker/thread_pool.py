@@ -1,0 +1,217 @@
+"""Calls functions of the program, in threads and tasks that can be abandoned.
+
+A thread cannot be cancelled. If one hangs, it is abandoned: the next call gets another thread, and Python does not wait
+for the old one when the program ends. A task can be cancelled, but a bare `except:` around an `await` also catches the
+cancellation. Such a task goes on until the program ends, and nothing waits for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import inspect
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import copy_context
+from functools import partial
+from queue import SimpleQueue
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, NamedTuple
+
+from raftq.client.log import Log
+
+#: Name of the threads.
+NAME = "raftq-handler"
+#: Results that do no work until something iterates over them.
+LAZY = (GeneratorType, AsyncGeneratorType, map, filter)
+#: How long a task may clean up after its cancellation.
+CLEAN_UP_SECONDS = 5.0
+
+_log = Log("raftq.worker")
+
+_Job = Callable[[], None]
+Scope = Callable[[], AbstractContextManager[Any]]
+
+
+class Outcome(NamedTuple):
+    """Result of a call, or its error. A future cannot hold every error: it refuses StopIteration."""
+
+    value: Any = None
+    error: BaseException | None = None
+
+
+class Escaped(Exception):
+    """Wraps an error that would end or hang the event loop if a task raised it."""
+
+
+class ThreadPool:
+    """One thread for each running call. Free threads are reused. Use it in one event loop only."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._free: list[SimpleQueue[_Job | None]] = []
+        self._is_closed = False
+        #: Number of running calls.
+        self.busy = 0
+
+    async def call(self, function: Callable[..., Any], *args: Any, scope: Scope = nullcontext) -> Any:
+        """Call the function and return its result when its work is done. If it returns an awaitable or a future, wait
+        for that, too: an `async def` below an ordinary decorator does so. Raises TypeError if it returns an iterator,
+        whose work was not done.
+
+        scope: is entered in the thread, around a function that is not async."""
+        try:
+            if inspect.iscoroutinefunction(function):
+                result = await function(*args)
+            else:
+                result, error = await self._run(partial(copy_context().run, _call_within, scope, function, *args))
+                if error is not None:
+                    raise error
+            while has_type(result, Awaitable, Future) or _is_old_coroutine(result):
+                result = await (asyncio.wrap_future(result) if has_type(result, Future) else result)
+        except (StopIteration, SystemExit, KeyboardInterrupt) as error:
+            raise Escaped(f"{type(error).__name__}: {error}") from error
+        refuse_lazy(name_of(function), result)
+        return result
+
+    def _run(self, call: Callable[[], Any]) -> asyncio.Future[Outcome]:
+        future: asyncio.Future[Outcome] = self._loop.create_future()
+        jobs = self._free.pop() if self._free else _new_thread()
+
+        def work() -> None:
+            outcome = outcome_of(call)
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._on_call_done, jobs, future, outcome)
+
+        self.busy += 1
+        jobs.put(work)
+        return future
+
+    def close(self) -> None:
+        """End the free threads now, and the others after their calls."""
+        self._is_closed = True
+        while self._free:
+            self._free.pop().put(None)
+
+    def _on_call_done(self, jobs: SimpleQueue[_Job | None], future: asyncio.Future[Outcome], outcome: Outcome) -> None:
+        self.busy -= 1
+        if not future.done():
+            future.set_result(outcome)
+        if self._is_closed:
+            jobs.put(None)
+        else:
+            self._free.append(jobs)
+
+
+def _call_within(scope: Scope, function: Callable[..., Any], *args: Any) -> Any:
+    with scope():
+        return function(*args)
+
+
+def _new_thread() -> SimpleQueue[_Job | None]:
+    """Start a thread and return the queue of its jobs. None ends the thread."""
+    jobs: SimpleQueue[_Job | None] = SimpleQueue()
+
+    def work() -> None:
+        while (job := jobs.get()) is not None:
+            job()
+
+    threading.Thread(target=work, name=NAME, daemon=True).start()
+    return jobs
+
+
+def outcome_of(call: Callable[[], Any]) -> Outcome:
+    try:
+        _refresh_django()
+        try:
+            return Outcome(call())
+        finally:
+            _refresh_django()
+    except BaseException as error:
+        return Outcome(error=error)
+
+
+def has_type(result: Any, *types: type) -> bool:
+    """Like `isinstance`, which asks the result for its class: a proxy of the program may raise then, or query a
+    database."""
+    return issubclass(type(result), types)
+
+
+def _is_old_coroutine(result: Any) -> bool:
+    return has_type(result, GeneratorType) and inspect.isawaitable(result)
+
+
+def refuse_lazy(name: str, result: Any) -> None:
+    """Raises TypeError if the function with this name returned an iterator."""
+    if has_type(result, *LAZY):
+        kind = type(result).__name__
+        raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
+
+
+def _refresh_django() -> None:
+    """Close broken and old database connections of this thread, as Django does before and after each request."""
+    conf: Any = sys.modules.get("django.conf")
+    database: Any = sys.modules.get("django.db")
+    if conf is not None and database is not None and conf.settings.configured:
+        database.close_old_connections()
+
+
+def name_of(function: Callable[..., Any]) -> str:
+    """Return the name of a function for error messages."""
+    return str(getattr(function, "__name__", None) or repr(function))
+
+
+async def wait(task: asyncio.Task[Any], seconds: float) -> None:
+    """Wait until the task is done, at most for this time. `asyncio.wait` takes several times as long for one task."""
+    loop = asyncio.get_running_loop()
+    waiter = loop.create_future()
+
+    def wake(_: object = None) -> None:
+        if not waiter.done():
+            waiter.set_result(None)
+
+    task.add_done_callback(wake)
+    timer = loop.call_later(seconds, wake)
+    try:
+        await waiter
+    finally:
+        timer.cancel()
+        task.remove_done_callback(wake)
+
+
+async def cancel_and_wait(task: asyncio.Task[Any], name: str, *, always: bool = False) -> None:
+    """Cancel the task unless it is done, and wait for its end. If this is cancelled, abandon the task at once.
+
+    always: wait for its end however long that takes."""
+    if task.done():
+        return
+    task.cancel()
+    try:
+        await asyncio.wait({task}, timeout=None if always else CLEAN_UP_SECONDS)
+    finally:
+        if not task.done():
+            _abandon(task, name)
+
+
+async def cancel_other_tasks() -> None:
+    """End all other tasks of the event loop. `asyncio.run` would wait permanently for those that go on."""
+    others = asyncio.all_tasks() - {asyncio.current_task()}
+    await asyncio.gather(
+        *[cancel_and_wait(task, getattr(task.get_coro(), "__qualname__", task.get_name())) for task in others]
+    )
+
+
+def _abandon(task: asyncio.Task[Any], name: str) -> None:
+    _log.error(
+        "abandoned %s, which goes on after its cancellation: write `except Exception:`, since `except:` also catches "
+        "asyncio.CancelledError",
+        name,
+    )
+    task.cancel()  # it may have caught only the first one
+    asyncio._unregister_task(task)  # else `asyncio.run` waits for it
+    # Python closes a coroutine that nothing refers to. This one would catch that, too, and never return.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
+    task.add_done_callback(lambda done: ctypes.pythonapi.Py_DecRef(ctypes.py_object(done)))

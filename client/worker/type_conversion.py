@@ -1,0 +1,104 @@
+"""Converts bodies and results, which are JSON values or bytes, into the types that handlers declare."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import re
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+#: Types that a body can have without conversion.
+BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
+#: Errors of pydantic about a value of another Python type.
+_WRONG_TYPE = re.compile(".*_type|is_instance_of")
+
+
+def reader(kind: Any) -> Callable[[Any], Any]:
+    """Return a function that converts a body into a value of the type. That function raises ValueError or
+    msgspec.ValidationError if the body does not fit. Raises TypeError if no body can be converted into the type.
+
+    msgspec converts the types that it supports, and pydantic the others, if the program has imported it.
+    """
+    import msgspec.inspect
+
+    if kind is bytes:
+        return _bytes
+    try:
+        custom = [found for found in _custom_types(msgspec.inspect.type_info(kind), set()) if not _accepts_body(found)]
+        if not custom:
+            return functools.partial(msgspec.convert, type=kind, str_keys=True)
+        name = getattr(custom[0], "__name__", custom[0])
+        why = f"a body cannot be converted into {name}: use a dataclass or a pydantic model"
+    except TypeError as error:
+        why = str(error)
+    pydantic: Any = sys.modules.get("pydantic")
+    if pydantic is not None:
+        try:
+            return _pydantic_reader(pydantic.TypeAdapter(kind))
+        except pydantic.errors.PydanticSchemaGenerationError:
+            pass
+    raise TypeError(why)
+
+
+def result_reader(kind: Any) -> Callable[[Any], Any]:
+    """Like `reader`, for a result. Results are JSON, so bytes are base64 text there."""
+    return _bytes_of_result if kind is bytes else reader(kind)
+
+
+def _pydantic_reader(adapter: Any) -> Callable[[Any], Any]:
+    """raftq writes the names of fields, and other programs write their aliases, so both are accepted. That needs
+    pydantic 2.11."""
+    options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
+
+    def read(body: Any) -> Any:
+        try:
+            return adapter.validate_python(body, **options)
+        except ValueError as error:
+            # Strict models accept the JSON form of a date, tuple or enum only from JSON text.
+            errors: list[Any] = getattr(error, "errors", list)()
+            if isinstance(body, bytes) or not any(_WRONG_TYPE.fullmatch(detail["type"]) for detail in errors):
+                raise
+            with suppress(ValueError):
+                return adapter.validate_json(msgspec.json.encode(body), **options)
+            raise
+
+    return read
+
+
+def _bytes_of_result(result: Any) -> bytes:
+    if isinstance(result, str):
+        with suppress(ValueError):
+            data = b64decode(result, validate=True)
+            if b64encode(data).decode() == result:
+                return data
+    return _bytes(result)
+
+
+def _bytes(body: Any) -> bytes:
+    """Return text as UTF-8. msgspec would decode it as base64."""
+    return body.encode() if isinstance(body, str) else msgspec.convert(body, type=bytes)
+
+
+def _accepts_body(kind: Any) -> bool:
+    """Return whether some bodies have this type without conversion, for example `object`."""
+    return isinstance(kind, type) and any(issubclass(body, kind) for body in BODY_TYPES)
+
+
+def _custom_types(info: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield the types within `info` that msgspec does not support."""
+    import msgspec.inspect
+
+    if isinstance(info, msgspec.inspect.CustomType):
+        yield info.cls
+    elif isinstance(info, tuple):
+        for part in info:
+            yield from _custom_types(part, seen)
+    elif isinstance(info, msgspec.Struct) and id(info) not in seen:  # types may contain themselves
+        seen.add(id(info))
+        yield from _custom_types(msgspec.structs.astuple(info), seen)

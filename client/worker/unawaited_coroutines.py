@@ -1,0 +1,82 @@
+"""Finds coroutines that a handler created but did not await. Their work was not done, and Python only prints a
+warning."""
+
+from __future__ import annotations
+
+import gc
+import warnings
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from contextvars import ContextVar
+from threading import Lock
+from typing import Any
+
+#: Replaces Python's function that shows warnings, while a worker runs in any thread.
+_hook = ExitStack()
+_workers = 0
+_lock = Lock()
+
+#: Warnings about coroutines of the current handler.
+_found: ContextVar[list[str] | None] = ContextVar("raftq_unawaited", default=None)
+
+
+@contextmanager
+def detection_enabled() -> Iterator[None]:
+    """Enable `refused`. Several workers may run at once, and end in any order."""
+    global _workers
+    with _lock:
+        if not _workers:
+            _hook.enter_context(_hooked())
+        _workers += 1
+    try:
+        yield
+    finally:
+        with _lock:
+            _workers -= 1
+            if not _workers:
+                _hook.close()
+
+
+@contextmanager
+def _hooked() -> Iterator[None]:
+    """Pass warnings about coroutines to the handler that runs, and show all other warnings.
+
+    Warnings during a garbage collection are shown, too: it may find a coroutine of another task.
+    """
+    is_collecting = False
+
+    def on_collection(phase: str, _info: dict[str, int]) -> None:
+        nonlocal is_collecting
+        is_collecting = phase == "start"
+
+    with warnings.catch_warnings():
+        warnings.filterwarnings("always", r"coroutine .* was never awaited", RuntimeWarning)
+        show = warnings.showwarning
+
+        def on_warning(message: Warning | str, category: type[Warning], *location: Any, **options: Any) -> None:
+            found, text = _found.get(), str(message).partition("\n")[0]
+            is_unawaited = category is RuntimeWarning and text.endswith("was never awaited")
+            if found is not None and is_unawaited and not is_collecting:
+                found.append(text)
+            else:
+                show(message, category, *location, **options)
+
+        warnings.showwarning = on_warning
+        gc.callbacks.append(on_collection)
+        try:
+            yield
+        finally:
+            gc.callbacks.remove(on_collection)
+
+
+@contextmanager
+def raise_if_unawaited() -> Iterator[None]:
+    """Raises RuntimeError at the end if a coroutine from within the block was not awaited."""
+    found: list[str] = []
+    token = _found.set(found)
+    try:
+        yield
+    finally:
+        _found.reset(token)
+    if found:
+        raise RuntimeError(f"{found[0]}, so its work was not done: write `await` before it")

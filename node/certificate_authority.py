@@ -1,0 +1,144 @@
+"""A certificate authority in a folder, for tests and for clusters on one machine.
+
+The files are `ca.crt`, `ca.key`, and `NODE.crt` and `NODE.key` for each node. The authority's key is next to the
+certificates, so anyone who can read the folder can act as a node. Do not use it for a valuable cluster. Invariant: only
+the owner can ever read its files.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import os
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from raftq.node import secret_file
+
+CA_DAYS = 3650
+NODE_DAYS = 365
+#: A certificate that expires sooner is replaced.
+RENEW_BEFORE = timedelta(days=60)
+#: Names of every node on its own machine.
+_LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
+
+
+class CertificateAuthority:
+    def __init__(self, folder: Path) -> None:
+        """Open the authority in `folder`, or create it if there is none.
+
+        Raises OSError, and ValueError for unreadable files.
+        """
+        self.folder = folder
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if not self.certificate.exists():
+            self._create()
+        key = load_pem_private_key((folder / "ca.key").read_bytes(), password=None)
+        assert isinstance(key, ec.EllipticCurvePrivateKey)
+        self._key = key
+        self._ca_certificate = x509.load_pem_x509_certificate(self.certificate.read_bytes())
+
+    @property
+    def certificate(self) -> Path:
+        return self.folder / "ca.crt"
+
+    def certificate_path(self, node: str) -> Path:
+        return self.folder / f"{node}.crt"
+
+    def key_path(self, node: str) -> Path:
+        return self.folder / f"{node}.key"
+
+    def issue(self, node: str, hosts: Iterable[str], days: int = NODE_DAYS) -> None:
+        """Replace the certificate of `node`, which is reached at `hosts`."""
+        key = ec.generate_private_key(ec.SECP256R1())
+        # Nodes identify each other by the URI, see `replication.network.security`.
+        node_uri = x509.UniformResourceIdentifier(f"raftq://node/{node}")
+        names = x509.SubjectAlternativeName([node_uri, *map(_alternative_name, dict.fromkeys((*hosts, *_LOCAL_HOSTS)))])
+        usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+        builder = _builder(node, self._ca_certificate.subject, key, days, authority=False)
+        builder = builder.add_extension(names, critical=False).add_extension(usage, critical=False)
+        signed_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
+        certificate = builder.add_extension(signed_by, critical=False).sign(self._key, SHA256())
+        _replace(self.key_path(node), _key_to_pem(key))
+        _replace(self.certificate_path(node), certificate.public_bytes(Encoding.PEM))
+
+    def ensure(self, node: str, hosts: Iterable[str]) -> None:
+        """Issue a certificate unless `node` has one that is valid for a while."""
+        try:
+            current = x509.load_pem_x509_certificate(self.certificate_path(node).read_bytes())
+        except FileNotFoundError:
+            self.issue(node, hosts)
+            return
+        if current.not_valid_after_utc - datetime.now(UTC) < RENEW_BEFORE or not self._key_matches(node, current):
+            self.issue(node, hosts)
+
+    def _key_matches(self, node: str, certificate: x509.Certificate) -> bool:
+        """Return whether the key belongs to the certificate. While both are being replaced, one of them is older."""
+        try:
+            key = load_pem_private_key(self.key_path(node).read_bytes(), None)
+        except FileNotFoundError:
+            return False
+        return key.public_key() == certificate.public_key()
+
+    def _create(self) -> None:
+        key = ec.generate_private_key(ec.SECP256R1())
+        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "raftq, an authority for tests")])
+        builder = _builder("raftq, an authority for tests", name, key, CA_DAYS, authority=True)
+        # The key first: a certificate without its key would look like a complete authority.
+        _replace(self.folder / "ca.key", _key_to_pem(key))
+        _replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
+
+
+def _builder(
+    subject: str, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int, *, authority: bool
+) -> x509.CertificateBuilder:
+    now = datetime.now(UTC)
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=authority,
+        crl_sign=authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        # A common name has at most 64 characters. Only the alternative names are verified.
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject[:64])]))
+        .issuer_name(issuer)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        # Clocks of other machines may be behind.
+        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_after(now + timedelta(days=days))
+        .add_extension(x509.BasicConstraints(ca=authority, path_length=0 if authority else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _alternative_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host.strip("[]")))
+    except ValueError:
+        return x509.DNSName(host)
+
+
+def _key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def _replace(path: Path, data: bytes) -> None:
+    """Replace the file completely. Others can never read it."""
+    temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
+    secret_file.write(temporary, data)
+    temporary.replace(path)

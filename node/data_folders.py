@@ -1,0 +1,75 @@
+"""Data folders of nodes that do not run, and the exit codes for problems with them."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.storage.data_folder_reader import FolderReader
+from raftq.storage.environment import Environment
+from raftq.storage.errors import (
+    EnvironmentBusy,
+    EnvironmentDamaged,
+    EnvironmentUnusable,
+    StorageError,
+    StorageFull,
+)
+from raftq.storage.snapshot import SnapshotError
+
+
+def refuse_cluster_folder(folder: Path) -> None:
+    """Raise Fatal if the folder belongs to `raftq up`. A node would start there without the data of that cluster."""
+    if (folder / "cluster.json").exists() and not (folder / "data.mdb").exists():
+        raise Fatal(
+            Exit.CONFIG, f"{folder} holds a whole cluster: start it with raftq up --data {shlex.quote(str(folder))}"
+        )
+
+
+@contextmanager
+def open_environment(folder: Path) -> Iterator[Environment]:
+    """Yield the environment of a stopped node. Raises Fatal, also for errors of the data in the block."""
+    _require_data_folder(folder)
+    with errors_as_fatal(folder), closing(Environment(folder)) as environment:
+        yield environment
+
+
+@contextmanager
+def open_read_only(folder: Path) -> Iterator[FolderReader]:
+    """Like `opened`, but nothing in the folder changes."""
+    _require_data_folder(folder)
+    with errors_as_fatal(folder), closing(FolderReader(folder)) as reader:
+        yield reader
+
+
+def _require_data_folder(folder: Path) -> None:
+    if not (folder / "data.mdb").exists():
+        raise Fatal(Exit.USAGE, f"{folder} is not the data folder of a node: it has no data.mdb")
+
+
+@contextmanager
+def errors_as_fatal(folder: Path) -> Iterator[None]:
+    """Convert errors of `folder` or of a snapshot in the block to Fatal."""
+    try:
+        yield
+    except StorageError as error:
+        line = str(error)
+        raise Fatal(exit_code_for(error), line if str(folder) in line else f"{folder}: {line}") from error
+    except SnapshotError as error:
+        raise Fatal(Exit.FILE_REFUSED, str(error)) from error
+
+
+def exit_code_for(error: StorageError) -> Exit:
+    match error:
+        case EnvironmentBusy():
+            return Exit.FOLDER_IN_USE
+        case EnvironmentDamaged():
+            return Exit.DAMAGED
+        case EnvironmentUnusable():
+            return Exit.CONFIG
+        case StorageFull():
+            return Exit.DISK_FULL
+        case _:
+            return Exit.COMMIT_FAILED

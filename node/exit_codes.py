@@ -1,0 +1,74 @@
+"""The exit codes of `raftq`, and the exception that ends a process with a code and one line.
+
+The line says what is wrong and what to do. A service manager should restart a node after UNEXPECTED, COMMIT_FAILED and
+NO_MEMORY. After the other codes a person must act first (`needs_operator`). docs/operations.md lists the codes, and a
+test compares them.
+
+Python 3.7 must be able to read this module, so that a Python that is too old gets an error message instead of a
+SyntaxError.
+"""
+
+from __future__ import annotations
+
+import enum
+
+
+class Exit(enum.IntEnum):
+    #: The description in docs/operations.md and `raftq --help`.
+    meaning: str
+
+    def __new__(cls, code: int, meaning: str) -> Exit:
+        member = int.__new__(cls, code)
+        member._value_ = code
+        member.meaning = meaning
+        return member
+
+    STOPPED = 0, "stopped as asked"
+    UNEXPECTED = 1, "an unexpected error; the log has its traceback"
+    USAGE = 2, "the command line is wrong"
+    CONFIG = 10, "the configuration is wrong, or the data folder cannot be used"
+    PORT_TAKEN = 11, "another program listens on the port"
+    DISK_FULL = 12, "the disk of the data folder is full"
+    DAMAGED = 13, "the data folder is damaged, or was written by a newer version"
+    FOREIGN_DATA = 14, "the data folder belongs to another cluster or another node"
+    PYTHON_TOO_OLD = 15, "this Python is older than 3.11"
+    UNSUPPORTED_SYSTEM = 16, "raftq does not run on this system"
+    FOLDER_IN_USE = 17, "another process uses the data folder"
+    COMMIT_FAILED = (
+        18,
+        "a commit to disk failed; the data on disk is complete, so start the node again when the disk works",
+    )
+    NOT_READY = 19, "the cluster had no leader in time, or one of its nodes did not start"
+    TOUR_FAILED = 20, "a step of the tour failed"
+    FENCED = 21, "the data folder can no longer take part: its node was removed, or it was emptied or is an old copy"
+    DIVERGED = 22, "the other nodes have lost acknowledged data that this folder has"
+    NO_MEMORY = 23, "the system gave the node no memory"
+    UNAVAILABLE = 30, "no node accepted the request in time; it had no effect"
+    OUTCOME_UNKNOWN = 31, "the answer was lost: the request may have taken effect"
+    UNFINISHED = 32, "`raftq write` was stopped before the end of the file, and goes on from there"
+    REFUSED = 33, "the cluster refused the request; the message says why"
+    NOT_ALL = 34, "there was nothing to lease, a receipt was gone, or `raftq stress` missed a message"
+    FILE_REFUSED = 35, "the file cannot be written or read as it is"
+    STUCK = 36, "`raftq why` found work that is stuck"
+    NEEDED = 37, "the cluster needs the node now: do not restart it yet"
+
+
+class Fatal(Exception):
+    """End the process with `code` and one line on stderr."""
+
+    def __init__(self, code: Exit, line: str) -> None:
+        super().__init__(line)
+        self.code = code
+
+
+def meaning(code: int) -> str:
+    return next((known.meaning for known in Exit if known == code), "not one of raftq")
+
+
+def needs_operator(code: int) -> bool:
+    """Return True if a restart would fail in the same way."""
+    return (
+        Exit.USAGE <= code < Exit.COMMIT_FAILED
+        or code in (Exit.FENCED, Exit.DIVERGED)
+        or Exit.REFUSED <= code <= Exit.STUCK
+    )

@@ -1,0 +1,96 @@
+"""Sends one HTTP request to a node, using only the standard library. Does not follow redirects."""
+
+from __future__ import annotations
+
+import functools
+import http.client
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from raftq.tls_trust import TrustStore
+
+
+class Credentials(NamedTuple):
+    """The token to send, and the file of authorities to trust.
+
+    None: those of the system. Its repr does not contain the token.
+    """
+
+    token: str | None = None
+    ca_file: Path | None = None
+
+    def __repr__(self) -> str:
+        return f"Access(ca_file={self.ca_file!r})"
+
+
+NO_CREDENTIALS = Credentials()
+_trust = functools.cache(TrustStore)
+
+
+class ProbeResponse(NamedTuple):
+    status: int
+    #: URL of a redirect.
+    location: str | None
+    text: str
+
+    def json(self) -> Any:
+        """Raises msgspec.DecodeError."""
+        return msgspec.json.decode(self.text)
+
+
+def request(
+    method: str,
+    url: str,
+    body: str | None = None,
+    *,
+    seconds: float = 10.0,
+    credentials: Credentials = NO_CREDENTIALS,
+    headers: Mapping[str, str] | None = None,
+) -> ProbeResponse:
+    """Return the response to `curl -X method --json body url`.
+
+    Raises OSError if there is no complete response, and ValueError for an invalid CA file. Each step may take
+    `seconds`.
+    """
+    parts = urlsplit(url)
+    assert parts.hostname is not None
+    connection: http.client.HTTPConnection
+    if parts.scheme == "https":
+        context = _trust(credentials.ca_file).context()
+        connection = http.client.HTTPSConnection(parts.hostname, parts.port, timeout=seconds, context=context)
+    else:
+        connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=seconds)
+    try:
+        request_headers = dict(headers or {})
+        if body is not None:
+            request_headers |= {"Content-Type": "application/json", "Accept": "application/json"}
+        if credentials.token is not None:
+            request_headers["Authorization"] = f"Bearer {credentials.token}"
+        content = None if body is None else body.encode()
+        connection.request(method, f"{parts.path}?{parts.query}".rstrip("?"), content, request_headers)
+        response = connection.getresponse()
+        return ProbeResponse(response.status, response.getheader("Location"), response.read().decode(errors="replace"))
+    except http.client.HTTPException as error:
+        raise ConnectionError(f"{url} gave no complete answer: {error!r}") from error
+    finally:
+        connection.close()
+
+
+def cluster_status(
+    api_url: str, *, seconds: float = 1.0, credentials: Credentials = NO_CREDENTIALS
+) -> dict[str, Any] | None:
+    """Return the node's answer to GET /v1/cluster, or None if it does not answer.
+
+    A node that waits to be added knows no tokens and answers 503 (401 in the first release). Its cluster has no nodes.
+    """
+    try:
+        response = request("GET", f"{api_url}/v1/cluster", seconds=seconds, credentials=credentials)
+        if response.status == 401 or (response.status == 503 and "not-formed" in response.text):
+            return {"cluster_id": "", "leader": None, "term": 0, "nodes": []}
+        return response.json() if response.status == 200 else None
+    except (OSError, msgspec.DecodeError):
+        return None

@@ -1,0 +1,198 @@
+"""One node: the replica with its environment, and the HTTP API, from start to stop.
+
+The order matters. At the start, the replica runs before the API answers. At the stop, the API refuses new requests and
+answers those in progress, then the replica hands over leadership and writes its data, and finally the environment is
+closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+import socket
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from typing import Any
+
+import structlog
+
+import raftq
+from raftq.api.app import Api
+from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric
+from raftq.api.request import advertised_urls
+from raftq.node import first_token, listen_sockets, startup_checks
+from raftq.node.backups import Backups
+from raftq.node.config import Config
+from raftq.node.identity import Identity
+from raftq.node.metrics import collect_metrics
+from raftq.node.security import Security
+from raftq.queues.commands import VERSION_MAX
+from raftq.queues.replicated_machine import QueueMachine
+from raftq.queues.views.view import View
+from raftq.replication.raft.progress import Timing
+from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.replica_config import ReplicaConfig
+from raftq.storage.environment import Environment
+
+_log = structlog.get_logger("raftq.node")
+
+
+class Node:
+    """Implements `api.ports.Node`."""
+
+    def __init__(self, config: Config, environment: Environment, identity: Identity, security: Security) -> None:
+        self.config, self.environment, self.security = config, environment, security
+        self.version = raftq.__version__
+        self.limits = _limits(config, resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        self.stopping = False
+        self.tokens_required = config.tokens
+        self.api_url = config.public_url
+        secret = security.peer.secret if security.peer else None
+        self.aws_key = secret.aws_key if secret else None
+        #: How often this node has found a new leader.
+        self.leaders_met = 0
+        #: Completes with the error that makes the node fail.
+        self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
+        self.folder = environment.folder
+        self._role = "follower"
+        self._leader: str | None = None
+        self._api = Api(self)
+        self.replica: RaftReplica[View] = RaftReplica(
+            _replica_config(config, identity, security),
+            environment,
+            partial(
+                QueueMachine,
+                needs_token=config.tokens,
+                on_effects=self._api.on_effects,
+                on_ended=self._api.on_completed,
+            ),
+            on_role=self._on_role,
+            on_notification=self._api.on_peer_message,
+            on_call=self._api.on_peer_request,
+            on_fatal=self._on_fatal,
+        )
+        self._background_tasks: list[asyncio.Future[None]] = []
+        self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
+
+    async def start(self, api_socket: socket.socket) -> None:
+        """Serve on `bound`. Raises Fatal if the node cannot listen for its peers."""
+        try:
+            await self.replica.start()
+        except OSError as error:
+            raise listen_sockets.listen_error(error, self.config.peer_listen, "peer_listen") from error
+        api = self.security.api
+        try:
+            await self._api.start(api_socket, api.listener_context() if api and self.config.api_tls_cert else None)
+        except OSError as error:
+            raise listen_sockets.listen_error(error, self.config.api_listen, "api_listen") from error
+        self._background_tasks = [asyncio.ensure_future(task) for task in self._background_coroutines()]
+
+    def _background_coroutines(self) -> Iterator[Coroutine[Any, Any, None]]:
+        """Yield the tasks that run until the node stops."""
+        if self.security.certificate_sets:
+            from raftq.node import certificates  # importing it takes 0.1 seconds
+
+            yield certificates.watch(self.security.certificate_sets)
+        if self.security.first_token is not None:
+            yield first_token.ensure_in_cluster(self, self.security.first_token)
+
+    async def stop(self) -> None:
+        self.stopping = True
+        for task in self._background_tasks:
+            task.cancel()
+        seconds = self.config.stop_seconds_max / 2
+        if not await self._api.drain(seconds):
+            _log.warning("some requests were not answered in time", requests=self._api.shared.counters.in_flight)
+        await self.replica.stop(seconds)
+        await self._api.stop()
+        self.environment.close()
+
+    async def stop_api(self) -> None:
+        """Stop the API after a failure, so that clients use another node."""
+        await self._api.stop()
+
+    def leads(self) -> bool:
+        return self._role == "leader"
+
+    def leader_url(self, host: str | None = None) -> str | None:
+        urls = self.replica.api_url(self._leader) if self._leader else None
+        return urls and advertised_urls.url_for_client(urls, self.api_url, host)
+
+    def backup(self) -> AbstractAsyncContextManager[Backup]:
+        """Raises BackupRefused if this node does not vote yet: it may have only a part of the data, or none."""
+        if not any(peer.voter for peer in self.replica.status().peers if peer.id == self.config.node_id):
+            raise BackupRefused("this node does not vote, and may not have all data yet: ask another node")
+        return self._backups.backup()
+
+    def _spare_bytes(self) -> int:
+        environment = self.environment
+        return environment.free_bytes() - environment.tables_bytes() - self.config.disk_reserve_bytes
+
+    def fail(self, error: Exception) -> None:
+        self.replica.fail(error)
+
+    def measures(self) -> Iterable[NodeMetric]:
+        return collect_metrics(self)
+
+    def _on_role(self, role: str, leader: str | None, term: int) -> None:
+        if leader is None and self._leader is not None:
+            _log.warning("no leader", last=self._leader, term=term, role=role)
+        elif leader is not None and leader != self._leader:
+            self.leaders_met += 1
+            _log.info("ready" if self.leaders_met == 1 else "new leader", leader=leader, term=term, role=role)
+        self._role, self._leader = role, leader
+        self._api.on_role(role, leader, term)
+
+    def _on_fatal(self, error: BaseException) -> None:
+        if not self.failed.done():
+            self.failed.set_result(error)
+
+
+def _limits(config: Config, files_max: int) -> Limits:
+    """Sizes become plain integers, which commands can hold."""
+    return Limits(
+        body_bytes=int(config.body_bytes_max),
+        batch_messages=config.batch_messages_max,
+        batch_bytes=int(config.batch_bytes_max),
+        wait_seconds=config.wait_seconds_max,
+        requests=config.requests_max,
+        held_bytes=int(config.held_bytes_max),
+        connections=startup_checks.connection_limit(config, files_max),
+        connections_per_client=config.connections_per_client_max,
+        streams=config.streams_max,
+        waits=config.waits_max,
+        target_bytes=int(config.target_bytes_max),
+        field_bytes=int(config.field_bytes_max),
+        fields=config.fields_max,
+        head_bytes=int(config.head_bytes_max),
+        head_seconds=config.head_seconds_max,
+        read_seconds=config.body_seconds_max,
+        write_seconds=config.write_seconds_max,
+        keepalive_seconds=config.idle_seconds_max,
+    )
+
+
+def _replica_config(config: Config, identity: Identity, security: Security) -> ReplicaConfig:
+    return ReplicaConfig(
+        node_id=config.node_id,
+        cluster_id=config.cluster_id,
+        node_uuid=identity.node_uuid,
+        boot=identity.boot,
+        boot_id=identity.boot_id,
+        members=config.first_members,
+        join=config.join,
+        peer_listen=config.peer_listen,
+        peer_address=config.public_peer_address,
+        api_url=config.public_url,
+        version=raftq.__version__,
+        timing=Timing(
+            election_min=config.election_ms_min / 1000,
+            election_max=config.election_ms_max / 1000,
+            heartbeat=config.heartbeat_ms / 1000,
+        ),
+        disk_reserve_bytes=config.disk_reserve_bytes,
+        forwards=config.forwards_max,
+        machine_version=VERSION_MAX,
+        peer_security=security.peer,
+    )

@@ -1,0 +1,63 @@
+"""The metrics of a node's disk, snapshots, leaders and certificates."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Any, Literal, NamedTuple, Protocol
+
+from raftq.api.interfaces import NodeMetric
+from raftq.node.config import Config
+from raftq.node.security import Security
+from raftq.replication.raft_replica import RaftReplica
+from raftq.storage.environment import Environment
+
+
+class MetricsSource(Protocol):
+    """The parts of a node that its metrics read."""
+
+    config: Config
+    environment: Environment
+    security: Security
+    replica: RaftReplica[Any]
+    leaders_met: int
+
+
+class Metric(NamedTuple):
+    name: str
+    kind: Literal["counter", "gauge"]
+    help: str
+    value: Callable[[MetricsSource], float]
+
+
+def _metrics() -> Iterator[Metric]:
+    text = "Free disk space for the data folder."
+    yield Metric("raftq_disk_free_bytes", "gauge", text, lambda node: node.environment.free_bytes())
+    text = "Disk space of removed messages, which new ones can use."
+    yield Metric("raftq_disk_reusable_bytes", "gauge", text, lambda node: node.environment.reusable_bytes)
+    text = "Size of the disk of the data folder."
+    yield Metric("raftq_disk_size_bytes", "gauge", text, lambda node: node.environment.disk_bytes())
+    text = "Disk space used by the data."
+    yield Metric("raftq_disk_used_bytes", "gauge", text, lambda node: node.environment.used_bytes())
+    text = "Enqueues are refused while any node has less free and reusable disk space than this."
+    yield Metric("raftq_disk_reserve_bytes", "gauge", text, lambda node: node.config.disk_reserve_bytes)
+    text = "Snapshots that replaced this node's data."
+    yield Metric("raftq_snapshots_installed_total", "counter", text, lambda node: node.replica.snapshots_installed)
+    text = "Bytes of snapshots sent to other nodes."
+    yield Metric("raftq_snapshot_sent_bytes_total", "counter", text, lambda node: node.replica.snapshot_bytes_sent)
+    text = "How often this node has found a new leader."
+    yield Metric("raftq_leaders_met_total", "counter", text, lambda node: node.leaders_met)
+    text = "Unix time at which the first certificate of this node or of its authorities expires; +Inf without any."
+    yield Metric("raftq_certificate_expires_timestamp_seconds", "gauge", text, _first_expiry)
+
+
+def _first_expiry(node: MetricsSource) -> float:
+    return min((certificates.expires_seconds for certificates in node.security.certificate_sets), default=math.inf)
+
+
+METRICS = tuple(_metrics())
+
+
+def collect_metrics(node: MetricsSource) -> Iterator[NodeMetric]:
+    for name, kind, text, value in METRICS:
+        yield NodeMetric(name, text, kind, value(node))

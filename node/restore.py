@@ -1,0 +1,146 @@
+"""Creates a new cluster from a backup: the data folders of its nodes before their first start.
+
+All nodes start alike, with the tables of the backup and a log with one entry, which begins a new incarnation.
+Invariant: the new cluster has another id and other members, so that no node of the old one can take part. Old
+receipts settle nothing, and old message ids are not issued again.
+"""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from raftq.node import data_folders, identity
+from raftq.node.cluster_file import ClusterFile, LocalClusterState
+from raftq.node.exit_codes import Exit, Fatal
+from raftq.node.folder_lock import FolderLock
+from raftq.node.local_cluster import new_state
+from raftq.queues import commands
+from raftq.replication import entries
+from raftq.replication.commands import Incarnate, SetVersion
+from raftq.replication.entries import Clocks
+from raftq.replication.raft import membership
+from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft.membership import Memberships
+from raftq.replication.raft.metadata_keys import MEMBERSHIP, decode_clocks
+from raftq.storage import snapshot
+from raftq.storage.errors import open_failure
+from raftq.storage.fsync import create_folder, sync_folder
+from raftq.storage.snapshot import SnapshotHead
+
+
+def verify_backup(file: Path) -> SnapshotHead:
+    """Read and verify a whole backup. Raises Fatal(FILE_REFUSED)."""
+    try:
+        with data_folders.errors_as_fatal(file.parent):
+            return snapshot.check(file)
+    except OSError as error:
+        raise Fatal(Exit.FILE_REFUSED, f"cannot read {file}: {error.strerror}") from error
+
+
+def restore_node(
+    file: Path, folder: Path, *, cluster_id: str, node_id: str, members: dict[str, str], wall_ms: int
+) -> SnapshotHead:
+    """Create the data folder of one node of a cluster with `members`.
+
+    `wall_ms` is the time of the restore and must be equal for all nodes. Raises Fatal. A folder with data is not
+    changed.
+    """
+    head = verify_backup(file)
+    if head.cluster_id == cluster_id:
+        raise Fatal(
+            Exit.CONFIG,
+            f"{file} is of the cluster {cluster_id} itself: give the new one another cluster_id, so that what is left "
+            f"of the old one cannot mix with it",
+        )
+    named = {identity.IDENTITY_KEY: identity.encode(identity.new(cluster_id, node_id))}
+    values = {MEMBERSHIP: Memberships((0, membership.bootstrap(members))).encode()}
+    command = incarnation_entry(decode_clocks(head.clocks), wall_ms)
+    with data_folders.errors_as_fatal(folder), _restore_marker(folder):
+        return snapshot.restore(file, folder, named=named, values=values, command=command)
+
+
+@contextmanager
+def _restore_marker(folder: Path) -> Iterator[None]:
+    """Mark an empty folder while the block fills it. Without the mark, a node would take what a killed restore has
+    left for an empty folder, and start a cluster without the data. Raises StorageError."""
+    mark, data = folder / identity.RESTORE_MARKER, folder / "data.mdb"
+    is_new, was_marked = not folder.exists(), mark.exists()
+    if not data.exists():
+        try:
+            create_folder(folder)
+            mark.touch(0o600)
+            sync_folder(folder)
+        except OSError as error:
+            raise open_failure(folder, error) from error
+    try:
+        yield
+    except BaseException:
+        if not was_marked and not data.exists():
+            with suppress(OSError):  # the folder has other files
+                mark.unlink()
+                if is_new:
+                    folder.rmdir()
+        raise
+    mark.unlink(missing_ok=True)
+
+
+def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
+    """Return the entry that begins a new incarnation after an entry with `clocks`. The clocks never decrease.
+
+    The entry itself switches to the machine version that can skip ids. A leader would switch only once it has heard
+    from every member, and would issue old ids until then."""
+    now = clocks._replace(wall_ms=max(clocks.wall_ms, wall_ms))
+    steps = (SetVersion(commands.SkipIds.since), Incarnate(), commands.SkipIds())
+    return entries.encode(now, [commands.encode(step) for step in steps], REGULAR)
+
+
+def is_incarnation_entry(entry: bytes) -> bool:
+    """Return whether `incarnation` has made this regular entry."""
+    return entry == incarnation_entry(entries.clocks(entry, 1), 0)
+
+
+def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
+    """Create a cluster of local processes in `folder`, ready for `raftq up`. Raises Fatal."""
+    folder = folder.absolute()
+    is_new = not folder.exists()
+    lock = FolderLock(folder, f"another process uses {folder}: restore into another --data")
+    try:
+        return _create_local_cluster(file, folder, size, port)
+    except BaseException:
+        if is_new:
+            with suppress(OSError):  # another program has written there
+                folder.rmdir()
+        raise
+    finally:
+        lock.unlock()
+
+
+def _create_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
+    """Write `cluster.json` last. After an error, also Ctrl-C, delete what was created."""
+    state, cluster_file = new_state(folder, size, port), ClusterFile(folder)
+    existing = [path for path in (cluster_file.path, *(Path(member.data) for member in state.nodes)) if path.exists()]
+    if existing:
+        raise Fatal(Exit.CONFIG, f"{existing[0]} already exists: restore into a new folder, with another --data")
+    members = {member.id: member.peer_address for member in state.nodes}
+    now_ms = time.time_ns() // 1_000_000
+    try:
+        for member in state.nodes:
+            head = restore_node(
+                file,
+                Path(member.data),
+                cluster_id=state.cluster_id,
+                node_id=member.id,
+                members=members,
+                wall_ms=now_ms,
+            )
+        cluster_file.create(state)
+    except BaseException:
+        cluster_file.delete()
+        for member in state.nodes:
+            shutil.rmtree(member.data, ignore_errors=True)
+        raise
+    return state, head

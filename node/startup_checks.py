@@ -1,0 +1,116 @@
+"""Warnings at the start of a node about its machine. They take little time, and never stop the node."""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from datetime import timedelta
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from raftq.api.request.listener import HEALTH_CHECK_CONNECTIONS
+from raftq.node import addresses, identity
+from raftq.node.config import Config
+from raftq.replication.raft.metadata_keys import CLOCKS
+from raftq.storage.environment import Environment
+
+FILES_WANTED = 65_536
+#: Open files reserved for the data, logs, snapshots and other nodes.
+FILES_RESERVED = 256
+#: 2025-01-01. A clock before this time is wrong.
+_CLOCK_MIN = 1_735_689_600
+_BEHIND_SECONDS_MAX = 60.0
+#: File systems with unreliable locks or memory maps.
+_REMOTE_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph", "glusterfs"})
+_MOUNTS = Path("/proc/self/mounts")
+
+
+def raise_file_limit() -> int:
+    """Raise the limit of open files as far as the system allows, up to FILES_WANTED. Return the limit."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return FILES_WANTED if soft == resource.RLIM_INFINITY else soft
+    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+    return wanted
+
+
+def connection_limit(config: Config, files_max: int) -> int:
+    """Return how many connections the API may have. Each needs an open file."""
+    return min(config.connections_max, max(files_max - FILES_RESERVED - HEALTH_CHECK_CONNECTIONS, 8))
+
+
+def warnings(config: Config, environment: Environment, files_max: int) -> list[str]:
+    """Return one line for each problem: what is wrong, and what to do."""
+    problems = []
+    if (limit := connection_limit(config, files_max)) != config.connections_max:
+        problems.append(f"only {files_max} files may be open, so connections_max is {limit}: raise `ulimit -n`")
+    if (free := environment.free_bytes() + environment.reusable_bytes) < 2 * config.disk_reserve_bytes:
+        problems.append(
+            f"{free >> 20} MiB of disk are free for messages in {environment.folder}, close to the reserve of "
+            f"{config.disk_reserve_bytes >> 20}: ack or delete messages, free other files, or use a larger disk"
+        )
+    if time.time() < _CLOCK_MIN:
+        problems.append("the clock of this machine is years behind: set it")
+    elif (behind := _seconds_behind(environment)) > _BEHIND_SECONDS_MAX:
+        problems.append(
+            f"the clock of this machine is {timedelta(seconds=round(behind))} behind the newest data: set it, unless "
+            "it was ahead and has been corrected. Then delays and schedules take twice as long until it has caught up"
+        )
+    problems += reachability_warnings(config)
+    if (kind := _file_system(environment.folder)) in _REMOTE_FILE_SYSTEMS:
+        problems.append(f"{environment.folder} is on a remote file system ({kind}): data may be lost; use a local disk")
+    return problems
+
+
+def _seconds_behind(environment: Environment) -> float:
+    """Return how far the clock is behind that of the last log entry."""
+    stored = environment.value("clocks")
+    return 0.0 if stored is None else CLOCKS.unpack(stored)[1] / 1000 - time.time()
+
+
+def incomplete_record_warning(environment: Environment) -> str | None:
+    """Return a warning if the log ended with an incomplete record. Call this before `identity.begin`.
+
+    If the machine has not restarted since the node last did, only the process ended while it wrote. Then nothing
+    confirmed is missing, since the system kept it.
+    """
+    last, torn, machine = identity.load(environment), environment.log.torn, identity.machine_boot_id()
+    if torn is None or (last is not None and machine and last.machine_boot_id == machine):
+        return None
+    path, offset = torn
+    return (
+        f"{path} ended with an incomplete record at byte {offset}, which was dropped. That is normal after a power "
+        "cut, and after a kill during a write. Otherwise the disk loses confirmed writes: replace it"
+    )
+
+
+def reachability_warnings(config: Config) -> list[str]:
+    """Return the addresses that other machines cannot reach."""
+    others = [address for node, address in config.first_members.items() if node != config.node_id]
+    if all(map(addresses.is_loopback, others)):
+        return []
+    problems = []
+    if addresses.is_loopback(config.peer_listen):
+        port = addresses.split(config.peer_listen)[1]
+        problems.append(
+            f"the nodes on other machines cannot reach this one: peer_listen is {config.peer_listen}, "
+            f"so set it to 0.0.0.0:{port}"
+        )
+    if all(addresses.is_loopback(f"{urlsplit(url).hostname}:0") for url in config.public_url.split(",")):
+        problems.append(
+            f"clients on other machines cannot reach this node at {config.public_url}, which redirects name: "
+            "set api_url to the URL that they use"
+        )
+    return problems
+
+
+def _file_system(folder: Path) -> str | None:
+    """Return the kind of file system, or None if /proc does not say."""
+    if not _MOUNTS.exists():
+        return None
+    path = folder.resolve()
+    fields = [os.fsdecode(line).split(" ") for line in _MOUNTS.read_bytes().splitlines()]
+    mounts = [(point, kind) for _, point, kind, *_ in fields if path.is_relative_to(point.replace("\\040", " "))]
+    return max(mounts, key=lambda mount: len(mount[0]), default=("", None))[1]

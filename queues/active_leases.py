@@ -1,0 +1,174 @@
+"""The leases of known workers that hold messages.
+
+Owns the table HOLDING: a bit for each lease, so that a short read finds them among all the settled leases, which stay
+until their deadline. The record of the lease has the worker. Handlers add to `begun` and `ended`. Invariant: at the end
+of each entry, exactly the leases with a worker that hold messages have their bit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from raftq.queues import keys, records
+from raftq.queues.blocks import BlockStore
+from raftq.queues.records import Cluster, QueueRecord, WorkerLeaseRecord
+from raftq.replication.state_machine import Tables
+
+
+class ActiveLease(msgspec.Struct, gc=False, frozen=True, kw_only=True):
+    """A lease that holds messages. Times are wall time."""
+
+    #: Name of its worker, or else of the client.
+    worker: str
+    since_ms: int
+    #: When the worker last extended the lease, or `since_ms`.
+    seen_ms: int
+    #: Estimated time at which the lease expires, for the first of its messages.
+    deadline_ms: int
+    #: Number of messages that it still holds.
+    messages: int
+    queue_number: int
+    lease_id: int
+    #: Place of the first message that it holds.
+    priority: int
+    number: int
+    #: Group key of that message, if the queue limits groups.
+    group: str | None
+
+
+class LeasedMessageInfo(NamedTuple):
+    """A leased message. Times are those of its lease, as in `ActiveLease`."""
+
+    #: Group key, or an empty text.
+    group: str
+    worker: str
+    since_ms: int
+    deadline_ms: int
+    queue_number: int
+    priority: int
+    number: int
+    lease_id: int
+    slot: int
+
+
+class ActiveLeases:
+    __slots__ = ("_blocks", "_cluster", "_txn", "begun", "ended")
+
+    def __init__(self, txn: Tables, cluster: Cluster, blocks: BlockStore) -> None:
+        self._txn = txn
+        self._cluster = cluster
+        self._blocks = blocks
+        #: (queue number, lease id) of the leases that began in this entry, and of those that hold no message any more.
+        self.begun: list[tuple[int, int]] = []
+        self.ended: list[tuple[int, int]] = []
+
+    def reactivate(self, queue: int, lease_id: int) -> None:
+        """A lease that held no message any more holds one."""
+        self.ended = [item for item in self.ended if item != (queue, lease_id)]
+        self.begun.append((queue, lease_id))
+
+    def flush(self) -> None:
+        """Write the bits of these leases. It is done for all of an entry together, because they share bitmaps."""
+        changed: dict[tuple[int, int], int] = {}
+        for queue, lease_id in self.begun:
+            bitmap_id = queue, lease_id >> 8
+            changed[bitmap_id] = (changed[bitmap_id] if bitmap_id in changed else self._read(bitmap_id)) | 1 << (
+                lease_id & 255
+            )
+        for queue, lease_id in self.ended:
+            bitmap_id = queue, lease_id >> 8
+            changed[bitmap_id] = (changed[bitmap_id] if bitmap_id in changed else self._read(bitmap_id)) & ~(
+                1 << (lease_id & 255)
+            )
+        for bitmap_id, bits in changed.items():
+            if bits:
+                self._txn.put(keys.active_lease(*bitmap_id), records.encode_bits(bits))
+            else:
+                self._txn.delete(keys.active_lease(*bitmap_id))
+        self.begun, self.ended = [], []
+
+    def _read(self, bitmap_id: tuple[int, int]) -> int:
+        return records.decode_bits(self._txn.get(keys.active_lease(*bitmap_id)) or b"")
+
+    def next_queue(self, after: int) -> int | None:
+        """Return the number of the next queue with such leases after that number. It may have been deleted."""
+        found = next(
+            iter(self._txn.scan(keys.queue_prefix(keys.ACTIVE_LEASE, after + 1), keys.ACTIVE_LEASE + b"\xff")), None
+        )
+        return None if found is None else keys.queue_of(found[0])
+
+    def leases_of_queue(self, queue: QueueRecord, after: int = 0) -> Iterator[tuple[ActiveLease, int]]:
+        """Yield the leases after that id, the oldest first, and the size of the message that was read for it."""
+        for lease_id in self._ids(queue, after):
+            yield self._describe(queue, lease_id)
+
+    def messages(self, queue: QueueRecord, lease_id: int, slot: int) -> Iterator[tuple[LeasedMessageInfo, int]]:
+        """Yield the messages that the leases hold, from that slot of that lease on, the oldest lease first, and the
+        size of the batch that was read for each."""
+        for found in self._ids(queue, lease_id - 1):
+            lease = self._lease(queue, found)
+            for offset, message_range, number in records.unsettled_slots(lease):
+                if found == lease_id and offset < slot:
+                    continue
+                block = self._blocks.block_of(queue.number, message_range)
+                deadline_ms = next(ms for ms, slots in records.deadlines(lease) if slots >> offset & 1)
+                message = LeasedMessageInfo(
+                    group=block.group(number - message_range.block).decode(),
+                    worker=lease.worker,
+                    since_ms=lease.since_ms,
+                    deadline_ms=self._wall_ms(deadline_ms),
+                    queue_number=queue.number,
+                    priority=message_range.priority,
+                    number=number,
+                    lease_id=found,
+                    slot=offset,
+                )
+                yield message, block.bytes
+
+    def _ids(self, queue: QueueRecord, after: int) -> Iterator[int]:
+        """Yield the ids of the leases after that one, the oldest first."""
+        low, high = (
+            keys.active_lease(queue.number, (after + 1) >> 8),
+            keys.queue_prefix(keys.ACTIVE_LEASE, queue.number + 1),
+        )
+        for key, value in self._txn.scan(low, high):
+            part = keys.lease_of(key) << 8
+            for first, count in records.bit_runs(records.decode_bits(value)):
+                yield from range(max(part + first, after + 1), part + first + count)
+
+    def _lease(self, queue: QueueRecord, lease_id: int) -> WorkerLeaseRecord:
+        stored = self._txn.get(keys.lease(queue.number, lease_id))
+        assert stored is not None, lease_id
+        lease = records.decode_lease(stored)
+        assert isinstance(lease, WorkerLeaseRecord), lease_id
+        return lease
+
+    def _wall_ms(self, lease_ms: int) -> int:
+        """Estimate the wall time at which that lease time comes."""
+        return self._cluster.wall_ms + lease_ms - self._cluster.lease_ms
+
+    def _describe(self, queue: QueueRecord, lease_id: int) -> tuple[ActiveLease, int]:
+        lease = self._lease(queue, lease_id)
+        held = (1 << lease.count) - 1 & ~records.decode_bits(lease.settled)
+        deadline_ms = next(ms for ms, slots in records.deadlines(lease) if slots & held)
+        _, message_range, number = next(records.unsettled_slots(lease))
+        group, read_bytes = None, 0
+        if queue.settings.max_leased_per_group is not None:
+            block = self._blocks.block_of(queue.number, message_range)
+            group, read_bytes = block.group(number - message_range.block).decode() or None, block.bytes
+        active_lease = ActiveLease(
+            worker=lease.worker,
+            since_ms=lease.since_ms,
+            seen_ms=lease.seen_ms,
+            deadline_ms=self._wall_ms(deadline_ms),
+            messages=held.bit_count(),
+            queue_number=queue.number,
+            lease_id=lease_id,
+            priority=message_range.priority,
+            number=number,
+            group=group,
+        )
+        return active_lease, read_bytes

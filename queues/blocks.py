@@ -1,0 +1,489 @@
+"""Batches: messages stored many to a record, written once.
+
+Owns the tables BATCH, ASIDE, GONE and SPARSE. When a message is gone, its bit in the batch's bitmap is set. The last
+bit deletes the batch and the bitmap. This module does not know which messages are ready, delayed or leased.
+
+From version 2 on, a batch with less than a quarter of its messages left is rewritten without the bytes of the others,
+and again at a sixteenth, and so on. So a batch is at most about four times the size of its live messages, and is
+rewritten only a few times. Its key, its count and the positions of its messages stay, so references to it stay valid.
+Most batches are sparse only shortly before they are deleted. So the bit that makes a batch sparse adds a moment to
+SPARSE, and a step of `expiry` rewrites the batch if it still exists then.
+
+Small enqueues of one entry wait in memory and become one batch; bitmaps wait in memory too, because they would be
+written repeatedly. Both are written at the end of the entry, or earlier if another command needs the queue.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from array import array
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from itertools import chain, islice, product
+
+import msgspec
+
+from raftq.queues import keys, message_format
+from raftq.queues.invariants import raise_invariant_broken
+from raftq.queues.records import Cluster, Head, MessageRange, decode_bits
+from raftq.queues.timer_index import TimerIndex
+from raftq.replication.state_machine import Tables
+
+#: From this machine version on, sparse batches are rewritten, and the sums over all queues keep the totals of deleted
+#: queues.
+COMPACTION_VERSION = 2
+#: A larger enqueue becomes a batch of its own: joining it would cost more than the record that it saves.
+COALESCE_BYTES_MAX = 4096
+#: Time until a sparse batch is rewritten, up to a second less: moments are rounded to seconds, so that those of one
+#: batch coincide.
+COMPACTION_DELAY_MS = 10_000
+#: Rewriting this many bytes costs a step as much as removing one record.
+COMPACTION_BYTES_PER_UNIT = 1024
+#: Maximum size of the decoded batches in the cache. These are the batches being leased.
+_CACHE_BYTES_MAX = 2 * 1024 * 1024
+#: Size of a batch whose measures are kept in memory, because reading it takes long, and maximum number of these.
+_LARGE_BYTES = 64 * 1024
+_STATS_CACHE_MAX = 4096
+
+
+_BLOCK_HEADER = struct.Struct("<QI")
+
+
+#: Offset of the blob in a batch's value.
+BLOB_OFFSET = 8
+
+
+_U64 = struct.Struct("<Q")
+
+
+def encode_block(enqueued_at_ms: int, blob: bytes) -> bytes:
+    return _U64.pack(enqueued_at_ms) + blob
+
+
+class Block:
+    """The value of a batch, decoded only as far as needed, and never changed."""
+
+    __slots__ = ("_end_offsets", "_groups", "bytes", "count", "enqueued_at_ms", "value")
+
+    def __init__(self, value: bytes) -> None:
+        self.value = value
+        self.enqueued_at_ms: int
+        self.count: int
+        self.enqueued_at_ms, self.count = _BLOCK_HEADER.unpack_from(value)
+        self.bytes = len(value) - BLOB_OFFSET - 4 - 4 * self.count
+        self._end_offsets: array[int] | None = None
+        self._groups: list[bytes] | None = None
+
+    def _decode_end_offsets(self) -> array[int]:
+        """Return the offset of the end of each message."""
+        end_offsets = self._end_offsets = array("I")
+        end_offsets.frombytes(self.value[BLOB_OFFSET + 4 : BLOB_OFFSET + 4 + 4 * self.count])
+        if sys.byteorder == "big":
+            end_offsets.byteswap()
+        return end_offsets
+
+    def size(self, start: int, count: int) -> int:
+        """Return the size of `count` messages, from position `start` on."""
+        if count == self.count:
+            return self.bytes
+        end_offsets = self._end_offsets or self._decode_end_offsets()
+        return end_offsets[start + count - 1] - (end_offsets[start - 1] if start else 0)
+
+    def sizes(self, start: int, count: int) -> Iterator[int]:
+        """Yield the size of each of these messages."""
+        return (self.size(offset, 1) for offset in range(start, start + count))
+
+    def count_fitting(self, start: int, count: int, bytes_max: int) -> int:
+        """Return how many of `count` messages, from position `start` on, fit into `bytes_max`."""
+        end_offsets = self._end_offsets or self._decode_end_offsets()
+        limit = bytes_max + (end_offsets[start - 1] if start else 0)
+        return bisect_right(end_offsets, limit, start, start + count) - start
+
+    def messages(self, start: int, count: int) -> list[bytes]:
+        """Return `count` packed messages, from position `start` on."""
+        end_offsets, value, first = (
+            self._end_offsets or self._decode_end_offsets(),
+            self.value,
+            BLOB_OFFSET + 4 + 4 * self.count,
+        )
+        begin = first + (end_offsets[start - 1] if start else 0)
+        found = []
+        for end in end_offsets[start : start + count]:
+            found.append(value[begin : first + end])
+            begin = first + end
+        return found
+
+    def group(self, offset: int) -> bytes:
+        """Return the group key of the message at position `at`."""
+        end_offsets = self._end_offsets or self._decode_end_offsets()
+        return message_format.group_of(
+            self.value, BLOB_OFFSET + 4 + 4 * self.count + (end_offsets[offset - 1] if offset else 0)
+        )
+
+    def groups(self) -> list[bytes]:
+        """Return the group key of each message."""
+        if self._groups is None:
+            value, end_offsets = (
+                self.value[BLOB_OFFSET + 4 + 4 * self.count :],
+                self._end_offsets or self._decode_end_offsets(),
+            )
+            bounds = zip([0, *end_offsets], end_offsets, strict=False)
+            self._groups = [
+                value[offset + 4 : offset + 4 + value[offset + 1]] if offset < end else b"" for offset, end in bounds
+            ]
+        return self._groups
+
+
+class _OpenBlock:
+    """A batch that still grows: small enqueues of one entry, queue and priority, with consecutive numbers."""
+
+    __slots__ = ("blobs", "bytes", "enqueued_at_ms", "first", "next", "priority")
+
+    def __init__(self, priority: int, first: int, enqueued_at_ms: int) -> None:
+        self.priority = priority
+        self.first = self.next = first
+        self.enqueued_at_ms = enqueued_at_ms
+        self.blobs: list[bytes] = []
+        #: Size of the joined blob, or slightly more.
+        self.bytes = 0
+
+
+class BlockStats(msgspec.Struct, gc=False, frozen=True):
+    """Measures of a batch without its messages."""
+
+    count: int
+    bytes: int
+    enqueued_at_ms: int
+
+
+def _first_number(key: bytes) -> int:
+    """Return the first number of the batch at that key."""
+    return keys.position_of(key)[1]
+
+
+def sparseness(count: int, live: int) -> int:
+    """Return 0 if at least a quarter of the messages is live, 1 for at least a sixteenth, 2 for at least a 64th, ..."""
+    return (((count - 1) // live | 1).bit_length() - 1) // 2
+
+
+class BlockStore:
+    def __init__(self, txn: Tables, cluster: Cluster, compaction_timers: TimerIndex) -> None:
+        self._txn = txn
+        self._cluster = cluster
+        self._compaction_timers = compaction_timers
+        #: Queue number -> the batch of the queue that waits in memory.
+        self.open: dict[int, _OpenBlock] = {}
+        #: Bitmaps not written yet: key -> (bits, number of messages, bits in the tables).
+        self._dirty_bitmaps: dict[bytes, tuple[int, int, int]] = {}
+        self._cache: dict[bytes, Block] = {}
+        self._cache_bytes = 0
+        #: Size of all batches that were read so far.
+        self.read_bytes = 0
+        #: Measures of large batches by key.
+        self._stats_cache: dict[bytes, BlockStats] = {}
+
+    def append(self, queue: int, priority: int, first: int, count: int, blob: bytes, enqueued_at_ms: int) -> None:
+        """Add messages to the end of the line. Small enqueues join the messages before them."""
+        size = len(blob)
+        if size > COALESCE_BYTES_MAX:
+            self.store(keys.BLOCK, queue, priority, first, blob, enqueued_at_ms)
+            return
+        block = self.open.get(queue)
+        if (
+            block is None
+            or block.priority != priority
+            or block.next != first
+            or block.bytes + size > message_format.BLOB_BYTES_MAX
+        ):
+            self.close(queue)
+            block = self.open[queue] = _OpenBlock(priority, first, enqueued_at_ms)
+        block.blobs.append(blob)
+        block.bytes += size
+        block.next = first + count
+
+    def store(self, table: bytes, queue: int, priority: int, first: int, blob: bytes, enqueued_at_ms: int) -> None:
+        key, value = keys.position_key(table, queue, priority, first), encode_block(enqueued_at_ms, blob)
+        self._txn.put(key, value)
+        if len(value) > _LARGE_BYTES:
+            self._compute_stats(key, Block(value))
+
+    def _compute_stats(self, key: bytes, block: Block) -> BlockStats:
+        found = BlockStats(block.count, block.bytes, block.enqueued_at_ms)
+        if block.bytes > _LARGE_BYTES:
+            if len(self._stats_cache) >= _STATS_CACHE_MAX:
+                self._stats_cache.clear()
+            self._stats_cache[key] = found
+        return found
+
+    def close(self, queue: int) -> None:
+        """Write the queue's open batch, if it has one."""
+        block = self.open.pop(queue, None)
+        if block is not None:
+            blob = message_format.join(block.blobs)
+            self.store(keys.BLOCK, queue, block.priority, block.first, blob, block.enqueued_at_ms)
+
+    def flush(self) -> None:
+        """Write everything that waits in memory."""
+        for queue in list(self.open):
+            self.close(queue)
+        compaction_enabled = self._cluster.version >= COMPACTION_VERSION
+        for key, (bits, count, before) in self._dirty_bitmaps.items():
+            self._txn.put(key, bits.to_bytes((count + 7) // 8, "little"))
+            if compaction_enabled and bits.bit_count() * 4 > count * 3:
+                self._schedule_compaction(key, bits, count, before)
+        self._dirty_bitmaps.clear()
+
+    def _schedule_compaction(self, key: bytes, bits: int, count: int, before: int) -> None:
+        """Add a moment at which to rewrite the batch, if these bits have just made it sparse, or sparser."""
+        if sparseness(count, count - bits.bit_count()) > sparseness(count, count - before.bit_count()):
+            self._compaction_timers.add(keys.after(self._cluster.lease_ms, COMPACTION_DELAY_MS) // 1000 * 1000, key)
+
+    def sizes_from_head(self, queue: int, head: Head) -> Iterator[tuple[int, int, int]]:
+        """Yield (first number, number of messages, bytes) for the part of each batch that is in line from the head on.
+        A large batch behind another one is read only once for this."""
+        low = keys.position_key(keys.BLOCK, queue, head.priority, head.block)
+        for key in self._txn.keys(low, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]):
+            first, block = keys.position_of(key)[1], self.stats(key)
+            gone = max(head.number - first, 0)
+            if count := max(block.count - gone, 0):
+                yield first + gone, count, self.get(key).size(gone, count) if gone else block.bytes
+
+    def blocks_from_head(self, queue: int, head: Head) -> Iterator[tuple[Block, int]]:
+        """Yield each batch that is in line from the head on, with the position of its first message that is."""
+        number, remaining, end = head.block, head.unread, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]
+        while remaining:
+            key = keys.position_key(keys.BLOCK, queue, head.priority, number)
+            if (block := self.find(key)) is None:
+                key = next(iter(self._txn.keys(key, end)))
+                block = self.get(key)
+            first = keys.position_of(key)[1]
+            gone = max(head.number - first, 0)
+            yield block, gone
+            number = first + block.count
+            remaining -= block.count - gone
+
+    def stats(self, key: bytes) -> BlockStats:
+        """Return the measures of the batch at a key in BATCH or ASIDE. A large one is read only once for this."""
+        return self._stats_cache.get(key) or self._compute_stats(key, self.get(key))
+
+    def full_range(self, key: bytes) -> MessageRange:
+        """Return the whole batch at that key as a piece."""
+        (priority, first), block = keys.position_of(key), self.stats(key)
+        return MessageRange(
+            priority, first, key[:1] == keys.SIDE_BLOCK, block.count, first, block.count, block.bytes, 0, 0
+        )
+
+    def block_of(self, queue: int, message_range: MessageRange) -> Block:
+        block = self.find(self.key_of(queue, message_range))
+        if block is None:
+            raise_invariant_broken(
+                f"queue {queue}: no batch {message_range.priority}-{message_range.block} under {message_range}"
+            )
+        return block
+
+    def key_of(self, queue: int, message_range: MessageRange) -> bytes:
+        """Return the key of the batch that holds the piece."""
+        return keys.position_key(
+            keys.SIDE_BLOCK if message_range.in_side_table else keys.BLOCK,
+            queue,
+            message_range.priority,
+            message_range.block,
+        )
+
+    def get(self, key: bytes) -> Block:
+        """Return the batch at a key in BATCH or ASIDE that exists."""
+        block = self.find(key)
+        assert block is not None, key
+        return block
+
+    def find(self, key: bytes) -> Block | None:
+        """Return the batch at a key in BATCH or ASIDE."""
+        block = self._cache.get(key)
+        if block is not None:
+            return block
+        value = self._txn.get(key)
+        if value is None:
+            return None
+        if self._cache_bytes > _CACHE_BYTES_MAX:
+            self._cache.clear()
+            self._cache_bytes = 0
+        block = self._cache[key] = Block(value)
+        self._cache_bytes += len(value)
+        self.read_bytes += len(value)
+        return block
+
+    def find_live(self, queue: int, priority: int, number: int) -> MessageRange | None:
+        """Return the whole batch that holds the message, as a piece, or None if the message does not exist."""
+        for table in (keys.BLOCK, keys.SIDE_BLOCK):
+            low, end = (
+                keys.position_key(table, queue, priority, 0),
+                keys.position_key(table, queue, priority, number) + b"\0",
+            )
+            for key in islice(self._txn.keys(low, end, reverse=True), 1):
+                message_range = self.full_range(key)
+                offset = number - message_range.first
+                if (
+                    offset < message_range.count
+                    and not self._removed_bitmap(queue, priority, message_range.first) >> offset & 1
+                ):
+                    return message_range
+        return None
+
+    def priorities(self, queue: int) -> set[int]:
+        """Return the priorities of all batches."""
+        found = set()
+        for table in (keys.BLOCK, keys.SIDE_BLOCK):
+            low, high = keys.queue_prefix(table, queue), keys.queue_prefix(table, queue + 1)
+            while (first := next(iter(self._txn.keys(low, high)), None)) is not None:
+                priority = keys.position_of(first)[0]
+                found.add(priority)
+                low = keys.priority_bounds(table, queue, priority)[1]
+        return found
+
+    def live_from(self, queue: int, priorities: Iterable[int], number: int) -> Iterator[tuple[int, MessageRange]]:
+        """Yield (number, the whole batch that holds it, as a piece) for each live message of these priorities from
+        `number` on, in order of enqueue.
+
+        Batches never overlap, so none is read before its turn."""
+        before: list[bytes] = []
+        key_iterators: list[Iterator[bytes]] = []
+        for table, priority in product((keys.BLOCK, keys.SIDE_BLOCK), priorities):
+            position = keys.position_key(table, queue, priority, number)
+            before += islice(self._txn.keys(keys.position_key(table, queue, priority, 0), position, reverse=True), 1)
+            key_iterators.append(self._txn.keys(position, keys.priority_bounds(table, queue, priority)[1]))
+        containing = sorted(before, key=_first_number)[-1:]
+        for key in chain(containing, merge(*key_iterators, key=_first_number)):
+            message_range = self.full_range(key)
+            begin = max(number, message_range.first)
+            alive = (1 << message_range.count) - 1 & ~self._removed_bitmap(
+                queue, message_range.priority, message_range.first
+            )
+            alive >>= begin - message_range.first
+            while alive:  # jump to the next live message, however many are gone before it
+                yield begin + (alive & -alive).bit_length() - 1, message_range
+                alive &= alive - 1
+
+    def _removed_bitmap(self, queue: int, priority: int, first: int) -> int:
+        """Return the bits of the batch's messages that are gone."""
+        key = keys.position_key(keys.REMOVED, queue, priority, first)
+        dirty = self._dirty_bitmaps.get(key)
+        return decode_bits(self._txn.get(key) or b"") if dirty is None else dirty[0]
+
+    def move_to_side_table(self, queue: int, priority: int, first: int) -> None:
+        """Move a batch out of the line, so that the head skips it. References to it stay valid."""
+        key, side_key = (
+            keys.position_key(keys.BLOCK, queue, priority, first),
+            keys.position_key(keys.SIDE_BLOCK, queue, priority, first),
+        )
+        value = self._txn.get(key)
+        assert value is not None, key
+        self._evict(key)
+        self._txn.delete(key)
+        self._txn.put(side_key, value)
+
+    def subrange(self, queue: int, message_range: MessageRange, start: int, count: int) -> MessageRange:
+        """Return `count` messages of the piece, from position `start` on."""
+        if count == message_range.count:
+            return message_range
+        size = self.block_of(queue, message_range).size(message_range.first + start - message_range.block, count)
+        return MessageRange(
+            message_range.priority,
+            message_range.block,
+            message_range.in_side_table,
+            message_range.block_count,
+            message_range.first + start,
+            count,
+            size,
+            message_range.deliveries,
+            message_range.failures,
+        )
+
+    def split(
+        self, queue: int, message_range: MessageRange, number: int, count_max: int
+    ) -> tuple[MessageRange, list[MessageRange]]:
+        """Return up to `count_max` messages of the piece from `number` on, and the parts before and after them."""
+        offset = number - message_range.first
+        count = min(count_max, message_range.count - offset)
+        remainders = [(0, offset), (offset + count, message_range.count - offset - count)]
+        return self.subrange(queue, message_range, offset, count), [
+            self.subrange(queue, message_range, *remainder) for remainder in remainders if remainder[1]
+        ]
+
+    def free(self, queue: int, message_range: MessageRange) -> None:
+        """Remove the messages of the piece."""
+        count = message_range.block_count
+        if message_range.count == count:
+            self._delete(queue, message_range)
+            return
+        key = keys.position_key(keys.REMOVED, queue, message_range.priority, message_range.block)
+        dirty = self._dirty_bitmaps.get(key)
+        if dirty is None:
+            gone = before = decode_bits(self._txn.get(key) or b"")
+        else:
+            gone, _, before = dirty
+        bits = ((1 << message_range.count) - 1) << (message_range.first - message_range.block)
+        if gone & bits:
+            raise_invariant_broken(f"queue {queue}: {message_range} holds messages that are gone")
+        gone |= bits
+        if gone == (1 << count) - 1:
+            self._dirty_bitmaps.pop(key, None)
+            self._txn.delete(key)
+            self._delete(queue, message_range)
+        else:
+            self._dirty_bitmaps[key] = (gone, count, before)
+
+    def _delete(self, queue: int, message_range: MessageRange) -> None:
+        key = self.key_of(queue, message_range)
+        self._evict(key)
+        self._txn.delete(key)
+
+    def _evict(self, key: bytes) -> None:
+        self._stats_cache.pop(key, None)
+        block = self._cache.pop(key, None)
+        if block is not None:
+            self._cache_bytes -= len(block.value)
+
+    def check_all_bitmaps(self) -> None:
+        """Let the next steps check every bitmap: batches that became sparse before version 2 have no moment."""
+        self.flush()
+        self._compaction_timers.add(self._cluster.lease_ms, keys.REMOVED)
+
+    def compact_sparse(self, now_ms: int, limit: int) -> None:
+        """Rewrite batches that have been sparse for a while, until `limit` is used up."""
+        for ms, key in self._compaction_timers.due(now_ms):
+            if limit <= 0:
+                return
+            self.flush()
+            self._compaction_timers.remove(ms, key)
+            if len(key) == keys.POSITION_KEY_BYTES:
+                limit -= self._compact(key)
+                continue
+            found = next(iter(self._txn.keys(key, keys.REMOVED_END)), None)
+            if found is not None:
+                self._compaction_timers.add(ms, found + b"\0")
+                limit -= self._compact(found)
+
+    def _compact(self, key: bytes) -> int:
+        """Rewrite the batch of the bitmap at `key` without the bytes of messages that are gone, if it is sparse.
+
+        Return the cost, counted in removed records.
+        """
+        bitmap = self._txn.get(key) or b""
+        gone = decode_bits(bitmap)
+        count_min = len(bitmap) * 8 - 7  # the last byte of the bitmap has at least one message
+        if not gone or gone.bit_count() * 4 <= count_min * 3:
+            return 1
+        for table in (keys.BLOCK, keys.SIDE_BLOCK):
+            block = self.find(table + key[1:])
+            if block is not None:
+                break
+        else:
+            raise_invariant_broken(f"bitmap {key.hex()} has no batch")
+        if gone.bit_count() * 4 > block.count * 3:
+            blob = message_format.without_removed(block.value, gone, BLOB_OFFSET)
+            if len(blob) < len(block.value) - BLOB_OFFSET:
+                self._txn.put(table + key[1:], encode_block(block.enqueued_at_ms, blob))
+                self._evict(table + key[1:])
+        return 1 + len(block.value) // COMPACTION_BYTES_PER_UNIT

@@ -1,0 +1,120 @@
+"""The commands that create, change and delete queues."""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    handles,
+    ready_effects,
+    too_many_queues,
+    unknown_queue,
+)
+from raftq.queues.records import QueueKey, QueueRecord, QueueSettings
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+
+class DefineQueue(QueueCommand, tag=8):
+    """Create the queue, or change the settings of an existing one. Repeating it has no further effect."""
+
+    queue: QueueKey
+    settings: QueueSettings
+    #: False: refuse the command (`unknown_queue`) if the queue does not exist.
+    create: bool = True
+    #: Names of the settings to change in an existing queue. None: all.
+    only: list[str] | None = None
+    #: Number of partitions, 1 to 64. None: a plain queue, or keep the number of an existing one.
+    partitions: int | None = None
+
+
+class QueueDefined(Reply, tag=5):
+    queue_number: int
+    created: bool
+    #: The queue's settings after the command.
+    settings: QueueSettings | None = None
+
+
+class DeleteQueue(QueueCommand, tag=9):
+    queue: QueueKey
+
+
+class QueueDeleted(Reply, tag=6):
+    messages: int
+
+
+def weight(state: State, command: DefineQueue) -> int:
+    """A change that affects the groups of a queue is applied to many of them at once."""
+    queue = state.queues.get(state.first_queue_key(command.queue))
+    limits = [command.settings.max_leased_per_group, None if queue is None else queue.settings.max_leased_per_group]
+    return 32 if limits == [None, None] else 300
+
+
+@handles(DefineQueue, weight=weight)
+def define(
+    state: State, meta: Meta, command: DefineQueue, queue_count: int = 1
+) -> tuple[QueueDefined | Refused, list[Effect]]:
+    """Create the queue or change its settings.
+
+    `per_queue_tables` is the number of queues that the command defines together.
+    """
+    queue = state.queues.get_flushed(command.queue)
+    if queue is None and not command.create:
+        return unknown_queue(command.queue), []
+    settings = command.settings if queue is None else merged(queue.settings, command)
+    if queue is not None:
+        for feature in state.hooks.features:
+            settings = feature.before_define(queue, settings, command)
+    refusal = validate(state, queue, settings, command)
+    if refusal is not None:
+        return refusal, []
+    if queue is None:
+        queue = state.queues.create(command.queue, settings, meta.index)
+        return too_many_queues() if queue is None else QueueDefined(queue.number, created=True, settings=settings), []
+    before, ready = queue.settings, queue.leasable
+    queue.settings = settings
+    state.hooks.by_queue.pop(queue.number, None)
+    for feature in state.hooks.features:
+        ready = 0 if feature.on_define(meta, queue, before, queue_count) else ready
+    if settings.retention_ms != before.retention_ms:
+        state.waiting.reschedule_retention(queue)
+    state.queues.mark_changed(queue)
+    effects = ready_effects(state, queue, 0 if before.paused else ready)
+    return QueueDefined(queue.number, created=False, settings=settings), effects
+
+
+def validate(state: State, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue) -> Refused | None:
+    """Return a refusal if the queue, or a new one, cannot have these settings."""
+    if settings.dead_letter_queue == command.queue:
+        return Refused("invalid", "dead_letter_queue: must be another queue")
+    for feature in state.hooks.features:
+        if (refusal := feature.validate_settings(queue, settings, command)) is not None:
+            return Refused(*refusal)
+    return None
+
+
+def merged(before: QueueSettings, command: DefineQueue) -> QueueSettings:
+    """Change only the given fields, so that concurrent changes of different fields both take effect."""
+    if command.only is None:
+        return command.settings
+    changes = {
+        name: getattr(command.settings, name) for name in QueueSettings.__struct_fields__ if name in command.only
+    }
+    return msgspec.structs.replace(before, **changes)
+
+
+@handles(DeleteQueue)
+def delete(state: State, _meta: Meta, command: DeleteQueue) -> tuple[QueueDeleted | Refused, list[Effect]]:
+    queue = state.queues.get_flushed(command.queue)
+    if queue is None:
+        return unknown_queue(command.queue), []
+    state.waiting.schedule_retention(queue, None)
+    for feature in state.hooks.features:
+        feature.before_clear(queue)
+        feature.on_queue_delete(queue.key)
+    state.queues.delete(queue)
+    return QueueDeleted(queue.ready + queue.leased + queue.delayed), []

@@ -1,0 +1,140 @@
+"""The command manage messages: deletes, makes ready or redrives chosen messages that are ready or delayed.
+
+A redriven message becomes a new message at the end of its target, as in a redrive (`redrives`). Invariant: a message
+that is leased, gone, or without a target stays as it is, and the others are changed all the same.
+"""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from raftq.queues import message_format, retries
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    RequestKey,
+    handles,
+    ready_effects,
+    unknown_queue,
+)
+from raftq.queues.features import redrives
+from raftq.queues.leases import DONE, GONE
+from raftq.queues.reads import PeekedMessage, Reads, WaitingMessage
+from raftq.queues.records import MessageRange, QueueKey, QueueRecord
+from raftq.queues.retries import MovedMessage
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+TOO_LARGE = f"this would move more than {retries.MOVED_BYTES_MAX // (1024 * 1024)} MiB: redrive fewer messages"
+
+
+class ManageMessages(QueueCommand, tag=29):
+    """Delete, make ready, or redrive chosen messages that are ready or delayed."""
+
+    since = 5
+    feature_name = "Actions on chosen messages"
+    queue: QueueKey
+    action: Literal["delete", "make_ready", "redrive"]
+    #: (queue number, priority, number) of each message, each at most once.
+    messages: list[tuple[int, int, int]]
+    #: Queue that gets redriven messages. None: each dead letter returns to the queue that it came from.
+    target: QueueKey | None = None
+    request: RequestKey | None = None
+
+
+class Managed(Reply, tag=21):
+    """The reply to `ManageMessages`: DONE, GONE, LEASED or STAYS for each message."""
+
+    results: bytes
+
+
+#: The message is leased. It was not changed.
+LEASED = 2
+
+
+#: A redriven message has no queue to go to.
+NO_TARGET = 3
+
+
+def _weight(_state: State, command: ManageMessages) -> int:
+    return 32 + 16 * len(command.messages)
+
+
+@handles(ManageMessages, weight=_weight)
+def manage(state: State, meta: Meta, command: ManageMessages) -> tuple[Managed | Refused, list[Effect]]:
+    queue = state.queues.get_flushed(command.queue)
+    if queue is None:
+        return unknown_queue(command.queue), []
+    refusal = redrives.validate_target(state, queue, command.target)
+    if refusal is not None:
+        return refusal, []
+    found = [_find(state, queue, *position) for position in command.messages]
+    if command.action == "redrive":
+        sizes = [item.size for item in found if isinstance(item, WaitingMessage)]
+        if len(sizes) > 1 and sum(sizes) > retries.MOVED_BYTES_MAX:
+            return Refused("too_large", TOO_LARGE), []
+    action = _BulkAction(state, meta, queue, command)
+    if command.action == "redrive":
+        messages = [item if isinstance(item, int) else item.read() for item in found]  # before the first one moves
+        results = bytes(item if isinstance(item, int) else action.redrive(item) for item in messages)
+    else:
+        results = bytes(item if isinstance(item, int) else action.apply(item) for item in found)
+    return Managed(results), action.finish()
+
+
+def _find(state: State, queue: QueueRecord, queue_number: int, priority: int, number: int) -> WaitingMessage | int:
+    """Return the message, or GONE or LEASED."""
+    if queue_number != queue.number or not 0 < number < queue.next_number:
+        return GONE
+    found = Reads(state).waiting(queue, priority, number)
+    if found is not None:
+        return found
+    return GONE if state.blocks.find_live(queue.number, priority, number) is None else LEASED
+
+
+class _BulkAction:
+    """Changes messages of one queue, one after the other."""
+
+    def __init__(self, state: State, meta: Meta, queue: QueueRecord, command: ManageMessages) -> None:
+        self._state, self._meta, self._queue, self._command = state, meta, queue, command
+        #: The queues that change, how many of their messages could be leased before, and the messages that come in.
+        self._changed: dict[str, tuple[QueueRecord, int, list[MovedMessage]]] = {}
+        self._track(queue)
+
+    def _track(self, queue: QueueRecord) -> list[MovedMessage]:
+        return self._changed.setdefault(queue.key, (queue, queue.leasable, []))[2]
+
+    def apply(self, message: WaitingMessage) -> int:
+        """Delete the message or make it ready, without reading it."""
+        if self._command.action == "delete":
+            retries.remove(self._state, self._meta, self._queue, self._pull(message), "deleted")
+        elif message.source.state == "delayed":
+            self._state.waiting.end_delay_of(self._queue, message.priority, message.number)
+        return DONE
+
+    def redrive(self, message: PeekedMessage) -> int:
+        """Return DONE or STAYS."""
+        extension = message_format.extension_of(message.data)
+        target = redrives.target_of(self._state, self._queue, extension.dead, self._command.target)
+        if target is None:
+            return NO_TARGET
+        self._track(target).append(redrives.prepare_redrive(self._state, self._meta, self._queue, message))
+        self._state.waiting.free(self._queue, self._pull(message))
+        self._queue.redriven += 1
+        return DONE
+
+    def _pull(self, message: PeekedMessage | WaitingMessage) -> MessageRange:
+        message_range = self._state.waiting.remove(self._queue, message.priority, message.number)
+        assert message_range is not None, message
+        return message_range
+
+    def finish(self) -> list[Effect]:
+        """Add the redriven messages to their queues, and return the effects."""
+        self._state.queues.mark_changed(self._queue)
+        for target, _, moved_messages in self._changed.values():
+            retries.enqueue_moved(self._state, self._meta, target, moved_messages, are_redriven=True)
+        return [
+            effect for queue, ready, _ in self._changed.values() for effect in ready_effects(self._state, queue, ready)
+        ]

@@ -1,0 +1,101 @@
+"""The commands of the engine: set version, take digest and incarnate.
+
+Incarnate begins a new incarnation of the cluster, after a restore or a forced recovery. The remaining log may lack
+leases that workers still hold, with receipts and with fences in their own stores. Invariant: each new lease id is
+higher than any id given before, by this cluster or by another one from the same log or backup. So an old receipt never
+settles a message, and fences still increase.
+"""
+
+from __future__ import annotations
+
+from raftq.queues import keys, leases, records
+from raftq.queues.blocks import COMPACTION_VERSION
+from raftq.queues.command_base import Effect, Reply, handles, ready_effects, unknown_version
+from raftq.queues.message_age import AGES_VERSION
+from raftq.queues.records import QueueRecord
+from raftq.queues.state import State
+from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
+from raftq.replication.state_machine import Meta
+
+#: Minimum number of lease ids to skip. So the ids of incarnation n start above n << 32.
+IDS_SKIPPED = 1 << 32
+#: Latest clock that counts, in the year 2109. Lease ids must stay below 1 << 53 to be exact in JSON; the clock uses up
+#: half of that, which leaves a million incarnations.
+_WALL_MS_MAX = 1 << 42
+
+
+class DigestTaken(Reply, tag=7):
+    index: int
+
+
+class VersionSet(Reply, tag=8):
+    #: The machine's version after the command.
+    version: int
+    #: False: the version was already this high, or higher.
+    changed: bool
+
+
+class Incarnated(Reply, tag=9):
+    #: Number of incarnations, including this one.
+    incarnation: int
+    #: Messages that were leased and are ready again.
+    released: int
+
+
+@handles(TakeDigest)
+def take_digest(_state: State, meta: Meta, _command: TakeDigest) -> tuple[DigestTaken, list[Effect]]:
+    """Change nothing. The node that applies the entry stops there, commits, and computes the digest."""
+    return DigestTaken(meta.index), []
+
+
+@handles(SetVersion)
+def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[VersionSet, list[Effect]]:
+    cluster = state.cluster
+    before = cluster.version
+    if command.version <= before:
+        return VersionSet(before, changed=False), []
+    if command.version > state.version_max:
+        raise unknown_version(command.version, state.version_max)
+    cluster.version = command.version
+    if before < COMPACTION_VERSION <= command.version:
+        state.blocks.check_all_bitmaps()
+    if before < AGES_VERSION <= command.version:
+        state.waiting.index_ready(state.queues.peek_number)
+    return VersionSet(command.version, changed=True), []
+
+
+@handles(Incarnate)
+def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated, list[Effect]]:
+    """End all leases in one step, however many there are: the cluster serves no client before this."""
+    ready: dict[int, tuple[QueueRecord, int]] = {}
+    released = 0
+    for key, value in state.txn.scan(keys.LEASE, keys.LEASE + b"\xff"):
+        lease = records.decode_lease(value)
+        queue = state.queues.by_number(keys.queue_of(key))
+        held = (1 << lease.count) - 1 & ~records.decode_bits(lease.settled)
+        if queue is not None and held:
+            ready.setdefault(queue.number, (queue, queue.leasable))
+            lease_id = keys.lease_of(key)
+            ranges = leases.end_slots(state, queue, lease_id, lease, held)
+            for message_range in leases.run_requeue_hooks(state, meta, queue, ranges, lease_id, "released"):
+                state.waiting.make_ready(queue, message_range)
+            queue.released += held.bit_count()
+            released += held.bit_count()
+            state.queues.mark_changed(queue)
+        state.deadlines.remove(lease.deadlines[0][0], key)
+        state.txn.delete(key)
+        leases.deactivate(state, keys.queue_of(key), keys.lease_of(key), lease)
+    cluster = state.cluster
+    cluster.incarnation += 1
+    cluster.last_lease = first_unused_id(cluster.last_lease, meta.wall_ms)
+    effects = [effect for queue, before in ready.values() for effect in ready_effects(state, queue, before)]
+    return Incarnated(cluster.incarnation, released), effects
+
+
+def first_unused_id(last_lease: int, wall_ms: int) -> int:
+    """Return the id that new leases continue from.
+
+    It is higher than any id given since the backup, because no cluster gives 1,024 leases per millisecond. Even with
+    wrong clocks, it is higher if fewer than `IDS_SKIPPED` leases were given since the backup.
+    """
+    return max(last_lease + IDS_SKIPPED, min(wall_ms, _WALL_MS_MAX) << 10)

@@ -1,0 +1,314 @@
+"""Fair queues: within a priority, the groups take turns, and the messages of each group stay in their order.
+
+New messages stay in line, as in other queues, until the next lease. Then they join their groups: `rounds` has the next
+messages, `lanes` the others, and `ring` the groups that come later. In queues with `max_leased_per_group`, `GroupLimits`
+keeps the messages that have a group key.
+
+A queue that becomes fair moves its messages into the lanes in steps. Until then, and after it became plain again,
+messages are leased in their plain order.
+
+A message that `NackToTail` returns gets a later position in its lane. It keeps its number.
+
+Owns the table MOVING. Invariant: a fair queue has at most `MAIN_LIST_MAX` messages in line, or a record in MOVING with one
+moment in WALL.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter, deque
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
+from itertools import chain, islice
+
+from raftq.queues import keys, message_format, records
+from raftq.queues.blocks import Block
+from raftq.queues.command_base import Effect, Refused, handles
+from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
+from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
+from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, Subqueues, bits_of, subrange
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.results import queues_in
+from raftq.queues.hooks import Feature
+from raftq.queues.keys import table
+from raftq.queues.leases import Nack, Settled, nack, settle_weight
+from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.records import Head, MessageRange, QueueRecord, QueueSettings
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+#: queue -> wall time: the queue became fair, and some of its messages are still in line
+MIGRATION = table(b"5", cleanup_order=44)
+
+#: Messages of a fair queue that may be in line after a command.
+MAIN_LIST_MAX = 2_000
+
+
+class NackToTail(Nack, tag=48):
+    """A nack after which the messages are behind those that wait now, if the queue is fair."""
+
+    since = 10
+    retry_of = Nack
+
+
+class FairQueues(Feature):
+    weight_per_message = 0.3
+
+    def __init__(self, state: State) -> None:
+        self._state, self._txn, self._blocks = state, state.txn, state.blocks
+        self._groups, self._rotation = state.component(GroupLimits), state.component(Rotation)
+        self._subqueues, self._schedules = state.component(Subqueues), FairSchedules(state, self)
+        self._rotation.migrating.update(queues_in(state.txn, MIGRATION))
+        #: Queues that may have too many messages in line.
+        self._overfull_queues: list[QueueRecord] = []
+
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.key in self._rotation.fair_queues or queue.number in self._subqueues.queues
+
+    # Queues
+
+    def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
+        """Remove surplus turns (see `ring`) before `Rounds` can count on a ring that has them."""
+        if queue.settings.max_leased_per_group is None and self._state.cluster.version >= EXACT_TURNS_VERSION:
+            for head in queue.heads:
+                if self._subqueues.first(queue, head.priority) is None:
+                    self._rotation.drop_all(queue.number, head.priority)
+        return False
+
+    def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
+        """Begin to move the messages of a queue that became fair."""
+        is_fair = queue.key in self._rotation.fair_queues
+        if is_fair and queue.number not in self._rotation.migrating and _ungrouped_count(queue):
+            key = keys.queue_prefix(MIGRATION, queue.number)
+            self._txn.put(key, records.encode(meta.wall_ms))
+            self._state.wall_timers.add(meta.wall_ms, key)
+            self._rotation.migrating.add(queue.number)
+        elif not is_fair:
+            self._schedules.spill_to_subqueues(queue)
+            self.before_clear(queue)
+
+    def before_clear(self, queue: QueueRecord) -> None:
+        if queue.number in self._rotation.migrating:
+            self._rotation.migrating.remove(queue.number)
+            key = keys.queue_prefix(MIGRATION, queue.number)
+            self._state.wall_timers.remove(records.decode_int(self._txn.get(key) or b""), key)
+            self._txn.delete(key)
+
+    def migrate_step(self, step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
+        """Move the next messages from the line to their groups."""
+        step.before_change(queue)
+        step.budget -= self._move_to_groups(queue, LeaseSelection(step.budget, step.bytes_budget)) + 1
+        if not _ungrouped_count(queue):
+            self.before_clear(queue)
+
+    # Messages
+
+    def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool] | None:
+        """Messages join their groups at once if others move there, or if `GroupLimits` has some of them."""
+        if queue.key not in self._rotation.fair_queues:
+            return None
+        count = message_format.count(part.blob)
+        if queue.settings.max_leased_per_group is not None or queue.number in self._rotation.migrating:
+            return [True] * count
+        if queue.ready + count > MAIN_LIST_MAX and _ungrouped_count(queue) + count > MAIN_LIST_MAX:
+            self._overfull_queues.append(queue)
+            self._state.hooks.pending_flush.append(self)
+        return None
+
+    def on_flush(self) -> None:
+        overfull, self._overfull_queues = self._overfull_queues, []
+        for queue in overfull:
+            if _ungrouped_count(queue) > MAIN_LIST_MAX:
+                self._move_to_groups(queue, _select_all(queue))
+        self._schedules.flush()
+
+    def before_take(self, queue: QueueRecord, selection: LeaseSelection | None = None) -> None:
+        if self._rotation.is_active(queue) and _ungrouped_count(queue):
+            self._move_to_groups(queue, _select_all(queue))
+        if selection is not None and selection.enqueued_ms_max is not None:
+            self._schedules.spill_to_subqueues(queue)
+
+    def _move_to_groups(self, queue: QueueRecord, selection: LeaseSelection) -> int:
+        """Move messages from the line to their groups. Return how many."""
+        self._state.queues.mark_changed(queue)  # also if the command finds no message to take out
+        self._blocks.close(queue.number)
+        self._state.waiting.ready.take(queue, selection, core_only=True)
+        for message_range in selection.ranges:
+            self._add_to_groups(queue, message_range, is_new=self._rotation.is_active(queue))
+        return sum([message_range.count for message_range in selection.ranges])
+
+    def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
+        if queue.key not in self._rotation.fair_queues:
+            return False
+        self.before_take(queue)
+        self._add_to_groups(queue, message_range, is_new=False)
+        return True
+
+    def _add_to_groups(self, queue: QueueRecord, message_range: MessageRange, *, is_new: bool) -> None:
+        """Add messages to their groups. is_new: they are behind all others of their priority."""
+        offset = message_range.first - message_range.block
+        groups = self._blocks.block_of(queue.number, message_range).groups()[offset : offset + message_range.count]
+        for group, numbers in _by_group(groups, message_range.first, separately=self._subqueues.requeue_at_tail):
+            if queue.settings.max_leased_per_group is None:
+                self._schedules.add(queue, group, message_range, numbers, is_new=is_new)
+            else:
+                self._subqueues.put(queue, group, message_range, numbers[0], bits_of(numbers))
+                self._rotation.add(queue.number, message_range.priority, group, len(numbers))
+
+    def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
+        found = self._subqueues.ranges(queue, priority, number)
+        return merge(
+            found, self._schedules.ready_ranges(queue, priority, number), key=lambda message_range: message_range.first
+        )
+
+    def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
+        block_range = self._blocks.find_live(queue.number, priority, number)
+        if block_range is None:
+            return None
+        block = self._blocks.block_of(queue.number, block_range)
+        group, schedule = block.group(number - block_range.first), self._schedules.get(queue, priority)
+        if schedule is not None and group in schedule.groups and number in schedule.groups[group].numbers:
+            return subrange(block_range, number, 1, block)
+        entry = self._subqueues.find(queue, group, priority, number)
+        return None if entry is None else subrange(entry, number, 1, block)
+
+    def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
+        """Return a key in ROUND or RING, or in LINED while groups take no turns."""
+        schedule, entry = self._schedules.get(queue, priority), self._subqueues.first(queue, priority)
+        if selection.enqueued_ms_max is None and self._rotation.is_active(queue):
+            return self._rotation.first(queue.number, priority) if schedule is None else schedule_key(queue, priority)
+        if (
+            schedule is not None
+            and schedule.count
+            and (entry is None or min(schedule.count_by_block) <= keys.position_of(entry)[1])
+        ):
+            return schedule_key(queue, priority)
+        return entry
+
+    def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
+        priority, _ = keys.position_of(key)
+        if key[:1] == FAIR_SCHEDULE:
+            self._schedules.take(queue, priority, selection)
+        elif key[:1] == SUBQUEUE_ENTRY:
+            group, entry = self._subqueues.entry_at(queue, key)
+            if taken := self._subqueues.take(queue, group, entry, selection, selection.count_left):
+                self._on_removed_out_of_turn(queue, group, priority, taken)
+        else:
+            group = self._rotation.group_at(key)
+            found = next(self._subqueues.entries_of_group(queue, group, priority), None)
+            if found is None and queue.settings.max_leased_per_group is None:
+                self._schedules.rebuild(queue, priority)
+            elif found is None:
+                self._groups.take_turn(queue, key, group, selection)
+            elif self._subqueues.take(queue, group, found, selection, 1):
+                self._rotation.remove(queue.number, priority, group, 1, served=True)
+
+    def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
+        block_range = self._blocks.find_live(queue.number, priority, number)
+        if block_range is None:
+            return None
+        group = self._blocks.block_of(queue.number, block_range).group(number - block_range.first)
+        self._schedules.spill_to_subqueues(queue, group)
+        message_range = self._subqueues.remove_message(queue, group, priority, number)
+        if message_range is not None:
+            self._on_removed_out_of_turn(queue, group, priority, 1)
+        return message_range
+
+    def _on_removed_out_of_turn(self, queue: QueueRecord, group: bytes, priority: int, count: int) -> None:
+        """`count` messages have left the lane of a group, and it was not its turn."""
+        if queue.settings.max_leased_per_group is None:
+            self._schedules.on_removed_out_of_turn(queue, group, priority, count)
+        else:
+            self._rotation.remove(queue.number, priority, group, count)
+
+    # Reads
+
+    def groups_in_turn_order(self, queue: QueueRecord, head: Head) -> Iterator[bytes]:
+        """Yield the groups of a priority in the order of their turns."""
+        return self._groups_in_turn_order(queue, head, self._groups_in_main_list(queue, head))
+
+    def _groups_in_turn_order(self, queue: QueueRecord, head: Head, in_main_list: Iterable[bytes]) -> Iterator[bytes]:
+        schedule, seen = self._schedules.get(queue, head.priority), set[bytes]()
+        joined = () if schedule is None else schedule.groups
+        for group in chain(joined, self._rotation.groups_in_turn_order(queue.number, head.priority), in_main_list):
+            if group not in seen:
+                seen.add(group)
+                yield group
+
+    def _groups_in_main_list(self, queue: QueueRecord, head: Head) -> Iterator[bytes]:
+        """Yield the group key of each message in line that has a turn."""
+        for block, offset in (
+            self._blocks.blocks_from_head(queue.number, head) if self._rotation.is_active(queue) else ()
+        ):
+            yield from block.groups()[offset:]
+
+    def counts_outside_rotation(self, queue: QueueRecord, head: Head) -> Counter[bytes]:
+        """Return how many messages of each group can be leased, without those that the ring counts."""
+        schedule, found = self._schedules.get(queue, head.priority), Counter(self._groups_in_main_list(queue, head))
+        for group, scheduled in () if schedule is None else schedule.groups.items():
+            found[group] += len(scheduled.numbers) + scheduled.in_subqueue
+        return found
+
+    def next_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> MessageRange | None:
+        """Return the next messages of a group that has joined."""
+        schedule = self._schedules.get(queue, priority)
+        if schedule is not None and group in schedule.groups and schedule.groups[group].numbers:
+            return next(self._schedules.ranges(queue, schedule, schedule.groups[group].numbers))[0]
+        return next(self._subqueues.entries_of_group(queue, group, priority), None)
+
+    def sizes(self, queue: QueueRecord, head: Head) -> Iterator[int]:
+        """Yield the size of each message of a priority in the order of turns."""
+        in_main_list: dict[bytes, list[tuple[Block, int]]] = {}
+        for block, start in self._blocks.blocks_from_head(queue.number, head):
+            for offset, group in enumerate(block.groups()[start:], start):
+                in_main_list.setdefault(group, []).append((block, offset))
+        waiting, scheduled_sizes = deque[Iterator[int]](), self._schedules.sizes(queue, head.priority)
+        for group in self._groups_in_turn_order(queue, head, in_main_list):
+            last = (block.size(offset, 1) for block, offset in in_main_list.get(group, ()))
+            waiting.append(
+                chain(scheduled_sizes.get(group, ()), self._subqueues.sizes(queue, group, head.priority), last)
+            )
+            yield from islice(waiting[-1], 1)  # a surplus turn has no message
+        while waiting:
+            sizes = waiting.popleft()
+            if (size := next(sizes, None)) is not None:
+                yield size
+                waiting.append(sizes)
+
+
+def _by_group(groups: list[bytes], first: int, *, separately: bool) -> Iterable[tuple[bytes, Sequence[int]]]:
+    """Return each group with the numbers of its messages. alone: each message for itself."""
+    if separately:
+        return [(group, [number]) for number, group in enumerate(groups, first)]
+    if groups.count(groups[0]) == len(groups):
+        return [(groups[0], range(first, first + len(groups)))]
+    found: dict[bytes, list[int]] = {group: [] for group in groups}
+    for number, group in enumerate(groups, first):
+        found[group].append(number)
+    return found.items()
+
+
+@handles(NackToTail, weight=settle_weight)
+def nack_to_tail(state: State, meta: Meta, command: NackToTail) -> tuple[Settled | Refused, list[Effect]]:
+    subqueues = state.component(Subqueues)
+    subqueues.requeue_at_tail = True
+    result = nack(state, meta, command)
+    subqueues.requeue_at_tail = False
+    return result
+
+
+def _ungrouped_count(queue: QueueRecord) -> int:
+    """Return how many ready messages no feature keeps."""
+    return sum([head.unread + head.returned for head in queue.heads])
+
+
+def _select_all(queue: QueueRecord) -> LeaseSelection:
+    return LeaseSelection(queue.ready, sys.maxsize)
+
+
+QUEUE_TIMER_HANDLERS[MIGRATION] = lambda step, queue, key: step.state.component(FairQueues).migrate_step(
+    step, queue, key
+)
+TIMER_LOOKUPS[MIGRATION] = lambda state, value: (records.decode_int(value), state.wall_timers)

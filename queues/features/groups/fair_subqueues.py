@@ -1,0 +1,218 @@
+"""The lanes of a fair queue: the ready messages of each group in their order.
+
+A record has the messages of one group in one batch. So a lane with many messages has few records, and a lease reads
+only the first ones.
+
+Owns the tables LANE, LINED and BEHIND. Invariant: each record in LINED has a key in LANE, and its messages have one
+group key.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from heapq import heappop, heappush
+
+import msgspec
+
+from raftq.queues import keys, records
+from raftq.queues.blocks import Block
+from raftq.queues.features.results import queues_in
+from raftq.queues.keys import table
+from raftq.queues.ready_messages import LeaseSelection, floor_key
+from raftq.queues.records import MessageRange, QueueRecord
+from raftq.queues.state import State
+from raftq.queues.timer_index import FirstKeyCaches
+
+#: queue length group key priority position -> first, or (empty) if that is the position
+SUBQUEUE = table(b"3", cleanup_order=42)
+#: queue priority first -> Lined: ready messages in a lane
+SUBQUEUE_ENTRY = table(b"4", cleanup_order=43)
+#: queue priority first -> position of a message behind its old place
+TAIL_POSITION = table(b"6", cleanup_order=45)
+
+_NUMBER_BYTES = 8
+
+
+class SubqueueEntry(MessageRange, array_like=True, gc=False):
+    """Messages of one group in one batch, in a lane. The groups of a batch may alternate.
+
+    `count` includes those of other groups in between. `bytes` is 0: it would rarely be needed."""
+
+    #: Bitmap of the messages from `first` on. b"": all of them.
+    bits: bytes = b""
+
+    def bitmap(self) -> int:
+        return records.decode_bits(self.bits) or (1 << self.count) - 1
+
+
+decode_entry = msgspec.msgpack.Decoder(SubqueueEntry).decode
+
+
+class Subqueues:
+    def __init__(self, state: State) -> None:
+        self._txn, self._blocks = state.txn, state.blocks
+        #: Numbers of the queues that may have records in LINED.
+        self.queues = set(queues_in(state.txn, SUBQUEUE_ENTRY))
+        self._first_keys = FirstKeyCaches(state.txn, SUBQUEUE_ENTRY)
+        #: Messages that return go behind those that wait now.
+        self.requeue_at_tail = False
+
+    def put(self, queue: QueueRecord, group: bytes, message_range: MessageRange, first: int, bits: int) -> None:
+        """Put messages of a piece into the lane of their group. bits: which ones, from `first` on."""
+        if not bits:
+            return
+        self.queues.add(queue.number)
+        leading_zeros = (bits & -bits).bit_length() - 1
+        first, bits = first + leading_zeros, bits >> leading_zeros
+        stored = b"" if bits & (bits + 1) == 0 else records.encode_bits(bits)
+        entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, message_range.priority, first)
+        entry = (
+            message_range.priority,
+            message_range.block,
+            message_range.in_side_table,
+            message_range.block_count,
+            first,
+            bits.bit_length(),
+            0,
+        )
+        self._txn.put(entry_key, records.encode((*entry, message_range.deliveries, message_range.failures, stored)))
+        self._first_keys.of(queue.number, message_range.priority).on_add(entry_key)
+        subqueue, number = (
+            _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES],
+            entry_key[-_NUMBER_BYTES:],
+        )
+        if self.requeue_at_tail and message_range.deliveries:  # not a dead letter that this command adds
+            position = queue.next_number.to_bytes(_NUMBER_BYTES, "big")
+            queue.next_number += 1
+            self._txn.put(TAIL_POSITION + entry_key[1:], position)
+            self._txn.put(subqueue + position, number)
+        else:
+            self._txn.put(subqueue + number, records.EMPTY)
+
+    def remove(self, queue: QueueRecord, group: bytes, entry: SubqueueEntry) -> None:
+        entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, entry.priority, entry.first)
+        self._txn.delete(entry_key)
+        self._first_keys.of(*keys.queue_and_priority_of(entry_key)).on_remove(entry_key)
+        position = self._txn.get(TAIL_POSITION + entry_key[1:]) if entry.deliveries else None
+        if position is not None:
+            self._txn.delete(TAIL_POSITION + entry_key[1:])
+        subqueue = _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES]
+        self._txn.delete(subqueue + (position or entry_key[-_NUMBER_BYTES:]))
+
+    def take(
+        self, queue: QueueRecord, group: bytes, entry: SubqueueEntry, selection: LeaseSelection, maximum: int
+    ) -> int:
+        """Lease the next messages of a record that follow each other, at most this number. Return how many."""
+        bits, block = entry.bitmap(), self._blocks.block_of(queue.number, entry)
+        maximum = min(maximum, (~bits & (bits + 1)).bit_length() - 1)
+        if count := selection.count_fitting(block, entry.first - entry.block, maximum):
+            self.remove(queue, group, entry)
+            self.put(queue, group, entry, entry.first + count, bits >> count)
+            selection.add(subrange(entry, entry.first, count, block), maximum, block)
+        return count
+
+    def find(self, queue: QueueRecord, group: bytes, priority: int, number: int) -> SubqueueEntry | None:
+        """Return the record that contains a message of the group."""
+        entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, priority, number)
+        low = _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES]
+        position = self._txn.get(TAIL_POSITION + entry_key[1:]) or entry_key[-_NUMBER_BYTES:]
+        found = next(iter(self._txn.scan(low, low + position + b"\0", reverse=True)), None)
+        if found is None:
+            return None
+        entry = decode_entry(self._txn.get(entry_key[:-_NUMBER_BYTES] + (found[1] or found[0][-_NUMBER_BYTES:])) or b"")
+        return entry if number >= entry.first and entry.bitmap() >> (number - entry.first) & 1 else None
+
+    def remove_message(self, queue: QueueRecord, group: bytes, priority: int, number: int) -> MessageRange | None:
+        """Take out one message."""
+        entry = self.find(queue, group, priority, number)
+        if entry is None:
+            return None
+        offset, bits = number - entry.first, entry.bitmap()
+        self.remove(queue, group, entry)
+        self.put(queue, group, entry, entry.first, bits & ((1 << offset) - 1))
+        self.put(queue, group, entry, number + 1, bits >> (offset + 1))
+        return subrange(entry, number, 1, self._blocks.block_of(queue.number, entry))
+
+    def entries_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> Iterator[SubqueueEntry]:
+        """Yield the records of a lane in order."""
+        prefix = keys.position_key(SUBQUEUE_ENTRY, queue.number, priority, 0)[:-_NUMBER_BYTES]
+        low = _subqueue_prefix(queue.number, group) + prefix[keys.QUEUE_PREFIX_BYTES :]
+        for key, first in self._txn.scan(low, low + b"\xff" * (_NUMBER_BYTES + 1)):
+            yield decode_entry(self._txn.get(prefix + (first or key[-_NUMBER_BYTES:])) or b"")
+
+    def first(self, queue: QueueRecord, priority: int) -> bytes | None:
+        """Return the first key in LINED."""
+        return self._first_keys.of(queue.number, priority).get()
+
+    def entry_at(self, queue: QueueRecord, key: bytes) -> tuple[bytes, SubqueueEntry]:
+        """Return the record at a key in LINED, and its group."""
+        entry = decode_entry(self._txn.get(key) or b"")
+        return self._blocks.block_of(queue.number, entry).group(entry.first - entry.block), entry
+
+    def counts(self, queue: QueueRecord, priority: int) -> Counter[bytes]:
+        """Return the number of messages in each lane of a priority. It reads all of their records."""
+        found = Counter[bytes]()
+        for key in self._txn.keys(*keys.priority_bounds(SUBQUEUE_ENTRY, queue.number, priority)):
+            group, entry = self.entry_at(queue, key)
+            found[group] += entry.bitmap().bit_count()
+        return found
+
+    def ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
+        """Yield the messages of all lanes from that number on."""
+        low, high = keys.priority_bounds(SUBQUEUE_ENTRY, queue.number, priority)
+        if (before := floor_key(self._txn, SUBQUEUE_ENTRY, queue.number, priority, number)) is not None:
+            low = keys.position_key(
+                SUBQUEUE_ENTRY, queue.number, priority, decode_entry(self._txn.get(before) or b"").block
+            )
+        # The messages of the records of one batch may alternate. A record is read only when its first message is next.
+        heap: list[tuple[int, MessageRange, Iterator[MessageRange]]] = []
+
+        def push(runs: Iterator[MessageRange]) -> None:
+            if (message_range := next(runs, None)) is not None:
+                heappush(heap, (message_range.first, message_range, runs))
+
+        def before_number(end: int) -> Iterator[MessageRange]:
+            while heap and heap[0][0] < end:
+                _, message_range, runs = heappop(heap)
+                yield message_range
+                push(runs)
+
+        for _, value in self._txn.scan(low, high):
+            entry = decode_entry(value)
+            if entry.first + entry.count > number:
+                yield from before_number(entry.first)
+                push(self._runs(queue, entry, max(number - entry.first, 0)))
+        yield from before_number(keys.NUMBER_MAX)
+
+    def _runs(self, queue: QueueRecord, entry: SubqueueEntry, skipped: int = 0) -> Iterator[MessageRange]:
+        block = self._blocks.block_of(queue.number, entry)
+        for start, count in records.bit_runs(entry.bitmap() >> skipped << skipped):
+            yield subrange(entry, entry.first + start, count, block)
+
+    def sizes(self, queue: QueueRecord, group: bytes, priority: int) -> Iterator[int]:
+        """Yield the size of each message of a lane."""
+        for entry in self.entries_of_group(queue, group, priority):
+            for message_range in self._runs(queue, entry):
+                yield from self._blocks.block_of(queue.number, message_range).sizes(
+                    message_range.first - message_range.block, message_range.count
+                )
+
+
+def subrange(message_range: MessageRange, first: int, count: int, block: Block) -> MessageRange:
+    """Return messages that follow each other, of a piece in this batch."""
+    size = block.size(first - message_range.block, count)
+    block_fields = message_range.priority, message_range.block, message_range.in_side_table, message_range.block_count
+    return MessageRange(*block_fields, first, count, size, message_range.deliveries, message_range.failures)
+
+
+def bits_of(numbers: Sequence[int]) -> int:
+    """Return the bitmap of these messages from the first one on."""
+    first, count = numbers[0], len(numbers)
+    if numbers[-1] - first < count:
+        return (1 << count) - 1
+    return sum([1 << (number - first) for number in numbers])
+
+
+def _subqueue_prefix(queue: int, group: bytes) -> bytes:
+    return b"%b%c%b" % (keys.queue_prefix(SUBQUEUE, queue), len(group), group)

@@ -1,0 +1,168 @@
+"""Messages that returned while later ones of their group are still leased.
+
+A `LeaseGroups` can lease several messages of a group. From machine version 7 on, another one can take those that return
+before the others, as on AWS: every message that is before all leased ones of its group. So the order within a group
+stays. Other leases wait until the whole group has returned, to keep `max_leased_per_group`.
+
+Owns the tables TOGETHER and FRONT. The first of these messages is in FRONT, if the group's limit is 1 and all its
+leased messages are in TOGETHER. Without this, leases do not know which message of a group is the first leased one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftq.queues import keys, leases, records
+from raftq.queues.command_base import handles
+from raftq.queues.features.groups import tables
+from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.tables import (
+    GROUP_LEASE,
+    MEMBER,
+    RETURNED_HEAD,
+    GroupLeaseRecord,
+    GroupRecord,
+    decode_group_lease,
+)
+from raftq.queues.hooks import Feature
+from raftq.queues.leases import Lease
+from raftq.queues.records import MessageRange, QueueRecord
+from raftq.queues.state import State
+from raftq.queues.timer_index import FirstKeyCaches
+
+#: From this machine version on, FIFO queues and topics work like those of SQS and SNS.
+AWS_VERSION = 7
+
+
+class LeaseGroups(Lease, tag=30):
+    """A lease that goes on with the next messages of each group key that it has begun with.
+
+    `max_leased_per_group` only limits which messages it begins with, and not those that returned before others of their
+    group.
+    """
+
+    since = 6
+
+
+class LeaseGroupsBy(LeaseGroups, tag=36):
+    """The same, with the name of its worker, see `LeaseBy`."""
+
+    since = 8
+    retry_of = LeaseGroups
+    worker: str = ""
+
+
+handles(LeaseGroups, LeaseGroupsBy, weight=leases.weight)(leases.lease)
+
+
+class ReturnedHeads:
+    def __init__(self, state: State, owner: Feature) -> None:
+        """owner: its `announce` calls that of this object."""
+        self._state, self._txn, self._owner = state, state.txn, owner
+        self._rates = state.component(RateLimits)
+        self._cluster = state.cluster
+        self._first_keys = FirstKeyCaches(state.txn, RETURNED_HEAD)
+        #: Keys in FRONT that the command has changed, and whether they existed before.
+        self._changed: dict[bytes, bool] = {}
+
+    def first(self, queue: int, priority: int) -> bytes | None:
+        """Return the first key in FRONT of a priority."""
+        return self._first_keys.of(queue, priority).get()
+
+    def first_keys(self, queue: QueueRecord) -> list[bytes]:
+        """Return the first key in FRONT of each priority."""
+        found = [self.first(queue.number, head.priority) for head in queue.heads]
+        return [key for key in found if key is not None]
+
+    def on_lease(self, group: bytes, ranges: list[MessageRange]) -> None:
+        """Remember the messages that a `LeaseGroups` has taken from a group.
+
+        Here and below, `group` is the key of the group's record in GROUP.
+        """
+        if self._cluster.version < AWS_VERSION:
+            return
+        group_lease = self._read(group) or GroupLeaseRecord([])
+        group_lease.positions = sorted([*group_lease.positions, *map(_position_of, ranges)])
+        self._write(group, group_lease)
+
+    def on_lease_end(self, group: bytes, message_range: MessageRange) -> None:
+        """The message is no longer leased."""
+        group_lease = self._read(group)
+        if group_lease is None or _position_of(message_range) not in group_lease.positions:
+            return
+        group_lease.positions.remove(_position_of(message_range))
+        if not group_lease.positions:
+            self._set_head(group, group_lease, b"")
+        self._write(group, group_lease)
+
+    def take(self, group: bytes) -> bytes:
+        """Take the group's message out of FRONT. Return the place of the group's first leased message."""
+        group_lease = self._read(group)
+        assert group_lease is not None, group
+        self._set_head(group, group_lease, b"")
+        self._write(group, group_lease)
+        return group_lease.positions[0]
+
+    def update(self, queue: QueueRecord, group: bytes, record: GroupRecord) -> None:
+        """Find the group's message in FRONT again, after any change of the group."""
+        group_lease = self._read(group) if record.leased else None
+        if group_lease is None:
+            return
+        returned_head = b""
+        known = len(group_lease.positions) == record.leased and not record.held_back
+        known = known and self._rates.allowed(queue, 1, tables.group_of(group)) > 0
+        if known and queue.settings.max_leased_per_group == 1 and not record.eligible:
+            for found, _ in self._txn.scan(group + record.frontier, group + group_lease.positions[0]):
+                returned_head = found[len(group) :]
+                break
+        if returned_head != group_lease.returned_head:
+            self._set_head(group, group_lease, returned_head)
+            self._write(group, group_lease)
+
+    def _read(self, group: bytes) -> GroupLeaseRecord | None:
+        value = None if self._cluster.version < AWS_VERSION else self._txn.get(GROUP_LEASE + group[1:])
+        return None if value is None else decode_group_lease(value)
+
+    def _write(self, group: bytes, group_lease: GroupLeaseRecord) -> None:
+        if group_lease.positions:
+            self._txn.put(GROUP_LEASE + group[1:], records.encode(group_lease))
+        else:
+            self._txn.delete(GROUP_LEASE + group[1:])
+
+    def _set_head(self, group: bytes, group_lease: GroupLeaseRecord, returned_head: bytes) -> None:
+        prefix = keys.queue_prefix(RETURNED_HEAD, keys.queue_of(group))
+        if group_lease.returned_head:
+            key = prefix + group_lease.returned_head
+            self._txn.delete(key)
+            self._first_keys.of(*keys.queue_and_priority_of(key)).on_remove(key)
+            self._record_change(key, existed=True)
+        if returned_head:
+            key = prefix + returned_head
+            self._txn.put(key, tables.group_of(group))
+            self._first_keys.of(*keys.queue_and_priority_of(key)).on_add(key)
+            self._record_change(key, existed=False)
+        group_lease.returned_head = returned_head
+
+    def _record_change(self, key: bytes, *, existed: bool) -> None:
+        if not self._changed:
+            self._state.hooks.pending_after_command.append(self._owner)
+        self._changed.setdefault(key, existed)
+
+    def notify_again(self, queue: QueueRecord) -> None:
+        """Treat the messages of a queue that was resumed as new ones."""
+        for key in self.first_keys(queue):
+            self._record_change(key, existed=False)
+            self._changed[key] = False
+
+    def queues_with_new_heads(self) -> Iterator[QueueRecord]:
+        """Yield the queues that got a message in FRONT since the last call."""
+        found = [keys.queue_of(key) for key, before in self._changed.items() if not before and self._txn.get(key)]
+        self._changed.clear()
+        for number in dict.fromkeys(found):
+            queue = self._state.queues.by_number(number)
+            if queue is not None:
+                yield queue
+
+
+def _position_of(message_range: MessageRange) -> bytes:
+    return tables.position_in_group(keys.position_key(MEMBER, 0, message_range.priority, message_range.first))

@@ -1,0 +1,569 @@
+"""Message groups: a limit on the leased messages of each group key, which are delivered in order.
+
+Owns the tables MEMBER, ELIGIBLE and GROUP, for queues with `max_leased_per_group` only. In other queues, group keys
+have no effect. A message with a group key is stored aside. While it is ready, it has a record in MEMBER and one in
+GROUP, in the order of its key. The first messages of each key are also in ELIGIBLE: as many as can be leased now. A
+lease reads only ELIGIBLE, and `LeaseGroups` also FRONT (`fronts`). With a limit of 1, a message that came back with a
+delay counts as leased, so that no later message overtakes it.
+
+Invariant, after `settle`: the first (limit - leased) ready messages of each key are eligible, and no others.
+They are those before the `frontier` of the key's record. So the cost of a lease, an ack or a return does not depend on
+how many messages wait behind.
+
+A change of the limit affects every key, so steps of `expiry` apply it key by key. Until then a key is stale: it may
+have too many or too few eligible messages. A command that touches a stale key moves only as many messages as it takes,
+adds or ends itself. A lease respects the new limit at once: it skips stale keys that have reached it, and corrects up
+to `SKIPS_MAX` of their messages.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from typing import Any
+
+from raftq.queues import keys, records
+from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, ExpiryStep
+from raftq.queues.features.groups import tables
+from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
+from raftq.queues.features.groups.fifo_redelivery import LeaseGroups, ReturnedHeads
+from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.tables import (
+    ELIGIBLE,
+    GROUP,
+    GROUP_END,
+    MEMBER,
+    RATE_WINDOW,
+    RETURNED_HEAD,
+    GroupRecord,
+    decode_group,
+)
+from raftq.queues.hooks import Feature
+from raftq.queues.leases import Lease
+from raftq.queues.message_format import group_of, unpack
+from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.records import MessageRange, QueueRecord, QueueSettings
+from raftq.queues.state import State
+from raftq.queues.timer_index import FirstKeyCaches
+from raftq.replication.state_machine import Meta
+
+#: Maximum value of a queue's `max_leased_per_group`.
+LEASED_PER_GROUP_MAX = 1_000
+#: Keys and messages that the command changing the limit corrects itself. Steps of `expiry` do the rest.
+REGROUPED_MAX = 1_000
+#: Reason to refuse a change of `max_leased_per_group`.
+NOT_EMPTY = (
+    "the queue has messages: add or remove max_leased_per_group when its consumers have emptied it, or purge it first, "
+    "which deletes them"
+)
+
+
+class GroupLimits(Feature):
+    def __init__(self, state: State) -> None:
+        self._state, self._txn = state, state.txn
+        self._rates = state.component(RateLimits)
+        self._blocks = state.blocks
+        self._wall_timers = state.wall_timers
+        self._first_keys = FirstKeyCaches(state.txn, ELIGIBLE)
+        self.returned_heads = ReturnedHeads(state, self)
+        self._rotation = state.component(Rotation)
+        #: The group whose turn it is has a message leased now.
+        self._is_serving_turn = False
+        #: Groups changed since the last `settle`: key in GROUP -> (queue, record, and the number of eligible messages
+        #: and the free room before the change).
+        self._changed: dict[bytes, tuple[QueueRecord, GroupRecord, int, int]] = {}
+
+    weight_per_message = 1.0
+
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.settings.max_leased_per_group is not None
+
+    # Settings of queues
+
+    def validate_settings(
+        self, queue: QueueRecord | None, settings: QueueSettings, _command: Any
+    ) -> tuple[str, str] | None:
+        limit = settings.max_leased_per_group
+        if limit is not None and not 1 <= limit <= LEASED_PER_GROUP_MAX:
+            return "invalid", f"max_leased_per_group: must be a number from 1 to {LEASED_PER_GROUP_MAX:,}"
+        if queue is None or not queue.ready + queue.leased + queue.delayed:
+            return None
+        return ("not_empty", NOT_EMPTY) if (limit is None) != (queue.settings.max_leased_per_group is None) else None
+
+    def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
+        limits = before.max_leased_per_group, queue.settings.max_leased_per_group
+        # While a changed limit is being applied, announce all ready messages: leases may have ended before they reached
+        # them.
+        notify_all = None not in limits and limits[0] != limits[1] and queue.regroup_due_ms is not None
+        if None not in limits and limits[0] != limits[1]:
+            self._begin_regrouping(queue, meta.wall_ms, queue_count)
+        if before.paused and not queue.settings.paused:
+            self.returned_heads.notify_again(queue)
+        return notify_all
+
+    def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
+        """Apply them to the first group keys now, and to the others in steps."""
+        if queue.settings.max_leased_per_group is not None:
+            self._begin_regrouping(queue, meta.wall_ms, 1)
+        self.returned_heads.notify_again(queue)
+
+    def before_clear(self, queue: QueueRecord) -> None:
+        """Stop applying a changed limit."""
+        if queue.regroup_due_ms is not None:
+            self._wall_timers.remove(queue.regroup_due_ms, keys.queue_prefix(GROUP, queue.number))
+        queue.regroup_due_ms, queue.regroup_cursor = None, b""
+
+    def after_command(self, _meta: Meta) -> Iterator[QueueRecord]:
+        return self.returned_heads.queues_with_new_heads()
+
+    # Messages that are stored, become ready, and are leased
+
+    def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool | None] | None:
+        """All messages of a batch have group keys, or none has."""
+        if queue.settings.max_leased_per_group is None:
+            return None
+        return [True if group_of(message) else None for message in unpack(part.blob)]
+
+    def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
+        if not self.group_key_of(queue, message_range):
+            return False
+        for offset in range(message_range.count):
+            single = self._blocks.subrange(queue.number, message_range, offset, 1)
+            self._add(queue, single, self.group_key_of(queue, single))
+        return True
+
+    def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
+        low, high = keys.priority_bounds(MEMBER, queue.number, priority)
+        for _, value in self._txn.scan(low[:-8] + number.to_bytes(8, "big"), high):
+            yield records.decode_range(value)
+
+    def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
+        value = self._txn.get(keys.position_key(MEMBER, queue.number, priority, number))
+        return None if value is None else records.decode_range(value)
+
+    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+        """Messages in FRONT count as 1 for each priority."""
+        is_group_lease = kind is not None and issubclass(kind, LeaseGroups)
+        return count + len(self.returned_heads.first_keys(queue)) if is_group_lease else count
+
+    def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
+        """Return a key in ELIGIBLE or FRONT, or in MEMBER for a basket that takes messages whatever their group."""
+        if selection.enqueued_ms_max is not None:
+            return next((key for key, _ in self._txn.scan(*keys.priority_bounds(MEMBER, queue.number, priority))), None)
+        is_round_robin = self._rotation.is_active(queue)
+        if is_round_robin and self._rotation.first(queue.number, priority) is not None:
+            return None  # a message in FRONT has no turn, and comes after those that have
+        first = None if is_round_robin else self._first_keys.of(queue.number, priority).get()
+        return (
+            keys.earlier(first, self.returned_heads.first(queue.number, priority))
+            if _is_group_lease(selection)
+            else first
+        )
+
+    def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
+        """A lease of whole groups also takes those that follow the message."""
+        fitting = self._state.waiting.ready.count_fitting
+        if key[:1] == MEMBER:
+            member = records.decode_range(self._txn.get(key) or b"")
+            if fitting(queue, member, selection):
+                self.remove_ready(queue, member.priority, member.first)
+                selection.add(member, 1)
+            return
+        message_range = self._lookup(queue, key, selection.skips_left)
+        if isinstance(message_range, int):
+            selection.record_skips(message_range)
+            return
+        if not fitting(queue, message_range, selection):
+            return
+        group, end = self._lease(queue, key)
+        selection.add(message_range, 1)
+        leased_together = [message_range]
+        while _is_group_lease(selection) and not selection.full:
+            blocked = self._next_blocked(queue, group, end)
+            if blocked is None or not fitting(queue, blocked, selection):
+                break
+            self._lease_blocked(queue, group, blocked)
+            selection.add(blocked, 1)
+            leased_together.append(blocked)
+        if key[:1] == RETURNED_HEAD or (len(leased_together) > 1 and queue.settings.max_leased_per_group == 1):
+            self.returned_heads.on_lease(tables.group_record_key(queue.number, group), leased_together)
+
+    def take_turn(self, queue: QueueRecord, turn: bytes, group: bytes, selection: LeaseSelection) -> None:
+        """Lease the first message of the group whose turn it is. `turn` is its key in the ring of a priority."""
+        key, record = self._key_and_record(queue, group)
+        low = key + turn[keys.QUEUE_PREFIX_BYTES : keys.QUEUE_PREFIX_BYTES + 1]
+        found = next(iter(self._txn.scan(low, key + record.frontier)), None)
+        if found is None or (not found[0].startswith(low) and self._state.cluster.version >= EXACT_TURNS_VERSION):
+            self._rotation.drop(queue.number, keys.position_of(turn)[0], group)  # a surplus turn, see `ring`
+            selection.record_skips(1)
+            return
+        self._is_serving_turn = True
+        self.take_ready(queue, keys.queue_prefix(ELIGIBLE, queue.number) + found[0][len(key) :], selection)
+        self._is_serving_turn = False
+
+    def take_from_groups(self, queue: QueueRecord, groups: list[str], selection: LeaseSelection) -> None:
+        for key in self._eligible_keys(queue, groups):
+            if selection.full:
+                break
+            self.take_ready(queue, key, selection)
+
+    def group_key_of(self, queue: QueueRecord, message_range: MessageRange) -> bytes:
+        """Return the group key of the piece's first message, or b"" if the piece has none or the queue has no limit.
+
+        All messages of a piece have group keys, or none has.
+        """
+        if not message_range.in_side_table or queue.settings.max_leased_per_group is None:
+            return b""
+        return self._blocks.block_of(queue.number, message_range).group(message_range.first - message_range.block)
+
+    def _eligible_keys(self, queue: QueueRecord, groups: Iterable[str]) -> Iterator[bytes]:
+        """Yield the keys in ELIGIBLE of all messages with these group keys, in order of delivery.
+
+        The caller may lease the messages meanwhile.
+        """
+        prefix = keys.queue_prefix(ELIGIBLE, queue.number)
+        for position in merge(*[self._before_frontier(queue, group.encode()) for group in dict.fromkeys(groups)]):
+            yield prefix + position
+
+    def _before_frontier(self, queue: QueueRecord, group: bytes) -> Iterator[bytes]:
+        key = tables.group_record_key(queue.number, group)
+        record = self._read(key)
+        if record is not None and record.eligible:
+            for member, _ in self._txn.scan(key + b"\0", key + record.frontier):
+                yield member[len(key) :]
+
+    def next_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> MessageRange | None:
+        """Return the first ready message of the group and the priority."""
+        key = tables.group_record_key(queue.number, group)
+        member = keys.position_key(MEMBER, queue.number, priority, 0)
+        low = tables.position_in_group(member)
+        for found, _ in self._txn.scan(key + low, key + low[:1] + GROUP_END * 9):
+            return records.decode_range(self._txn.get(member[: keys.QUEUE_PREFIX_BYTES] + found[len(key) :]) or b"")
+        return None
+
+    def count_leasable(self, queue: QueueRecord, groups: Iterable[str]) -> int:
+        """Return how many messages of these group keys can be leased."""
+        found = [tables.group_record_key(queue.number, group.encode()) for group in dict.fromkeys(groups)]
+        known = [(key, record) for key in found if (record := self._read(key)) is not None]
+        return sum(min(record.eligible, self._capacity(queue, key, record)) for key, record in known)
+
+    def count_ready(self, queue: QueueRecord, group: str) -> int:
+        """Return how many messages of this group key are ready, whether or not they can be leased."""
+        record = self._read(tables.group_record_key(queue.number, group.encode()))
+        return 0 if record is None else record.eligible + record.blocked
+
+    def next_group(self, queue: QueueRecord, group: str | None) -> tuple[str, GroupRecord] | None:
+        """Return the next group key after `group` with its record, or the first one. Short keys come first."""
+        low = keys.queue_prefix(GROUP, queue.number)
+        if group is not None:
+            low = tables.group_record_key(queue.number, group.encode()) + GROUP_END
+        found = next(iter(self._txn.scan(low, keys.queue_prefix(GROUP, queue.number + 1))), None)
+        return None if found is None else (tables.group_of(found[0]).decode(), decode_group(found[1]))
+
+    def _read(self, key: bytes) -> GroupRecord | None:
+        value = self._txn.get(key)
+        return None if value is None else decode_group(value)
+
+    def get_for_update(self, queue: QueueRecord, group: bytes) -> GroupRecord:
+        """Return the group's record for changes. `settle` writes it."""
+        return self._key_and_record(queue, group)[1]
+
+    def _key_and_record(self, queue: QueueRecord, group: bytes) -> tuple[bytes, GroupRecord]:
+        key = tables.group_record_key(queue.number, group)
+        known = self._changed.get(key)
+        if known is not None:
+            return key, known[1]
+        record = self._read(key) or GroupRecord()
+        if not self._changed:
+            self._state.hooks.pending_flush.append(self)
+        self._changed[key] = queue, record, record.eligible, self._capacity(queue, key, record)
+        return key, record
+
+    def _add(self, queue: QueueRecord, message_range: MessageRange, group: bytes) -> None:
+        """Add one ready message."""
+        member = keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
+        self._txn.put(member, records.encode(message_range))
+        key, record = self._key_and_record(queue, group)
+        position = tables.position_in_group(member)
+        self._txn.put(key + position, records.EMPTY)
+        if position < record.frontier:
+            self._mark_eligible(queue, record, member, group)
+        elif not record.blocked and record.eligible < self._capacity(queue, key, record):
+            self._mark_eligible(queue, record, member, group)
+            record.frontier = position + b"\0"
+        else:
+            record.blocked += 1
+            queue.blocked += 1
+
+    def _mark_eligible(self, queue: QueueRecord, record: GroupRecord, member: bytes, group: bytes) -> None:
+        if queue.key in self._rotation.fair_queues and not _is_stale(
+            queue, tables.group_record_key(queue.number, group)
+        ):
+            self._rotation.add(queue.number, keys.position_of(member)[0], group, 1)
+        eligible = ELIGIBLE + member[1:]
+        self._txn.put(eligible, group)
+        self._first_keys.of(*keys.queue_and_priority_of(eligible)).on_add(eligible)
+        record.eligible += 1
+
+    def _unmark_eligible(self, queue: QueueRecord, record: GroupRecord, member: bytes, group: bytes) -> None:
+        if queue.key in self._rotation.fair_queues and not _is_stale(
+            queue, tables.group_record_key(queue.number, group)
+        ):
+            self._rotation.remove(queue.number, keys.position_of(member)[0], group, 1, served=self._is_serving_turn)
+        eligible = ELIGIBLE + member[1:]
+        self._txn.delete(eligible)
+        self._first_keys.of(*keys.queue_and_priority_of(eligible)).on_remove(eligible)
+        record.eligible -= 1
+
+    def _lookup(self, queue: QueueRecord, eligible: bytes, skips_max: int) -> MessageRange | int:
+        """Return the message at this key of ELIGIBLE or FRONT, or a number if its group has reached a lowered limit.
+
+        The number is how many messages were moved out of ELIGIBLE, at least 1 and at most `passed_max`.
+        """
+        group = self._txn.get(eligible)
+        if group is None:
+            return 1
+        key, record = self._key_and_record(queue, group)
+        is_returned_head = eligible[:1] == RETURNED_HEAD
+        if self._rates.allowed(queue, 1, group) if is_returned_head else self._capacity(queue, key, record):
+            return records.decode_range(self._txn.get(MEMBER + eligible[1:]) or b"")
+        if is_returned_head:
+            self.returned_heads.update(queue, key, record)
+            return 1
+        return max(self._rebalance(queue, key, record, 0, skips_max), 1)
+
+    def _lease(self, queue: QueueRecord, eligible: bytes) -> tuple[bytes, bytes]:
+        """Lease the message at this key of ELIGIBLE or FRONT. Return its group key, and the place in the group before
+        which the lease may take more.
+
+        Call `end_leases` when the lease ends.
+        """
+        group = self._txn.get(eligible)
+        assert group is not None, eligible
+        key, record = self._key_and_record(queue, group)
+        record.leased += 1
+        if queue.key in self._rates.limits:
+            self._rates.on_lease(queue, 1, group)
+        if eligible[:1] == RETURNED_HEAD:
+            self._remove_blocked(queue, key, record, MEMBER + eligible[1:])
+            return group, self.returned_heads.take(key)
+        self._remove(queue, key, record, MEMBER + eligible[1:])
+        return group, GROUP_END
+
+    def _next_blocked(self, queue: QueueRecord, group: bytes, end: bytes) -> MessageRange | None:
+        """Return the first message before `end` that waits for others of its group, once none of the group is
+        eligible."""
+        key, record = self._key_and_record(queue, group)
+        if record.eligible or not record.blocked or not self._rates.allowed(queue, 1, group):
+            return None
+        for found, _ in self._txn.scan(key + record.frontier, key + end):
+            member = keys.queue_prefix(MEMBER, queue.number) + found[len(key) :]
+            return records.decode_range(self._txn.get(member) or b"")
+        return None
+
+    def _lease_blocked(self, queue: QueueRecord, group: bytes, message_range: MessageRange) -> None:
+        """Lease a message that `next_blocked` returned."""
+        key, record = self._key_and_record(queue, group)
+        self._remove_blocked(
+            queue, key, record, keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
+        )
+        record.leased += 1
+        if queue.key in self._rates.limits:
+            self._rates.on_lease(queue, 1, group)
+
+    def _remove_blocked(self, queue: QueueRecord, key: bytes, record: GroupRecord, member: bytes) -> None:
+        self._txn.delete(member)
+        self._txn.delete(key + tables.position_in_group(member))
+        record.blocked -= 1
+        queue.blocked -= 1
+
+    def _remove(self, queue: QueueRecord, key: bytes, record: GroupRecord, member: bytes) -> None:
+        """Remove an eligible message."""
+        self._txn.delete(member)
+        self._txn.delete(key + tables.position_in_group(member))
+        self._unmark_eligible(queue, record, member, tables.group_of(key))
+
+    def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
+        """Remove a ready message from its group and return it, or None if it is not in one."""
+        member = keys.position_key(MEMBER, queue.number, priority, number)
+        value = None if queue.settings.max_leased_per_group is None else self._txn.get(member)
+        if value is None:
+            return None
+        message_range = records.decode_range(value)
+        key, record = self._key_and_record(queue, self.group_key_of(queue, message_range))
+        if tables.position_in_group(member) < record.frontier:
+            if record.blocked and queue.key in self._rotation.fair_queues:
+                self._promote(queue, key, record)  # before the group could lose its turn
+            self._remove(queue, key, record, member)
+            return message_range
+        self._remove_blocked(queue, key, record, member)
+        return message_range
+
+    def on_lease_end(self, queue: QueueRecord, ranges: list[MessageRange]) -> None:
+        for message_range in ranges:
+            if group := self.group_key_of(queue, message_range):
+                key, record = self._key_and_record(queue, group)
+                record.leased -= 1
+                self.returned_heads.on_lease_end(key, message_range)
+
+    def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
+        """Only messages delivered before count."""
+        if message_range.deliveries and (group := self.group_key_of(queue, message_range)):
+            self.get_for_update(queue, group).held_back += change
+
+    def on_flush(self) -> None:
+        """Restore the invariant for the changed groups.
+
+        It is done at the end of each command, and before anything counts the messages that can be leased.
+        """
+        for key, (queue, record, eligible, capacity_before) in self._changed.items():
+            capacity = self._capacity(queue, key, record)
+            if _is_stale(queue, key):
+                minimum = min(eligible + max(capacity - capacity_before, 0), capacity)
+                capacity = min(max(record.eligible, minimum), max(capacity, eligible))
+            self._rebalance(queue, key, record, capacity)
+            self._write(queue, key, record)
+        self._changed.clear()
+
+    def _rebalance(
+        self, queue: QueueRecord, key: bytes, record: GroupRecord, capacity: int, count_max: int | None = None
+    ) -> int:
+        """Promote or demote messages until as many are eligible as there is room for. Return how many were moved.
+
+        `count_max` limits the number of moved messages.
+        """
+        promoted = min(capacity - record.eligible, record.blocked)
+        moved = abs(promoted) if count_max is None else min(abs(promoted), count_max)
+        for _ in range(moved):
+            if promoted > 0:
+                self._promote(queue, key, record)
+            else:
+                self._demote(queue, key, record)
+        return moved
+
+    def _write(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
+        self.returned_heads.update(queue, key, record)
+        if record.leased or record.held_back or record.eligible or record.blocked:
+            self._txn.put(key, records.encode(record))
+            return
+        self._txn.delete(key)
+        if queue.regroup_due_ms is not None and self._state.cluster.version >= EXACT_TURNS_VERSION:
+            # The turns of a stale group are not updated, and `regroup` only visits groups that have a record.
+            self._rotation.clear(queue.number, tables.group_of(key))
+
+    def _promote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
+        """Make the first blocked message eligible."""
+        found, _ = next(iter(self._txn.scan(key + record.frontier, key + GROUP_END)))
+        position = found[len(key) :]
+        self._mark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
+        record.frontier = position + b"\0"
+        record.blocked -= 1
+        queue.blocked -= 1
+
+    def _demote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
+        """Make the last eligible message blocked."""
+        found, _ = next(iter(self._txn.scan(key + b"\0", key + record.frontier, reverse=True)))
+        position = found[len(key) :]
+        self._unmark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
+        record.frontier = position
+        record.blocked += 1
+        queue.blocked += 1
+
+    def _capacity(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> int:
+        """Return how many more messages of the group may be leased. `key` is that of its record in GROUP."""
+        limit = queue.settings.max_leased_per_group
+        assert limit is not None, queue
+        capacity = max(limit - record.leased - (record.held_back if limit == 1 else 0), 0)
+        return (
+            self._rates.allowed(queue, capacity, tables.group_of(key)) if queue.key in self._rates.limits else capacity
+        )
+
+    def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
+        """Apply a new limit to the first group keys now, and to the others in steps.
+
+        `per_queue_tables` is the number of queues whose limit this command changes.
+        """
+        self.before_clear(queue)
+        queue.regroup_cursor = b"\0"
+        queue.regroup_due_ms = now_ms
+        self._wall_timers.add(now_ms, keys.queue_prefix(GROUP, queue.number))
+        self.regroup(queue, max(REGROUPED_MAX // queue_count, 1))
+
+    def regroup(self, queue: QueueRecord, count_max: int) -> int:
+        """Apply the new limit to the next group keys.
+
+        Return the number of keys and moved messages, at most `count_max`.
+        """
+        self.on_flush()
+        prefix, end = keys.queue_prefix(GROUP, queue.number), keys.queue_prefix(GROUP, queue.number + 1)
+        budget = count_max
+        while budget > 0:
+            found = next(iter(self._txn.scan(prefix + queue.regroup_cursor, end)), None)
+            if found is None:
+                self.before_clear(queue)
+                break
+            key, record = found[0], decode_group(found[1])
+            capacity = self._capacity(queue, key, record)
+            budget -= 1 + self._rebalance(queue, key, record, capacity, budget)
+            self._write(queue, key, record)
+            queue.regroup_cursor = key[len(prefix) :]
+            if record.eligible == capacity or (record.eligible < capacity and not record.blocked):
+                budget -= self._rebuild_turns(queue, key, record)
+                queue.regroup_cursor += GROUP_END
+        return count_max - max(budget, 0)
+
+    def _rebuild_turns(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> int:
+        """Put a group into the ring, or take it out, after the order of the queue has changed. Return the work."""
+        group = tables.group_of(key)
+        self._rotation.clear(queue.number, group)
+        if queue.key not in self._rotation.fair_queues:
+            return 0
+        for found, _ in self._txn.scan(key + b"\0", key + record.frontier):
+            priority, _ = keys.position_of(keys.queue_prefix(MEMBER, queue.number) + found[len(key) :])
+            self._rotation.add(queue.number, priority, group, 1)
+        return record.eligible
+
+
+def _is_stale(queue: QueueRecord, key: bytes) -> bool:
+    """Return whether a changed limit has not reached this group yet. `key` is that of its record in GROUP."""
+    return queue.regroup_due_ms is not None and key[keys.QUEUE_PREFIX_BYTES :] >= queue.regroup_cursor
+
+
+def _is_group_lease(selection: LeaseSelection) -> bool:
+    """Return whether the messages are for a lease of whole groups."""
+    return selection.kind is not None and issubclass(selection.kind, LeaseGroups)
+
+
+def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
+    """Apply a changed limit to more groups.
+
+    At the end, announce all ready messages: meanwhile a lease may have ended before it reached them.
+    """
+    step.before_change(queue)
+    step.budget -= max(step.state.component(GroupLimits).regroup(queue, step.budget), 1)
+    if queue.regroup_due_ms is None:
+        step.always_notify(queue)
+
+
+def _slide_rate_window(step: ExpiryStep, key: bytes) -> None:
+    """Let more messages be leased, because some left the window of a rate limit."""
+    step.budget -= 1
+    groups, rates = step.state.component(GroupLimits), step.state.component(RateLimits)
+    queue, group = step.state.queues.get(rates.queue_of(key)), tables.group_of(key)
+    if queue is None or queue.ids_number != keys.queue_of(key):
+        rates.slide_window(key)
+        return
+    step.before_change(queue)
+    if group and queue.settings.max_leased_per_group is not None:
+        groups.get_for_update(queue, group)
+    moved = rates.slide_window(key)
+    if group:
+        step.budget -= moved  # as many may become eligible
+    else:
+        groups.returned_heads.notify_again(queue)
+        step.always_notify(queue)
+
+
+QUEUE_TIMER_HANDLERS[GROUP] = _regroup
+GLOBAL_TIMER_HANDLERS[RATE_WINDOW] = _slide_rate_window

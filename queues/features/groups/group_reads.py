@@ -1,0 +1,99 @@
+"""Reads of group keys: how many messages of each wait, and for how long."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import NamedTuple
+
+from raftq.queues.features.groups.fair_queues import FairQueues
+from raftq.queues.features.groups.fair_rotation import Rotation
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.tables import GroupRecord
+from raftq.queues.reads import Reads
+from raftq.queues.records import QueueRecord
+
+#: A queue with more groups has no `LargestGroup`.
+_GROUPS_MAX = 500
+
+
+def _sort_key(group: str) -> tuple[int, bytes]:
+    """Sort group keys as the tables do."""
+    key = group.encode()
+    return len(key), key
+
+
+class LargestGroup(NamedTuple):
+    """The group with most of a queue's ready messages."""
+
+    group: str
+    ready: int
+    #: Number of other groups with ready messages.
+    others: int
+
+
+class GroupReads(Reads):
+    __slots__ = ()
+
+    def ready_of_group(self, key: str, group: str) -> int:
+        """Return how many messages of this group key are ready, whether or not they can be leased."""
+        return sum(self._state.component(GroupLimits).count_ready(queue, group) for queue in self._queue_records(key))
+
+    def groups(self, key: str, limit: int, after: str | None = None) -> list[tuple[str, GroupRecord]]:
+        """Return the counts of the group keys after that one, short keys first. In a fair queue without
+        `max_leased_per_group`, they are only those of ready messages, with "" for those without a group. Empty if group
+        keys have no effect."""
+        found: list[tuple[str, GroupRecord]] = []
+        queue = self._state.queues.peek(key)
+        if queue is not None and queue.settings.max_leased_per_group is None:
+            return self._groups_of_fair_queue(queue, limit, after)
+        while queue is not None and len(found) < limit:
+            item = self._state.component(GroupLimits).next_group(queue, after)
+            if item is None:
+                break
+            found.append(item)
+            after = item[0]
+        return found
+
+    def _groups_of_fair_queue(self, queue: QueueRecord, limit: int, after: str | None) -> list[tuple[str, GroupRecord]]:
+        found = dict(self._state.component(Rotation).groups(queue.number, limit, after))
+        for head in queue.heads:
+            for group, count in self._state.component(FairQueues).counts_outside_rotation(queue, head).items():
+                if after is None or _sort_key(group.decode()) > _sort_key(after):
+                    found.setdefault(group.decode(), GroupRecord()).eligible += count
+        return sorted(found.items(), key=lambda item: _sort_key(item[0]))[:limit]
+
+    def oldest_of_group(self, key: str, group: str) -> int | None:
+        """Return when the next ready message of a group key started to age: of several priorities, the oldest one."""
+        queue = self._state.queues.peek(key)
+        if queue is None:
+            return None
+        return min(self._next_start_times(queue, group.encode()), default=None)
+
+    def _next_start_times(self, queue: QueueRecord, group: bytes) -> Iterator[int]:
+        """Yield when the next messages started to age, in each place."""
+        groups, fair, blocks = self._state.component(GroupLimits), self._state.component(FairQueues), self._state.blocks
+        for head in queue.heads:
+            for message_range in (
+                groups.next_of_group(queue, group, head.priority),
+                fair.next_of_group(queue, group, head.priority),
+            ):
+                if message_range is not None:
+                    yield self._state.waiting.ages.start_ms(queue.number, message_range)
+        for head in queue.heads if self._state.component(Rotation).is_active(queue) else ():
+            in_main_list = blocks.blocks_from_head(queue.number, head)
+            yield from islice(
+                (block.enqueued_at_ms for block, offset in in_main_list if group in block.groups()[offset:]), 1
+            )
+
+    def largest_group(self, key: str) -> LargestGroup | None:
+        """Return the group with more than half of the ready messages of a fair queue, if there is one next to
+        others."""
+        queue = self._state.queues.peek(key)
+        if queue is None or not self._state.component(Rotation).is_active(queue):
+            return None
+        found = [(item.eligible + item.blocked, group) for group, item in self.groups(key, _GROUPS_MAX + 1)]
+        count, group = max(found, default=(0, ""))
+        others = sum(ready > 0 for ready, _ in found) - 1
+        is_largest = group and others > 0 and count * 2 > queue.ready and len(found) <= _GROUPS_MAX
+        return LargestGroup(group, count, others) if is_largest else None

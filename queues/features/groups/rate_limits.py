@@ -1,0 +1,94 @@
+"""Rate limits: how many messages of a queue, and of each of its group keys, may be leased in any window of time.
+
+Owns the table RECENT. A record has the leases of the last window by lease time, in at most `PARTS` parts. Each part
+counts at its latest time, so a message counts up to 1% longer than the window, and never shorter. Invariant: a record
+has exactly one moment in DEADLINE, at which its first part leaves the window. The part counts until a step of `expiry`
+removes it. So the tables alone say what can be leased.
+
+A purge keeps the records: they are stored under the queue's first number. A change of the window begins a new one.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from raftq.queues import records
+from raftq.queues.expiry import TIMER_LOOKUPS
+from raftq.queues.features.groups import tables
+from raftq.queues.features.groups.tables import RATE_WINDOW, RateWindowRecord, decode_rate_window
+from raftq.queues.features.queue_options import QueueOptions, RateLimit
+from raftq.queues.hooks import Feature
+from raftq.queues.records import QueueRecord
+from raftq.queues.state import State
+
+#: Number of parts of a window.
+BUCKETS: Final = 100
+
+
+class RateLimits(Feature):
+    """In each method, `group` is a group key, or b"" for the whole queue."""
+
+    def __init__(self, state: State) -> None:
+        self._txn = state.txn
+        self._cluster = state.cluster
+        self._deadlines = state.deadlines
+        #: The queues with a limit, by key. All others need none of this.
+        self.limits = state.component(QueueOptions).rate_limits
+
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.key in self.limits
+
+    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Any] | None = None) -> int:
+        return self.allowed(queue, count)
+
+    def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:
+        """Return how many of `count` messages may be leased now."""
+        limits = self.limits.get(queue.key)
+        if limits is None or (rate := limits.per_group if group else limits.per_queue) is None:
+            return count
+        window = self._read(queue, limits, group)
+        used = 0 if window is None else sum([taken for _, taken in window.buckets])
+        return max(min(count, rate - used), 0)
+
+    def on_lease(self, queue: QueueRecord, count: int, group: bytes = b"") -> None:
+        """Count messages that were leased now."""
+        limits = self.limits.get(queue.key)
+        if limits is None or (limits.per_group if group else limits.per_queue) is None:
+            return
+        now_ms, window_ms = self._cluster.lease_ms, limits.window_ms
+        window = self._read(queue, limits, group) or RateWindowRecord(queue.key, window_ms, [])
+        if window.buckets and window.buckets[-1][0] * BUCKETS // window_ms == now_ms * BUCKETS // window_ms:
+            count += window.buckets.pop()[1]
+        window.buckets.append((now_ms, count))
+        self._replace(tables.rate_window_key(queue.ids_number, group), window)
+
+    def _read(self, queue: QueueRecord, limits: RateLimit, group: bytes) -> RateWindowRecord | None:
+        value = self._txn.get(tables.rate_window_key(queue.ids_number, group))
+        window = None if value is None else decode_rate_window(value)
+        return window if window is not None and window.window_ms == limits.window_ms else None
+
+    def queue_of(self, key: bytes) -> str:
+        """Return the key of the queue that the record at `key` belongs to. It may have been deleted."""
+        return decode_rate_window(self._txn.get(key) or b"").queue
+
+    def slide_window(self, key: bytes) -> int:
+        """Remove from the record at `key` what has left the window. Return the number of messages."""
+        window = decode_rate_window(self._txn.get(key) or b"")
+        begins_ms = self._cluster.lease_ms - window.window_ms
+        freed = sum([taken for ms, taken in window.buckets if ms <= begins_ms])
+        window.buckets = [bucket for bucket in window.buckets if bucket[0] > begins_ms]
+        self._replace(key, window)
+        return freed
+
+    def _replace(self, key: bytes, window: RateWindowRecord) -> None:
+        value = self._txn.get(key)
+        if value is not None:
+            self._deadlines.remove(decode_rate_window(value).slides_ms, key)
+        if window.buckets:
+            self._txn.put(key, records.encode(window))
+            self._deadlines.add(window.slides_ms, key)
+        else:
+            self._txn.delete(key)
+
+
+TIMER_LOOKUPS[RATE_WINDOW] = lambda state, value: (decode_rate_window(value).slides_ms, state.deadlines)

@@ -1,0 +1,331 @@
+"""Stories: what has happened to a message so far.
+
+A message that is acked at its first attempt has none, and costs nothing here. Each attempt that ends in another way
+adds an entry, and so does each move to another queue, as a dead letter or by a redrive. The story goes along, and the
+places that the message had lead to it. All times are those of the commands.
+
+If its queue keeps how a message ended, its story is kept as long (`results`). The name of the sender is in the message
+itself (`packing.Extension`).
+
+Owns the tables STORY, MOVED and TOLD. Invariants: each record in STORY belongs to a live message. Each one in MOVED
+leads to a live message whose story has that place, and each one in TOLD belongs to messages whose end is kept.
+"""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+from raftq.queues import keys, message_format, records
+from raftq.queues.command_base import Effect, Refused, handles
+from raftq.queues.expiry import CLEANUP_HANDLERS
+from raftq.queues.features import results
+from raftq.queues.features.results import Cancelled, CancelMessage, Results, queues_in
+from raftq.queues.hooks import AttemptOutcome, Feature, MoveCallback
+from raftq.queues.keys import table
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.reads import Reads
+from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, WorkerLeaseRecord
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+#: queue priority number -> StoryRecord: a live message that was tried in vain, moved or cancelled
+HISTORY = table(b"S", cleanup_order=47)
+#: queue priority number -> key in S without its table: where a message of this place is now
+MOVED = table(b"X", cleanup_order=48)
+#: queue priority first -> ToldRecord: stories of messages that have ended
+FINISHED_HISTORY = table(b"9", cleanup_order=49)
+
+#: From this machine version on, messages have stories.
+VERSION: Final = 10
+#: Attempts that a story keeps, the last ones, and moves: the first one and the last ones.
+ATTEMPTS_MAX: Final = 10
+MOVES_MAX: Final = 10
+#: Characters of an error that a story keeps. The message has all of the last one.
+ERROR_MAX: Final = 300
+
+
+class Attempt(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=1):
+    """A lease of the message that has ended."""
+
+    #: An `Outcome`, or "acked".
+    outcome: str
+    ended_ms: int
+    #: None: the lease named no worker.
+    worker: str | None = None
+    began_ms: int | None = None
+    #: Why the work failed or was rejected, if its worker said so.
+    error: str = ""
+
+
+class Move(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=2):
+    """The message went to another queue. `REDRIVEN` is the reason of a redrive."""
+
+    origin: DeadLetter
+
+
+class Cancel(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=3):
+    at_ms: int
+    #: Name of the token, or "" if the node required none.
+    by: str
+
+
+Entry = Attempt | Move | Cancel
+
+
+class HistoryRecord(msgspec.Struct, array_like=True, gc=False):
+    #: The oldest first.
+    entries: list[Entry] = []
+    #: Number of attempts before those.
+    dropped_attempts: int = 0
+
+
+class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
+    """Messages with consecutive numbers and the same story."""
+
+    count: int
+    #: When they were enqueued, in the queue where they ended.
+    enqueued_at_ms: int
+    sender: str | None
+    history: HistoryRecord
+    #: Key of the queue and place where the message ended, if the record is not there.
+    final_position: tuple[str, MessagePosition] | None = None
+
+
+class CancelMessageBy(CancelMessage, tag=50):
+    """A cancellation that the story tells."""
+
+    since = VERSION
+    #: Until then, `CancelMessage` is proposed.
+    feature_name = ""
+    by: str = ""
+
+
+decode_history = msgspec.msgpack.Decoder(HistoryRecord).decode
+decode_finished_history = msgspec.msgpack.Decoder(FinishedHistoryRecord).decode
+
+
+class MessageHistory(Feature):
+    def __init__(self, state: State) -> None:
+        self._state, self._txn = state, state.txn
+        #: Numbers of the queues that may have records in STORY. All others have none.
+        self._queues = set(queues_in(state.txn, HISTORY))
+        #: The cancellation that is being applied.
+        self.cancel: Cancel | None = None
+        #: The last command and lease whose worker was looked up, with the worker and the start of the lease. A lease
+        #: may have 1,000 pieces, which must not each decode it.
+        self._worker: tuple[tuple[int, ...], str | None, int | None] = (), None, None
+        state.component(Results).listeners.append(self)
+
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.number in self._queues
+
+    # Live messages
+
+    def find(self, position: MessagePosition) -> HistoryRecord | None:
+        value = self._txn.get(keys.position_key(HISTORY, *position)) if position[0] in self._queues else None
+        return None if value is None else decode_history(value)
+
+    def _put(self, position: MessagePosition, value: bytes) -> None:
+        self._txn.put(keys.position_key(HISTORY, *position), value)
+        if position[0] not in self._queues:
+            self._queues.add(position[0])
+            self._state.hooks.by_queue.pop(position[0], None)
+
+    def on_attempt_end(
+        self,
+        meta: Meta,
+        queue: QueueRecord,
+        ranges: list[MessageRange],
+        lease_id: int,
+        outcome: AttemptOutcome,
+        reason: str,
+    ) -> None:
+        if self._state.cluster.version < VERSION:
+            return
+        attempt = self._attempt(meta, queue, lease_id, outcome, reason)
+        #: Most messages of a lease have the same story, or none.
+        updated: dict[bytes | None, bytes] = {}
+        for message_range in ranges:
+            before = self._records_of_range(queue.number, message_range)
+            for number in range(message_range.first, message_range.first + message_range.count):
+                value = before.get(number)
+                if value not in updated:
+                    record = HistoryRecord() if value is None else decode_history(value)
+                    self._add(record, attempt)
+                    updated[value] = records.encode(record)
+                self._put((queue.number, message_range.priority, number), updated[value])
+
+    def _attempt(self, meta: Meta, queue: QueueRecord, lease_id: int, outcome: str, reason: str = "") -> Attempt:
+        key = meta.index, meta.position, queue.number, lease_id
+        if self._worker[0] != key:
+            value = self._txn.get(keys.lease(queue.number, lease_id))
+            lease = None if value is None else records.decode_lease(value)
+            self._worker = key, None, None
+            if isinstance(lease, WorkerLeaseRecord):
+                self._worker = key, lease.worker, lease.since_ms
+        return Attempt(outcome, meta.wall_ms, self._worker[1], self._worker[2], reason[:ERROR_MAX])
+
+    def _records_of_range(self, queue: int, message_range: MessageRange) -> dict[int, bytes]:
+        """Return the records of the piece's messages by number."""
+        if queue not in self._queues:
+            return {}
+        low = keys.position_key(HISTORY, queue, message_range.priority, message_range.first)
+        if message_range.count == 1:
+            value = self._txn.get(low)
+            return {} if value is None else {message_range.first: value}
+        high = keys.position_key(HISTORY, queue, message_range.priority, message_range.first + message_range.count)
+        return {keys.position_of(key)[1]: value for key, value in self._txn.scan(low, high)}
+
+    def _add(self, record: HistoryRecord, entry: Entry) -> None:
+        """Add an entry, and drop what is too much."""
+        entries = record.entries = [*record.entries, entry]
+        same = [offset for offset, item in enumerate(entries) if type(item) is type(entry)]
+        if isinstance(entry, Attempt) and len(same) > ATTEMPTS_MAX:
+            del entries[same[0]]
+            record.dropped_attempts += 1
+        elif isinstance(entry, Move) and len(same) > MOVES_MAX:
+            dropped = entries.pop(same[1])
+            assert isinstance(dropped, Move)
+            key = _key_of(MOVED, dropped)
+            if self._txn.get(key) is not None:
+                self._txn.delete(key)
+
+    def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        found = self._records_of_range(queue.number, message_range)
+        for number, value in found.items():
+            key = keys.position_key(HISTORY, queue.number, message_range.priority, number)
+            self._txn.delete(key)
+            self.remove_forwarding(key, value)
+        if found:
+            low, high = keys.queue_prefix(HISTORY, queue.number), keys.queue_prefix(HISTORY, queue.number + 1)
+            if next(iter(self._txn.keys(low, high)), None) is None:  # its messages are as cheap as before
+                self._queues.discard(queue.number)
+                self._state.hooks.by_queue.pop(queue.number, None)
+
+    def remove_forwarding(self, key: bytes, value: bytes) -> None:
+        """The message of a record in STORY is no longer there. Remove the ways to it."""
+        for entry in decode_history(value).entries:
+            if isinstance(entry, Move) and self._txn.get(old := _key_of(MOVED, entry)) == key[1:]:
+                self._txn.delete(old)
+
+    def on_move(
+        self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
+    ) -> MoveCallback | None:
+        if self._state.cluster.version < VERSION:
+            return None
+        record = self.find(position) or HistoryRecord()
+
+        def follow(to: MessagePosition, _lives: bool) -> None:
+            self._add(record, Move(origin))
+            self._put(to, records.encode(record))
+            for entry in record.entries:
+                if isinstance(entry, Move) and self._state.queues.by_number(entry.origin.queue_number) is not None:
+                    self._txn.put(_key_of(MOVED, entry), keys.position_key(HISTORY, *to)[1:])
+
+        return follow
+
+    def record_cancel(self, position: MessagePosition, cancel: Cancel) -> None:
+        """A leased message was cancelled. Its story tells the first time."""
+        record = self.find(position) or HistoryRecord()
+        if not any(isinstance(entry, Cancel) for entry in record.entries):
+            self._add(record, cancel)
+            self._put(position, records.encode(record))
+
+    # Ended messages
+
+    def on_outcome_stored(
+        self,
+        meta: Meta,
+        position: MessagePosition,
+        queue: QueueRecord,
+        message_range: MessageRange,
+        first: int,
+        count: int,
+        lease_id: int | None,
+    ) -> None:
+        """Keep the stories of these messages of the piece under that place, because their end is kept there."""
+        if self._state.cluster.version < VERSION:
+            return
+        last = self.cancel if lease_id is None else self._attempt(meta, queue, lease_id, "acked")
+        block, known = (
+            self._state.blocks.block_of(queue.number, message_range),
+            self._records_of_range(queue.number, message_range),
+        )
+        stored = block.messages(first - message_range.block, count)
+        finished = [
+            (message_format.extension_of(data).sender, known.get(first + offset)) for offset, data in enumerate(stored)
+        ]
+        ended = queue.number, message_range.priority, first
+        final_position = None if ended == position else (queue.key, ended)
+        number = position[2]
+        for (sender, value), same in groupby(finished):
+            record = HistoryRecord() if value is None else decode_history(value)
+            if last is not None:
+                self._add(record, last)
+            run = FinishedHistoryRecord(len(list(same)), block.enqueued_at_ms, sender, record, final_position)
+            self._txn.put(keys.position_key(FINISHED_HISTORY, *position[:2], number), records.encode(run))
+            number += run.count
+
+    def on_outcome_expired(self, position: MessagePosition, count: int) -> int:
+        """The end of these messages is no longer kept. Return the number of removed records."""
+        low, high = (
+            keys.position_key(FINISHED_HISTORY, *position),
+            keys.position_key(FINISHED_HISTORY, *position[:2], position[2] + count),
+        )
+        found = list(self._txn.keys(low, high))
+        for key in found:
+            self._txn.delete(key)
+        return len(found)
+
+
+def _key_of(table: bytes, move: Move) -> bytes:
+    return keys.position_key(table, move.origin.queue_number, move.origin.priority, move.origin.number)
+
+
+CLEANUP_HANDLERS[HISTORY] = lambda step, key, value: step.state.component(MessageHistory).remove_forwarding(key, value)
+
+
+@handles(CancelMessageBy)
+def cancel(state: State, meta: Meta, command: CancelMessageBy) -> tuple[Cancelled | Refused, list[Effect]]:
+    history = state.component(MessageHistory)
+    history.cancel = cancel_entry = Cancel(meta.wall_ms, command.by)
+    reply, effects = results.cancel(state, meta, command)
+    history.cancel = None
+    if isinstance(reply, Cancelled) and reply.leased:
+        history.record_cancel((command.queue_number, command.priority, command.number), cancel_entry)
+    return reply, effects
+
+
+class HistoryReads(Reads):
+    """Reads of stories."""
+
+    __slots__ = ()
+
+    def history(self, position: MessagePosition) -> HistoryRecord:
+        """Return the story of a live message."""
+        return self._state.component(MessageHistory).find(position) or HistoryRecord()
+
+    def finished_history(self, position: MessagePosition) -> FinishedHistoryRecord | None:
+        """Return the story of a message whose end is kept under that place."""
+        low, _ = keys.priority_bounds(FINISHED_HISTORY, *position[:2])
+        found = next(
+            iter(self._state.txn.scan(low, keys.position_key(FINISHED_HISTORY, *position) + b"\0", reverse=True)), None
+        )
+        finished = None if found is None else decode_finished_history(found[1])
+        return (
+            None
+            if found is None or finished is None or position[2] >= keys.position_of(found[0])[1] + finished.count
+            else finished
+        )
+
+    def moved_to(self, position: MessagePosition) -> tuple[str, MessagePosition] | None:
+        """Return the queue and the place of the live message that once had that place."""
+        value = self._state.txn.get(keys.position_key(MOVED, *position))
+        if value is None:
+            return None
+        to = keys.queue_of(MOVED + value), *keys.position_of(MOVED + value)
+        key = self.key_of(to[0])
+        return None if key is None else (key, to)

@@ -1,0 +1,170 @@
+"""Messages with an end of their own.
+
+A message expires when its own end or the retention of its queue comes first, and the same happens then: it is
+dead-lettered or discarded. A leased or delayed message expires when it would be ready again, and before a lease can
+get it. A dead letter and a redriven message have no such end.
+
+Owns the table EXPIRATION. New messages of one command with the same end and consecutive numbers share a record.
+Invariant: each record has a live message. It has a moment in WALL if some of its messages may be ready, at the earliest
+at their end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+
+from raftq.queues import keys, records
+from raftq.queues.command_base import Refused
+from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, RETENTION, TIMER_LOOKUPS, ExpiryStep
+from raftq.queues.features.message_options import MessageOption, consecutive_runs
+from raftq.queues.features.results import queues_in
+from raftq.queues.hooks import Feature
+from raftq.queues.keys import table
+from raftq.queues.reads import Reads
+from raftq.queues.ready_messages import floor_key
+from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+#: queue priority first -> ExpirationRecord: live messages with an end of their own
+EXPIRATION = table(b"G", cleanup_order=24)
+
+#: From this machine version on, a record uses up `RECORD_COST` of a step's limit in addition to its messages: 1,000
+#: messages that each have their own end are far more work than 1,000 that share one.
+RECORD_COST_VERSION: Final = 11
+RECORD_COST: Final = 4
+#: From this machine version on, a message past its end does not become ready after a lease or a delay. Before, it was
+#: ready for at least 1 ms, and a waiting worker got it.
+OVERDUE_VERSION: Final = 11
+
+
+class ExpirationRecord(msgspec.Struct, array_like=True, gc=False):
+    """Messages with consecutive numbers and the same end."""
+
+    count: int
+    #: Those that still live.
+    live_count: int
+    #: Wall time of the next search for ready messages that have expired. None: when one of them is ready again.
+    due_ms: int | None
+
+
+decode = msgspec.msgpack.Decoder(ExpirationRecord).decode
+
+
+class Expires(MessageOption, tag=2):
+    #: Time from the enqueue to the end. At least 1.
+    after_ms: int
+
+    def validate(self, state: State) -> Refused | None:
+        return None if self.after_ms >= 1 else Refused("invalid", "expires_seconds: must be at least 0.001")
+
+    def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
+        expires_ms = keys.after(meta.wall_ms, self.after_ms)
+        for position, _, count in consecutive_runs(sorted(positions)):
+            state.component(MessageTtls).add(position, count, expires_ms)
+
+
+class MessageTtls(Feature):
+    def __init__(self, state: State) -> None:
+        self._state, self._txn, self._wall_timers = state, state.txn, state.wall_timers
+        #: Numbers of the queues that may have records in EXPIRATION. All others have none.
+        self._queues = set(queues_in(state.txn, EXPIRATION))
+
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.number in self._queues
+
+    def add(self, position: MessagePosition, count: int, expires_ms: int) -> None:
+        """These new messages expire at `ends_ms`."""
+        if position[0] not in self._queues:
+            self._queues.add(position[0])
+            self._state.hooks.by_queue.pop(position[0], None)
+        self._put(keys.position_key(EXPIRATION, *position), ExpirationRecord(count, count, None), expires_ms)
+
+    def _put(self, key: bytes, record: ExpirationRecord, due_ms: int | None) -> None:
+        """Store the record with the moment of its next search, or remove it if none of its messages lives."""
+        before_ms, record.due_ms = record.due_ms, due_ms if record.live_count else None
+        if before_ms is not None and before_ms != record.due_ms:
+            self._wall_timers.remove(before_ms, key)
+        if record.due_ms is not None and before_ms != record.due_ms:
+            self._wall_timers.add(record.due_ms, key)
+        if record.live_count:
+            self._txn.put(key, records.encode(record))
+        else:
+            self._txn.delete(key)
+
+    def _overlapping_records(
+        self, queue: QueueRecord, message_range: MessageRange
+    ) -> Iterator[tuple[bytes, ExpirationRecord, int]]:
+        """Yield the records that have some of these messages, and how many."""
+        first, end = message_range.first, message_range.first + message_range.count
+        low = floor_key(self._txn, EXPIRATION, queue.number, message_range.priority, first)
+        high = keys.position_key(EXPIRATION, queue.number, message_range.priority, end)
+        for key, value in self._txn.scan(
+            low or keys.position_key(EXPIRATION, queue.number, message_range.priority, first), high
+        ):
+            record, begin = decode(value), keys.position_of(key)[1]
+            count = min(end, begin + record.count) - max(first, begin)
+            if count > 0:
+                yield key, record, count
+
+    def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
+        """Search for messages that became ready after their end. See `bring_retention_forward` for the 1 ms."""
+        for key, record, _ in self._overlapping_records(queue, message_range):
+            if record.due_ms is None:
+                self._put(key, record, keys.after(self._state.cluster.wall_ms, 1))
+        return False
+
+    def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
+        cluster = self._state.cluster
+        if cluster.version >= OVERDUE_VERSION:
+            for key, record, count in self._overlapping_records(queue, message_range):
+                if record.due_ms is None or record.due_ms <= cluster.wall_ms:
+                    first = max(message_range.first, keys.position_of(key)[1])
+                    return range(first, first + count)
+        return None
+
+    def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        for key, record, count in self._overlapping_records(queue, message_range):
+            record.live_count -= count
+            self._put(key, record, record.due_ms)
+
+    def on_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
+        """Dead-letter or discard the messages of a record that are ready."""
+        (priority, first), record = keys.position_of(key), decode(self._txn.get(key) or b"")
+        step.before_change(queue)
+        self._state.blocks.close(queue.number)
+        found: list[MessagePosition] = []
+        size = 0
+        for message in Reads(self._state).ready_between(queue, priority, first, first + record.count):
+            size += message.size
+            if len(found) == step.budget or (found and size > step.bytes_budget):
+                break
+            found.append((queue.number, priority, message.number))
+        else:
+            self._put(key, record, None)
+        dead = [
+            message_range
+            for position, _, count in consecutive_runs(found)
+            for message_range in self._pull(queue, position, count)
+        ]
+        step.budget -= max(len(found), 1)
+        if self._state.cluster.version >= RECORD_COST_VERSION:
+            step.budget -= RECORD_COST
+        if dead:
+            step.dead_letter(queue, dead, RETENTION)
+
+    def _pull(self, queue: QueueRecord, position: MessagePosition, count: int) -> Iterator[MessageRange]:
+        _, priority, number = position
+        while count:
+            message_range = self._state.waiting.ready.remove(queue, priority, number, count)
+            assert message_range is not None, position
+            yield message_range
+            number += message_range.count
+            count -= message_range.count
+
+
+QUEUE_TIMER_HANDLERS[EXPIRATION] = lambda step, queue, key: step.state.component(MessageTtls).on_due(step, queue, key)
+TIMER_LOOKUPS[EXPIRATION] = lambda state, value: (decode(value).due_ms, state.wall_timers)

@@ -1,0 +1,201 @@
+"""Copies: everything that a queue and its live messages have, collected from the tables of all features.
+
+For programs that build the queue again elsewhere. A feature that stores something for a queue or a message adds it
+here. This module only reads, and may scan a whole queue: do not call it in the event loop of a node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final, Literal, NamedTuple
+
+from raftq.queues import dedup, keys, message_format
+from raftq.queues.features import message_ttl, unique_jobs
+from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
+from raftq.queues.features.batches.follow_ups import FollowUp
+from raftq.queues.features.metadata import QueueMetadata
+from raftq.queues.features.pauses import PAUSE
+from raftq.queues.features.redrives import REDRIVE, decode_redrive
+from raftq.queues.features.replace_keys import REPLACE_KEY
+from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
+from raftq.queues.features.topics.topics import Topics
+from raftq.queues.reads import PeekedMessage, QueueInfo, Reads
+from raftq.queues.ready_messages import floor_key
+from raftq.queues.records import QueueRecord
+from raftq.replication.state_machine import Meta
+from raftq.requests import DedupUntil
+
+#: Messages that are read at once.
+_PAGE: Final = 500
+
+
+class MessageCopy(NamedTuple):
+    message: PeekedMessage
+    queue_number: int
+    #: Number of its partition. None in a plain queue.
+    partition: int | None
+    #: Only an id that still has an effect.
+    dedup_id: str | None
+    dedup_until: DedupUntil | None
+    replace_key: str | None
+    #: Wall time of its own expiry.
+    expires_ms: int | None
+    then: list[FollowUp]
+    #: Key of the batch that it is a part of.
+    batch: str | None
+    #: JSON text that a worker has reported, or b"".
+    progress: bytes
+    #: It waits for a retry, and the later messages of its group wait for it.
+    blocks_group: bool
+    #: Why it must not be delivered again.
+    obsolete: Literal["cancelled", "replaced", "expired"] | None
+
+
+class SubscriptionCopy(NamedTuple):
+    topic: str
+    #: Key of the queue, or of one of its partitions.
+    queue: str
+    #: JSON text.
+    filter: bytes
+    #: Only subscriptions of SNS have notes.
+    notes: Mapping[str, str]
+
+
+class QueueCopy(NamedTuple):
+    info: QueueInfo
+    notes: Mapping[str, str]
+    subscriptions: list[SubscriptionCopy]
+    #: Dedup ids that still have an effect, although their messages are gone.
+    finished_dedup_ids: int
+    #: Finished messages whose outcome is kept.
+    results: int
+    is_redriving: bool
+    #: The pause survives definitions of the queue.
+    is_paused_by_operator: bool
+    #: In the order in which they were enqueued, one partition after the other. It can be read once.
+    messages: Iterator[MessageCopy]
+
+
+class CopyReads(Reads):
+    """Reads of whole queues."""
+
+    __slots__ = ()
+
+    def copy(self, key: str, now_ms: int) -> QueueCopy | None:
+        """Return None for an unknown queue. now_ms: wall time that decides what has expired."""
+        info, queues, state = self.queue(key), self._queue_records(key), self._state
+        if info is None:
+            return None
+        topics, subscriptions = state.component(Topics), []
+        for name in dict.fromkeys([key, *[queue.key for queue in queues]]):
+            for topic in topics.topics_of(name):
+                record = topics.subscription(topic, name)
+                assert record is not None, (topic, name)
+                metadata = topics.subscription_metadata(topic, name)
+                subscriptions.append(SubscriptionCopy(topic, name, record.filter, metadata))
+        ids = [self._dedup_ids(queue, now_ms) for queue in queues]
+        outcomes = (decode_outcome(value) for queue in queues for _, value in self._records(OUTCOME, queue.number))
+        redrives = [decode_redrive(value) for queue in queues for _, value in self._records(REDRIVE, queue.number)]
+        return QueueCopy(
+            info,
+            state.component(QueueMetadata).get(key),
+            subscriptions,
+            finished_dedup_ids=sum([finished for _, finished in ids]),
+            results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
+            is_redriving=any(redrive.due_ms is not None for redrive in redrives),
+            is_paused_by_operator=state.txn.get(PAUSE + queues[0].key.encode()) is not None,
+            messages=(
+                self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
+                for offset, queue in enumerate(queues)
+                for message in self._all_messages(queue)
+            ),
+        )
+
+    def _records(self, table: bytes, number: int) -> Iterator[tuple[bytes, bytes]]:
+        return self._state.txn.scan(keys.queue_prefix(table, number), keys.queue_prefix(table, number + 1))
+
+    def _all_messages(self, queue: QueueRecord) -> Iterator[PeekedMessage]:
+        found, cursor = self.peek(queue.key, "any", _PAGE)
+        while found:
+            yield from found
+            found, cursor = self.peek(queue.key, "any", _PAGE, cursor)
+
+    def _dedup_ids(self, queue: QueueRecord, now_ms: int) -> tuple[dict[int, str], int]:
+        """Return the stored dedup id of live messages by message number, and the number of ids of finished messages."""
+        live: dict[int, str] = {}
+        finished, now = 0, Meta(0, 0, 0, 0, now_ms)
+        for key, _ in self._records(keys.DEDUP, queue.ids_number) if queue.settings.dedup_window_ms else ():
+            dedup_id = key[keys.QUEUE_PREFIX_BYTES :].decode()
+            record = dedup.find_original(self._state, now, queue, dedup_id)
+            if record is not None and self.is_live((queue.number, record.priority, record.number)):
+                live[record.number] = dedup_id
+            elif record is not None:
+                finished += 1
+        for key, value in self._records(unique_jobs.HELD_ID, queue.number):
+            live[dedup.decode_dedup(value).number] = key[keys.QUEUE_PREFIX_BYTES :].decode()
+        return live, finished
+
+    def _copy_of(
+        self,
+        queue: QueueRecord,
+        partition: int | None,
+        message: PeekedMessage,
+        dedup_ids: Mapping[int, str],
+        now_ms: int,
+    ) -> MessageCopy:
+        txn, position = self._state.txn, (queue.number, message.priority, message.number)
+        dedup_id = dedup_ids.get(message.number)
+        until = unique_jobs.until_of(dedup_id)
+        replace_key = txn.get(keys.position_key(REPLACE_KEY, *position)) if queue.with_replace_key else None
+        value = txn.get(keys.position_key(JOB, *position))
+        job = JobRecord() if value is None else decode_job(value)
+        expires_ms = self._expires_ms(queue, message)
+        then, batch = self._then_and_batch(queue, message)
+        is_expired = expires_ms is not None and expires_ms <= now_ms
+        is_retry = message.state == "delayed" and message.deliveries > 0
+        has_limit = queue.settings.max_leased_per_group == 1 and bool(message_format.group_of(message.data))
+        return MessageCopy(
+            message,
+            queue.number,
+            partition,
+            dedup_id if dedup_id is None or until is None else dedup_id.removeprefix(unique_jobs.PREFIXES[until]),
+            until,
+            replace_key.decode() if replace_key else None,
+            expires_ms,
+            then,
+            batch,
+            job.progress,
+            blocks_group=is_retry and has_limit,
+            obsolete=(
+                "cancelled"
+                if job.cancelled
+                else "replaced"
+                if replace_key == b""
+                else "expired"
+                if is_expired
+                else None
+            ),
+        )
+
+    def _range_at(self, table: bytes, queue: QueueRecord, message: PeekedMessage) -> tuple[int, bytes] | None:
+        """Return the last record that begins at or before the message, and the message's distance from its start."""
+        key = floor_key(self._state.txn, table, queue.number, message.priority, message.number)
+        return None if key is None else (message.number - keys.position_of(key)[1], self._state.txn.get(key) or b"")
+
+    def _expires_ms(self, queue: QueueRecord, message: PeekedMessage) -> int | None:
+        found = self._range_at(message_ttl.EXPIRATION, queue, message)
+        if found is None or found[0] >= (record := message_ttl.decode(found[1])).count:
+            return None
+        # A record loses its time once that has passed.
+        return self._state.cluster.wall_ms if record.due_ms is None else record.due_ms
+
+    def _then_and_batch(self, queue: QueueRecord, message: PeekedMessage) -> tuple[list[FollowUp], str | None]:
+        found = self._range_at(PARTS, queue, message)
+        if found is None or found[0] >= (parts := decode_parts(found[1])).count:
+            return [], None
+        value = self._state.txn.get(BATCH + parts.batch.to_bytes(8, "big"))
+        if value is None:  # the batch has failed, and was forgotten
+            return [], None
+        record, (_, name) = decode_batch(value), self._state.component(Batches).named_batch(parts.batch)
+        # A message with `then` has a batch of its own, without a name, which stands for it in a named batch.
+        return [] if record.key else record.then, name or None

@@ -1,0 +1,203 @@
+"""Options: whole numbers that few queues have.
+
+Owns the table OPTIONS. The features that the options are for look at them at each lease and ack, so they are kept in
+memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from raftq.queues import definitions
+from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, ready_effects
+from raftq.queues.definitions import DefineQueue, QueueDefined
+from raftq.queues.features import partitions
+from raftq.queues.features.metadata import (
+    DefineQueueWithMetadata,
+    NamedValueTable,
+    QueueDefinedWithMetadata,
+    apply_changes,
+    define_with_metadata,
+    exists,
+)
+from raftq.queues.hooks import Feature
+from raftq.queues.keys import table
+from raftq.queues.reads import Reads
+from raftq.queues.records import QueueRecord, QueueSettings
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+#: queue key -> options: numbers that few queues have, see `OPTIONS`
+OPTIONS_TABLE = table(b"O")
+
+#: Least and highest value of each option of a queue. A new option needs a new machine version.
+OPTIONS = {
+    #: How long the queue keeps how its messages ended.
+    "result_ms": (1000, 30 * 24 * 3_600_000),
+    #: Maximum number of messages that are leased in any `rate_ms`, and of those with the same group key.
+    "rate": (1, 1_000_000),
+    "group_rate": (1, 1_000_000),
+    #: `RATE_MS` if it is missing.
+    "rate_ms": (100, 3_600_000),
+    #: Groups take turns, see `limits.fair`.
+    "fair": (1, 1),
+}
+#: The first machine version that has an option, if that is later than `SetUpQueue.since`.
+OPTIONS_SINCE = {"fair": 10}
+RATE_MS = 1000
+#: Reason to refuse a queue without `max_leased_per_group`.
+GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"
+
+
+class DefineQueueWithOptions(DefineQueue, tag=38):
+    """Create the queue, or change its settings and its options in one step."""
+
+    since = 9
+    feature_name = "Results and rate limits"
+    #: Options to change. None removes an option. With `create` and `only`, a queue that exists keeps its options.
+    options: dict[str, int | None] = {}
+
+
+class DefineQueueWithInitialOptions(DefineQueueWithMetadata, tag=47):
+    """Create the queue with these options, or do what `DefineQueueWithMetadata` does with a queue that exists."""
+
+    since = 10
+    feature_name = ""
+    options: dict[str, int] = {}
+
+
+class QueueDefinedWithOptions(QueueDefined, tag=24):
+    #: The queue's options after the command.
+    options: dict[str, int] = {}
+
+
+class RateLimit(NamedTuple):
+    """Maximum number of messages that are leased in any window of `window_ms`. None: no limit."""
+
+    window_ms: int
+    per_queue: int | None
+    per_group: int | None
+
+
+class QueueOptions(NamedValueTable[int], Feature):
+    def __init__(self, state: State) -> None:
+        super().__init__(state.txn, OPTIONS_TABLE, int)
+        self._hooks = state.hooks
+        #: The limits of each queue that has one, by its key.
+        self.rate_limits: dict[str, RateLimit] = {}
+        #: Keys of the queues whose groups take turns.
+        self.fair_queues: set[str] = set()
+        #: How long each queue with `result_ms` keeps how messages ended, by its key.
+        self.result_retention_ms: dict[str, int] = {}
+        for key, value in state.txn.scan(OPTIONS_TABLE, OPTIONS_TABLE + b"\xff"):
+            self._index(key[1:].decode(), self._decode(value))
+
+    def put(self, key: str, values: dict[str, int]) -> None:
+        super().put(key, values)
+        self._index(key, values)
+        self._hooks.by_queue.clear()
+
+    def _index(self, key: str, options: dict[str, int]) -> None:
+        if "result_ms" in options:
+            self.result_retention_ms[key] = options["result_ms"]
+        else:
+            self.result_retention_ms.pop(key, None)
+        (self.fair_queues.add if "fair" in options else self.fair_queues.discard)(key)
+        limits = RateLimit(options.get("rate_ms", RATE_MS), options.get("rate"), options.get("group_rate"))
+        if limits.per_queue is None and limits.per_group is None:
+            self.rate_limits.pop(key, None)
+        else:
+            self.rate_limits[key] = limits
+
+    def on_queue_delete(self, key: str) -> None:
+        if self.get(key):
+            self.put(key, {})
+
+    def validate_settings(
+        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
+    ) -> tuple[str, str] | None:
+        """`DefineQueueWithOptions` checks the options that it changes itself."""
+        limits = (
+            None if queue is None or isinstance(command, DefineQueueWithOptions) else self.rate_limits.get(queue.key)
+        )
+        needs_groups = limits is not None and limits.per_group is not None
+        return ("invalid", GROUP_RATE_NEEDS_GROUPS) if needs_groups and settings.max_leased_per_group is None else None
+
+
+def _weight(state: State, command: DefineQueueWithOptions) -> int:
+    return 300 if command.options.get("group_rate") else definitions.weight(state, command)
+
+
+@handles(DefineQueueWithOptions, weight=_weight, accepts_partitioned=True)
+def define_with_options(
+    state: State, meta: Meta, command: DefineQueueWithOptions
+) -> tuple[QueueDefinedWithOptions | Refused, list[Effect]]:
+    key, table = command.queue, state.component(QueueOptions)
+    keeps = command.create and command.only is not None and exists(state, key)
+    options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
+    for name, value in options.items():
+        minimum, maximum = OPTIONS.get(name, (0, -1))
+        if state.cluster.version < OPTIONS_SINCE.get(name, 0):
+            return Refused("conflict", TOO_EARLY), []
+        if not minimum <= value <= maximum:
+            return Refused("invalid", f"{name}: must be a known option, and from {minimum:,} to {maximum:,}"), []
+    refusal = _validate_rates(state, command, options)
+    if refusal is not None:
+        return refusal, []
+    reply, effects = partitions.define(state, meta, command)
+    if isinstance(reply, Refused):
+        return reply, []
+    before, partitioned = (table.rate_limits.get(key), key in table.fair_queues), state.partitioned.get(key)
+    for queue_key in (key, *(() if partitioned is None else partitioned.queues)):
+        table.put(queue_key, options)
+    if (table.rate_limits.get(key), key in table.fair_queues) != before:
+        effects = _change_limits(state, meta, key, reorders=(key in table.fair_queues) != before[1])
+    return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects
+
+
+@handles(DefineQueueWithInitialOptions, weight=definitions.weight, accepts_partitioned=True)
+def define_with_initial_options(
+    state: State, meta: Meta, command: DefineQueueWithInitialOptions
+) -> tuple[QueueDefinedWithMetadata | Refused, list[Effect]]:
+    reply, effects = define_with_metadata(state, meta, command)
+    if isinstance(reply, QueueDefinedWithMetadata) and reply.created and command.partitions is None:
+        state.component(QueueOptions).put(command.queue, command.options)
+    return reply, effects
+
+
+def _validate_rates(state: State, command: DefineQueueWithOptions, options: dict[str, int]) -> Refused | None:
+    """Return a refusal if the queue cannot have these rate limits, or cannot be fair."""
+    if "fair" in options and (command.partitions is not None or command.queue in state.partitioned):
+        return Refused("invalid", "fair: a queue with partitions cannot be fair. Use a queue without partitions")
+    if options.keys().isdisjoint(("rate", "group_rate")):
+        return None
+    if command.partitions is not None or command.queue in state.partitioned:
+        return Refused("invalid", "rate_limit: a queue with partitions cannot have one. Use a queue without partitions")
+    queue = state.queues.get_flushed(command.queue)
+    new_settings = command.settings if queue is None else definitions.merged(queue.settings, command)
+    if "group_rate" in options and new_settings.max_leased_per_group is None:
+        return Refused("invalid", GROUP_RATE_NEEDS_GROUPS)
+    return None
+
+
+def _change_limits(state: State, meta: Meta, key: str, *, reorders: bool) -> list[Effect]:
+    """Apply changed rate limits, or another order."""
+    queue = state.queues.get_flushed(key)
+    assert queue is not None, key
+    for feature in state.hooks.features:
+        feature.on_limits_change(meta, queue)
+        if reorders:
+            feature.on_order_change(meta, queue)
+    state.queues.mark_changed(queue)
+    return ready_effects(state, queue, 0)
+
+
+class OptionReads(Reads):
+    """Reads of options."""
+
+    __slots__ = ()
+
+    def options(self, key: str) -> Mapping[str, int]:
+        """Return the options of the queue."""
+        return self._state.component(QueueOptions).get(key)

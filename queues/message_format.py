@@ -1,0 +1,284 @@
+"""How messages are stored: many in one blob, which the API packs once and which then stays unchanged.
+
+A blob is `u32 count`, then `count` times `u32 end` (offset after message i, from the start of the data), then the data.
+A message is `u8 kind, u8 group_bytes, u16 attributes_bytes, group, attributes, body`. Attributes are the text of a JSON
+object, or empty. A body of kind JSON is JSON text, one of kind BINARY is raw bytes. Integers are little-endian. With
+bit 7 of `kind` an `Extension` precedes the body: `u16 bytes`, then a msgpack array of its fields.
+
+A message is changed only in this module. All parts that are not changed stay byte for byte, also fields that a newer
+version added.
+"""
+
+from __future__ import annotations
+
+import struct
+import sys
+from array import array
+from collections.abc import Sequence
+from functools import lru_cache
+from itertools import accumulate
+from typing import NamedTuple
+
+import msgspec
+
+#: Kinds of body.
+JSON = 0
+BINARY = 1
+#: Bit of `kind`: the message has an extension.
+EXTENDED = 0x80
+
+#: Maximum size of a blob of several messages. A single message may be larger.
+BLOB_BYTES_MAX = 64 * 1024
+
+#: First bytes of a message with a JSON body and nothing else: nearly every message.
+PLAIN_JSON = b"\0\0\0\0"
+_PLAIN_BYTES = len(PLAIN_JSON)
+
+_HEADER = struct.Struct("<BBH")
+_COUNT = struct.Struct("<I")
+_SINGLE = struct.Struct("<II")
+_U16 = struct.Struct("<H")
+#: First bytes of a blob of one message.
+_ONE = _COUNT.pack(1)
+_LITTLE = sys.byteorder == "little"
+
+
+class DeadLetter(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    """Where a dead letter came from, and why. The state machine writes it, so it never gets another field."""
+
+    #: Key of the message's previous queue, and its place there.
+    queue: str
+    queue_number: int
+    priority: int
+    number: int
+    #: "max_failures", "rejected", "rejected: <why>" or "retention".
+    reason: str
+    #: Counted in that queue.
+    failures: int
+    deliveries: int
+    #: Wall time.
+    enqueued_at_ms: int
+    dead_at_ms: int
+
+
+class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
+    """Fields that few messages have: at most 65,535 bytes when packed. A new one goes to the end and has a default."""
+
+    dead: DeadLetter | None = None
+    #: How often the message was redriven from a dead-letter queue.
+    redriven: int = 0
+    #: Never set. It keeps its position, since stored extensions have it.
+    replace_key: str | None = None
+    #: Why the message failed last in the queue that it came from. Stored only if there is one, so that other messages
+    #: keep their bytes.
+    nack_reason: str | None = None
+    #: Name of the token that sent the message. From machine version 10 on; it stays when the message moves.
+    sender: str | None = None
+
+    def last_reason(self, failures: int, reason: str | None) -> str | None:
+        """Return why the message failed last.
+
+        failures, reason: those of its present queue. A dead letter keeps the reason from before until a nack gives
+        another, so that it can be leased to look at it. For a redriven message, any failure ends it."""
+        keeps = self.dead is not None or not failures
+        return self.nack_reason if reason is None and keeps else reason
+
+
+class UnpackedMessage(NamedTuple):
+    kind: int
+    group: str
+    #: Text of a JSON object, or b"".
+    attributes: bytes
+    body: bytes
+    extension: Extension = Extension()
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_extension = msgspec.msgpack.Decoder(Extension).decode
+_decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def pack_message(
+    body: bytes,
+    *,
+    kind: int = JSON,
+    group: bytes = b"",
+    attributes: bytes = b"",
+    extension: Extension = Extension(),  # noqa: B008 - it is frozen
+) -> bytes:
+    if extension != _NO_EXTENSION:
+        return _join_fields(kind, group, attributes, _encode(extension), body)
+    if not group and not attributes:
+        return (PLAIN_JSON if kind == JSON else b"\1\0\0\0") + body
+    return _join_fields(kind, group, attributes, b"", body)
+
+
+_NO_EXTENSION = Extension()
+#: What a plain message with a sender begins with, then the size of its extension, and what that begins with.
+_SENDER_HEADER = bytes((EXTENDED | JSON, 0, 0, 0))
+_SENDER_FIELDS_OFFSET = len(_SENDER_HEADER) + _U16.size
+_SENDER_FIELDS = _encode([None, 0, None, None, ""])[:-1]
+
+
+@lru_cache(1024)
+def _sender_extension(sender: str) -> tuple[bytes, bytes]:
+    """Return the extension with the name of a sender, and what comes before the body of a plain message with it."""
+    extension = _encode([None, 0, None, None, sender])
+    return extension, _join_fields(JSON, b"", b"", extension, b"")
+
+
+def with_sender(messages: Sequence[bytes], sender: str) -> list[bytes]:
+    """Return new packed messages with the name of their sender. They must have no extension."""
+    extension, head = _sender_extension(sender)
+    return [
+        head + message[_PLAIN_BYTES:]
+        if message.startswith(PLAIN_JSON)
+        else _join_fields(*_split_fields(message)[:3], extension, _split_fields(message)[4])
+        for message in messages
+    ]
+
+
+def plain_prefix(data: bytes) -> bytes | None:
+    """Return what comes before the body if a message has nothing but a JSON body, and perhaps a sender."""
+    if data.startswith(PLAIN_JSON):
+        return PLAIN_JSON
+    if data.startswith(_SENDER_HEADER) and data.startswith(_SENDER_FIELDS, _SENDER_FIELDS_OFFSET):
+        return data[: _SENDER_FIELDS_OFFSET + int(_U16.unpack_from(data, len(_SENDER_HEADER))[0])]
+    return None
+
+
+def unpack_message(data: bytes) -> UnpackedMessage:
+    kind, group, attributes, extension, body = _split_fields(data)
+    return UnpackedMessage(
+        kind, group.decode(), attributes, body, _decode_extension(extension) if extension else _NO_EXTENSION
+    )
+
+
+def _join_fields(kind: int, group: bytes, attributes: bytes, extension: bytes, body: bytes) -> bytes:
+    if extension:
+        kind |= EXTENDED
+        extension = _U16.pack(len(extension)) + extension
+    return b"".join((_HEADER.pack(kind, len(group), len(attributes)), group, attributes, extension, body))
+
+
+def _split_fields(data: bytes) -> tuple[int, bytes, bytes, bytes, bytes]:
+    """Return the arguments of `_joined` for a packed message."""
+    kind, group_bytes, attributes_bytes = _HEADER.unpack_from(data)
+    group_end = 4 + group_bytes
+    end = group_end + attributes_bytes
+    group, attributes = data[4:group_end], data[group_end:end]
+    if kind < EXTENDED:
+        return kind, group, attributes, b"", data[end:]
+    body = end + 2 + int(_U16.unpack_from(data, end)[0])
+    return kind ^ EXTENDED, group, attributes, data[end + 2 : body], data[body:]
+
+
+def groups_of(blob: bytes) -> list[bytes]:
+    """Return the group key of each message of the blob."""
+    return [group_of(blob, 8)] if blob[:4] == _ONE else [group_of(message) for message in unpack(blob)]
+
+
+def group_of(data: bytes, start: int = 0) -> bytes:
+    """Return the group key of the message that begins at `start`, b"" if it has none."""
+    return data[start + 4 : start + 4 + data[start + 1]]
+
+
+def extension_of(data: bytes) -> Extension:
+    """Return the extension of a packed message."""
+    return _NO_EXTENSION if data[0] < EXTENDED else _decode_extension(_split_fields(data)[3])
+
+
+def for_move(data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: str | None) -> bytes:
+    """Return the packed message as it enters another queue. Only these three fields change."""
+    kind, group, attributes, extension, body = _split_fields(data)
+    replace_key, *others = _decode_fields(extension)[2:] if extension else [None]
+    fields: list[object] = [dead, redriven, replace_key]
+    if nack_reason is not None or others[1:]:
+        fields += [nack_reason, *others[1:]]
+    return _join_fields(kind, group, attributes, _encode(fields), body)
+
+
+def with_attributes(data: bytes, attributes: bytes) -> bytes:
+    """Return the packed message with these attributes instead of its own."""
+    kind, group, _, extension, body = _split_fields(data)
+    return _join_fields(kind, group, attributes, extension, body)
+
+
+def with_more_attributes(blob: bytes, more: bytes) -> bytes:
+    """Return a blob of one message, with more attributes: the members of a JSON object, without its braces."""
+    kind, group_bytes, attributes_bytes = _HEADER.unpack_from(blob, _SINGLE.size)
+    begin = _SINGLE.size + _HEADER.size + group_bytes
+    end = begin + attributes_bytes
+    existing = blob[begin : end - 1] + b"," if attributes_bytes > len(b"{}") else b"{"
+    head = _HEADER.pack(kind, group_bytes, len(existing) + len(more) + 1)
+    return pack([b"".join((head, blob[begin - group_bytes : begin], existing, more, b"}", blob[end:]))])
+
+
+def with_json_body(blob: bytes, body: bytes) -> bytes:
+    """Return a blob of one message, with this JSON text as its body."""
+    _, group, attributes, extension, _ = _split_fields(unpack(blob)[0])
+    return pack([_join_fields(JSON, group, attributes, extension, body)])
+
+
+def pack(messages: Sequence[bytes]) -> bytes:
+    """Return a blob of packed messages."""
+    if len(messages) == 1:
+        return _SINGLE.pack(1, len(messages[0])) + messages[0]
+    end_offsets = array("I", accumulate(map(len, messages)))
+    if not _LITTLE:
+        end_offsets.byteswap()
+    return b"".join((_COUNT.pack(len(messages)), end_offsets.tobytes(), *messages))
+
+
+def count(blob: bytes | memoryview, offset: int = 0) -> int:
+    return int(_COUNT.unpack_from(blob, offset)[0])
+
+
+def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
+    """Return the packed messages of the blob at `offset`."""
+    base = offset + 4 + 4 * count(blob, offset)
+    end_offsets = array("I")
+    end_offsets.frombytes(blob[offset + 4 : base])
+    if not _LITTLE:
+        end_offsets.byteswap()
+    stops = [base + end for end in end_offsets]
+    return [blob[begin:stop] for begin, stop in zip([base, *stops], stops, strict=False)]
+
+
+def without_removed(blob: bytes, removed: int, offset: int = 0) -> bytes:
+    """Return the blob at `offset` without the messages whose bits are set in `gone`.
+
+    An empty message stands for each of these, so the others keep their positions.
+    """
+    messages = unpack(blob, offset)
+    bits = f"{removed:0{len(messages)}b}"[::-1]
+    return pack([b"" if bit == "1" else message for bit, message in zip(bits, messages, strict=True)])
+
+
+def count_valid(blob: bytes) -> int:
+    """Return the number of messages in the blob, or 0 if it is not a valid blob."""
+    size = len(blob)
+    if size < 8:
+        return 0
+    number = int(_COUNT.unpack_from(blob)[0])
+    if not 0 < number <= (size - 4) // 4 or int(_COUNT.unpack_from(blob, 4 * number)[0]) != size - 4 - 4 * number:
+        return 0
+    return number
+
+
+def join(blobs: Sequence[bytes]) -> bytes:
+    """Join several blobs into one."""
+    if len(blobs) == 1:
+        return blobs[0]
+    end_offsets: list[int] = []
+    chunks: list[bytes] = []
+    base = 0
+    for blob in blobs:
+        number = count(blob)
+        chunks.append(blob[4 + 4 * number :])
+        if number == 1:
+            end_offsets.append(base + len(blob) - 8)
+        else:
+            end_offsets += [base + end for end in struct.unpack_from(f"<{number}I", blob, 4)]
+        base = end_offsets[-1]
+    return b"".join((struct.pack(f"<I{len(end_offsets)}I", len(end_offsets), *end_offsets), *chunks))

@@ -1,0 +1,148 @@
+"""The records of queues. They stay decoded in memory, and are written once at the end of an entry.
+
+Owns the tables NAME, QUEUE and DELETED. A deleted queue disappears at once; `expiry` removes what it leaves behind in
+steps. Invariant: at the end of every entry, a record in memory equals the one in the tables.
+"""
+
+from __future__ import annotations
+
+from raftq.queues import keys, records
+from raftq.queues.blocks import BlockStore
+from raftq.queues.counters import ChangeTracker, Counters
+from raftq.queues.invariants import raise_invariant_broken
+from raftq.queues.records import Cluster, QueueRecord, QueueSettings
+from raftq.queues.timer_index import FirstKeyCache
+from raftq.replication.state_machine import Tables
+
+#: A client that makes up queue names must not fill every node.
+QUEUES_MAX = 100_000
+#: Maximum number of records kept decoded.
+_CACHE_MAX = 10_000
+
+
+class QueueStore:
+    def __init__(self, txn: Tables, cluster: Cluster, blocks: BlockStore) -> None:
+        self._txn = txn
+        self._cluster = cluster
+        self._blocks = blocks
+        self._by_key: dict[str, QueueRecord] = {}
+        self._by_number: dict[int, QueueRecord] = {}
+        self._changed: dict[int, QueueRecord] = {}
+        self.counters = Counters(txn, cluster)
+        self.changes = ChangeTracker()
+        #: Number of the first message of a new queue. It is higher in a restored cluster.
+        self.first_number = 1
+        #: The first queue number whose remains are still to be removed.
+        self.pending_cleanup = FirstKeyCache(txn, keys.DELETED, keys.queue_prefix(keys.DELETED, keys.QUEUE_MAX))
+
+    def get(self, key: str) -> QueueRecord | None:
+        """Return the queue. Only enqueue uses this: small enqueues may still wait in memory (`Batches`)."""
+        return self._by_key.get(key) or self._load(key)
+
+    def get_flushed(self, key: str) -> QueueRecord | None:
+        """Return the queue after writing all its batches to the tables."""
+        queue = self._by_key.get(key) or self._load(key)
+        if queue is not None and queue.number in self._blocks.open:
+            self._blocks.close(queue.number)
+        return queue
+
+    def _load(self, key: str) -> QueueRecord | None:
+        number = self._txn.get(keys.name(key))
+        return None if number is None else self.by_number(records.decode_int(number))
+
+    def by_number(self, number: int) -> QueueRecord | None:
+        """Return the queue with that number, or None if it was deleted. Clients may name any number."""
+        queue = self._by_number.get(number)
+        if queue is not None:
+            return queue
+        value = self._txn.get(keys.queue_prefix(keys.QUEUE, number)) if 0 <= number <= keys.QUEUE_MAX else None
+        return None if value is None else self._cache(records.decode_queue(value))
+
+    def peek(self, key: str) -> QueueRecord | None:
+        """Return the queue for reading only. It does not enter the cache."""
+        queue = self._by_key.get(key)
+        if queue is not None:
+            return queue
+        number = self._txn.get(keys.name(key))
+        return None if number is None else self.peek_number(records.decode_int(number))
+
+    def peek_number(self, number: int) -> QueueRecord | None:
+        """Return the queue with that number for reading only. It does not enter the cache."""
+        queue = self._by_number.get(number)
+        if queue is not None:
+            return queue
+        value = self._txn.get(keys.queue_prefix(keys.QUEUE, number))
+        return None if value is None else records.decode_queue(value)
+
+    def _cache(self, queue: QueueRecord) -> QueueRecord:
+        self.counters.on_load(queue)
+        self._by_key[queue.key] = queue
+        self._by_number[queue.number] = queue
+        return queue
+
+    def mark_changed(self, queue: QueueRecord) -> None:
+        """Write the record at the end of the entry."""
+        self._changed[queue.number] = queue
+
+    def has_room(self, more: int = 1) -> bool:
+        """Return whether so many more queues can be created."""
+        return self._cluster.queues + more <= QUEUES_MAX
+
+    def create(self, key: str, settings: QueueSettings, index: int, *, limited: bool = True) -> QueueRecord | None:
+        """Return None if there are too many queues."""
+        cluster = self._cluster
+        if limited and not self.has_room():
+            return None
+        cluster.queues += 1
+        cluster.last_queue += 1
+        number = cluster.last_queue
+        queue = self._cache(QueueRecord(key, number, settings, index, self.first_number, heads=[], ids_number=number))
+        self._txn.put(keys.name(key), records.encode(queue.number))
+        self.mark_changed(queue)
+        return queue
+
+    def delete(self, queue: QueueRecord) -> None:
+        self._cluster.queues -= 1
+        self._drop(queue, records.EMPTY)
+        self.counters.on_delete(queue)
+        self.changes.record(queue.key)
+        self._txn.delete(keys.name(queue.key))
+        if queue.ids_number != queue.number:
+            self.schedule_cleanup(queue.ids_number, records.EMPTY)
+
+    def renumber(self, queue: QueueRecord) -> None:
+        """Give the queue a new number. Only its dedup ids and requests stay under the old one."""
+        self._drop(queue, records.KEEP_IDS if queue.ids_number == queue.number else records.EMPTY)
+        self._cluster.last_queue += 1
+        queue.number = self._cluster.last_queue
+        self._cache(queue)
+        self._txn.put(keys.name(queue.key), records.encode(queue.number))
+        self.mark_changed(queue)
+
+    def _drop(self, queue: QueueRecord, cleanup_mode: bytes) -> None:
+        """Remove the queue's record. `remains` says what stays under its number."""
+        self._blocks.flush()
+        self._changed.pop(queue.number, None)
+        del self._by_key[queue.key], self._by_number[queue.number]
+        self._txn.delete(keys.queue_prefix(keys.QUEUE, queue.number))
+        self.schedule_cleanup(queue.number, cleanup_mode)
+
+    def schedule_cleanup(self, number: int, cleanup_mode: bytes) -> None:
+        """Let steps of `expiry` remove everything stored under this number."""
+        key = keys.queue_prefix(keys.DELETED, number)
+        self._txn.put(key, cleanup_mode)
+        self.pending_cleanup.on_add(key)
+
+    def flush(self) -> None:
+        """Write the changed records."""
+        for number, queue in self._changed.items():
+            if min(queue.leasable, queue.blocked, queue.leased, queue.delayed, queue.bytes) < 0:
+                raise_invariant_broken(f"a counter is below zero in {queue}")
+            self._txn.put(keys.queue_prefix(keys.QUEUE, number), records.encode(queue))
+            self.counters.on_change(queue)
+            self.changes.record(queue.key)
+        self._changed.clear()
+        if len(self._by_number) > _CACHE_MAX:
+            self._by_key.clear()
+            self._by_number.clear()
+            self.counters.on_cache_clear()

@@ -1,0 +1,198 @@
+"""The queues as the cluster replicates them: `Machine`, with what only its leader does.
+
+The leader proposes what time has made due, and refuses commands that would have no effect.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from raftq.queues import commands, replies
+from raftq.queues.command_base import Effect, QueueCommand
+from raftq.queues.commands import VERSION_MAX, Command
+from raftq.queues.expiry import Expire
+from raftq.queues.features.results import CompletedRange
+from raftq.queues.features.schedules.tick_proposer import TickProposer
+from raftq.queues.leases import Lease, Leased
+from raftq.queues.machine import Machine
+from raftq.queues.views.view import Delivery, View
+from raftq.replication.commands import Control
+from raftq.replication.entries import Clocks
+from raftq.replication.replica import NothingReady, ReplicaError, TokenRefused
+from raftq.replication.state_machine import (
+    AppendGuard,
+    DetailedReply,
+    DueWork,
+    Meta,
+    NextEntry,
+    RemoteClient,
+    StateMachine,
+    Tables,
+)
+
+
+class QueueMachine(Machine, StateMachine[View]):
+    reply_type = replies.ANY
+    details_type = list[Delivery | None] | None
+    decode = staticmethod(commands.decode)
+
+    def __init__(
+        self,
+        tables: Tables,
+        *,
+        version_max: int = VERSION_MAX,
+        needs_token: bool = False,
+        on_effects: Callable[[list[Effect]], None] = lambda _effects: None,
+        on_ended: Callable[[list[CompletedRange]], None] = lambda _ended: None,
+    ) -> None:
+        """needs_token: commands that come by way of other nodes need a token, even if those nodes require none.
+        on_ended: called after an entry in which messages have ended whose end is kept.
+
+        Raises UnknownCommand if the tables have a higher version than `version_max`."""
+        super().__init__(tables, version_max)
+        self._needs_token, self._on_effects, self._on_ended = needs_token, on_effects, on_ended
+        self._effects: list[Effect] = []
+        self._due_commands = DueCommands(self)
+        self._lease_backpressure = LeaseBackpressure(self.view)
+
+    def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
+        reply, effects = self.run(meta, command)
+        if effects:
+            self._effects += effects
+        if asked and type(reply) is Leased:
+            deliveries = self.deliveries(reply)
+            return DetailedReply(
+                reply, deliveries, sum([len(delivery.data) for delivery in deliveries if delivery is not None])
+            )
+        return reply
+
+    def control(self, meta: Meta, command: Control) -> Any:
+        reply, effects = self.run(meta, command)
+        self._effects += effects
+        return reply
+
+    def end_entry(self, meta: Meta) -> None:
+        super().end_entry(meta)
+        if self._effects:
+            effects, self._effects = self._effects, []
+            self._on_effects(effects)
+        if ended := self.take_completed():
+            self._on_ended(ended)
+
+    def admit(
+        self, command: Command | None, sender: RemoteClient | None, full: ReplicaError | None
+    ) -> AppendGuard | None:
+        if sender is not None:
+            self._check_token(sender)
+        if full is not None and isinstance(command, QueueCommand) and command.needs_disk_space():
+            raise full
+        if not isinstance(command, Lease):
+            return None
+        if sender is not None and not (command.request or self.view().lookahead(command.queue).ready_for(command)):
+            raise NothingReady
+        return partial(self._lease_backpressure.may_enter, command)
+
+    def _check_token(self, sender: RemoteClient) -> None:
+        """Raises TokenRefused."""
+        if not sender.token:
+            if self._needs_token:
+                raise TokenRefused
+            return
+        known = self.view().token(sender.token)
+        if known is None or known.digest != sender.digest:
+            raise TokenRefused
+        if known.expires_ms is not None and known.expires_ms <= sender.wall_ms:
+            raise TokenRefused
+
+    def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
+        return self._due_commands.due(clocks, has_room)
+
+
+#: Pause between two steps of `Expire`, unless the first one has left something: each takes an entry.
+EXPIRE_INTERVAL_MS: Final = 20
+
+
+class DueCommands:
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._schedules = TickProposer()
+        #: Clocks when the last `Expire` was due. What was due by then and still is, was too much for one step.
+        self._last_expire = Clocks(-EXPIRE_INTERVAL_MS, 0)
+
+    def due(self, clocks: Clocks, has_room: bool) -> DueWork:
+        """See `StateMachine.due`."""
+        found: list[Command] = []
+        lease_due, wall_due = self._machine.next_due()
+        if _is_past(lease_due, clocks.lease_ms) or _is_past(wall_due, clocks.wall_ms):
+            from_ms = self._last_expire.lease_ms + EXPIRE_INTERVAL_MS
+            has_leftover = _is_past(lease_due, self._last_expire.lease_ms) or _is_past(
+                wall_due, self._last_expire.wall_ms
+            )
+            if has_leftover or clocks.lease_ms >= from_ms:
+                found.append(Expire())
+                self._last_expire = clocks
+            else:
+                lease_due, wall_due = from_ms, None
+        tick_due = self._machine.next_tick_ms()
+        if has_room and _is_past(tick_due, clocks.wall_ms):
+            found += self._schedules.due(self._machine.schedules_due, clocks)
+        return DueWork(found, lease_due, min((ms for ms in (wall_due, tick_due) if ms is not None), default=None))
+
+
+def _is_past(due_ms: int | None, now_ms: int) -> bool:
+    return due_ms is not None and due_ms <= now_ms
+
+
+#: Maximum size of what the leases in the log return before they are applied, or of one that returns more.
+BYTES_MAX: Final = 4 * 1024 * 1024
+
+
+class _PendingLease(NamedTuple):
+    """A lease in the log."""
+
+    entry_index: int
+    queue: str
+    messages: int
+    bytes: int
+
+
+class LeaseBackpressure:
+    def __init__(self, view: Callable[[], View]) -> None:
+        self._view = view
+        #: Leases that this node's last term as leader has put into the log, and that are not applied.
+        self._pending: deque[_PendingLease] = deque()
+        self._term = 0
+        #: Sums of these: the messages by queue, and the bytes.
+        self._messages: Counter[str] = Counter()
+        self._bytes = 0
+
+    def may_enter(self, lease: Lease, entry: NextEntry) -> bool:
+        """Return whether the lease may be in that entry. If so, it is counted until it is applied.
+
+        Raises NothingReady if leases before it took all messages: an entry of its own would delay others in vain."""
+        self._drop_applied(entry)
+        if self._bytes >= BYTES_MAX:
+            return False
+        lookahead = self._view().lookahead(lease.queue)
+        if lease.request is None and not lookahead.ready_for(lease):
+            raise NothingReady
+        size = lookahead.size(self._messages[lease.queue], lease.max, lease.max_bytes)
+        # Messages that a command in the log makes ready again are not among the next ones yet.
+        size = min(max(size, lease.max * lookahead.average), lease.max_bytes)
+        self._pending.append(_PendingLease(entry.entry_index, lease.queue, lease.max, size))
+        self._messages[lease.queue] += lease.max
+        self._bytes += size
+        return True
+
+    def _drop_applied(self, entry: NextEntry) -> None:
+        """Stop counting the leases that were applied, and those of an earlier term."""
+        while self._pending and (self._pending[0].entry_index <= entry.applied_index or entry.term != self._term):
+            lease = self._pending.popleft()
+            self._bytes -= lease.bytes
+            self._messages[lease.queue] -= lease.messages
+            if not self._messages[lease.queue]:
+                del self._messages[lease.queue]
+        self._term = entry.term

@@ -1,0 +1,143 @@
+"""Reads from the tables, in a bounded number of steps, what keeps the messages of a queue waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
+
+from raftq.queues import keys, message_format, records
+from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.groups.tables import MEMBER
+from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.records import DelayedRange, MessageRange, QueueRecord, QueueSettings
+from raftq.queues.state import State
+
+#: Records of each table that are read. Each may stand for many messages.
+_RECORDS_MAX: Final = 50
+
+
+class FailingMessage(NamedTuple):
+    """The message that has failed most often."""
+
+    priority: int
+    number: int
+    failures: int
+    #: Wall time of its next attempt, if it is delayed.
+    due_ms: int | None
+    #: Why it failed last, if its nack said so.
+    reason: str | None
+
+
+class ExhaustedRateLimit(NamedTuple):
+    """A rate limit that lets no message be leased now."""
+
+    limit: int
+    window_ms: int
+    #: It is that of each group key.
+    per_group: bool
+
+
+class QueueDiagnostics(NamedTuple):
+    key: str
+    number: int
+    settings: QueueSettings
+    ready: int
+    #: Ready messages that cannot be leased, because their group key has reached its limit.
+    blocked: int
+    #: The rate limit that keeps the ready messages waiting, if there is one.
+    rate: ExhaustedRateLimit | None
+    leased: int
+    delayed: int
+    bytes: int
+    #: Wall time at which the oldest ready message was enqueued.
+    oldest_ready_ms: int | None
+    #: Wall time at which the first delayed message becomes ready. None: there is none, or there are too many to tell.
+    next_due_ms: int | None
+    failing: FailingMessage | None
+    #: The first ready message is a dead letter.
+    holds_dead_letters: bool
+    created_index: int
+
+
+def diagnose(
+    state: State, queue: QueueRecord, first: bytes | None, oldest_ms: int | None, failures_min: int
+) -> QueueDiagnostics:
+    """first: the first ready message, packed. oldest_ms: when the oldest one was enqueued. failures_min: `failing` has
+    failed at least this often."""
+    failed = queue.nacked + queue.expired >= failures_min
+    return QueueDiagnostics(
+        queue.key,
+        queue.number,
+        queue.settings,
+        queue.ready,
+        queue.blocked,
+        _exhausted_rate_limit(state, queue)
+        if queue.ready and queue.key in state.component(QueueOptions).rate_limits
+        else None,
+        queue.leased,
+        queue.delayed,
+        queue.bytes,
+        oldest_ms,
+        _next_due_ms(state, queue) if queue.delayed and not queue.ready else None,
+        _most_failed(state, queue, failures_min) if failed else None,
+        first is not None and message_format.extension_of(first).dead is not None,
+        queue.created_index,
+    )
+
+
+def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimit | None:
+    """If each ready message waits for others of its group, the first one stands for all."""
+    limits, rates = state.component(QueueOptions).rate_limits[queue.key], state.component(RateLimits)
+    if limits.per_queue is not None and not rates.allowed(queue, 1):
+        return ExhaustedRateLimit(limits.per_queue, limits.window_ms, per_group=False)
+    if limits.per_group is None or queue.leasable:
+        return None
+    first = next(iter(state.txn.scan(*_queue_bounds(MEMBER, queue))))[1]
+    group = state.component(GroupLimits).group_key_of(queue, records.decode_range(first))
+    return (
+        None
+        if rates.allowed(queue, 1, group)
+        else ExhaustedRateLimit(limits.per_group, limits.window_ms, per_group=True)
+    )
+
+
+def _next_due_ms(state: State, queue: QueueRecord) -> int | None:
+    found = list(islice(_delayed(state, queue), _RECORDS_MAX + 1))
+    if len(found) <= _RECORDS_MAX:
+        return min((due.due_ms for due in found), default=None)
+    low, high = keys.timer_key(keys.WALL_TIMER, 0), keys.timer_key(keys.WALL_TIMER, keys.MS_MAX)
+    prefix = keys.queue_prefix(keys.DELAYED, queue.number)
+    timers = (keys.parse_timer_key(key) for key, _ in islice(state.txn.scan(low, high), _RECORDS_MAX))
+    return next((ms for ms, record in timers if record.startswith(prefix)), None)
+
+
+def _delayed(state: State, queue: QueueRecord) -> Iterator[DelayedRange]:
+    for _, value in state.txn.scan(*_queue_bounds(keys.DELAYED, queue)):
+        yield records.decode_delayed(value)
+
+
+def _most_failed(state: State, queue: QueueRecord, failures_min: int) -> FailingMessage | None:
+    found: list[tuple[MessageRange, int | None]] = []
+    if queue.ready:
+        for table in (keys.RETURNED, MEMBER, SUBQUEUE_ENTRY):
+            sample = islice(state.txn.scan(*_queue_bounds(table, queue)), _RECORDS_MAX)
+            found += [(records.decode_range(value), None) for _, value in sample]
+    if queue.delayed:
+        found += [(due.message_range, due.due_ms) for due in islice(_delayed(state, queue), _RECORDS_MAX)]
+    if queue.leased:
+        for _, value in islice(state.txn.scan(*_queue_bounds(keys.LEASE, queue), reverse=True), _RECORDS_MAX):
+            found += [(message_range, None) for message_range in records.decode_lease(value).ranges]
+    worst = max(found, key=lambda item: item[0].failures, default=None)
+    if worst is None or worst[0].failures < failures_min:
+        return None
+    message_range, due_ms = worst
+    reason = state.waiting.reasons.find(queue.number, message_range.priority, message_range.first)
+    return FailingMessage(message_range.priority, message_range.first, message_range.failures, due_ms, reason)
+
+
+def _queue_bounds(table: bytes, queue: QueueRecord) -> tuple[bytes, bytes]:
+    """Return the bounds of the queue's records in the table."""
+    return keys.queue_prefix(table, queue.number), keys.queue_prefix(table, queue.number + 1)

@@ -1,0 +1,139 @@
+"""The messages that the next leases of a queue will return: whether there are any, and their size."""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from collections.abc import Iterator
+from heapq import merge
+from typing import Final
+
+from raftq.queues import keys, records
+from raftq.queues.command_base import decode_reply
+from raftq.queues.features.groups.fair_queues import FairQueues
+from raftq.queues.features.groups.fair_rotation import Rotation
+from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.leases import Lease, Leased, leasable
+from raftq.queues.records import Head, QueueRecord
+from raftq.queues.state import State
+
+#: In a queue of at most this size, each message counts as an average one: to look at each takes longer.
+_SMALL_BYTES: Final = 1 << 20
+#: Number of the first message, number of messages, and their bytes.
+_RangeSize = tuple[int, int, int]
+
+
+class Lookahead:
+    """The ready messages of a queue in order of delivery. Use it until the next entry is applied.
+
+    Of a partitioned name, it knows the sizes in the largest partition. Sizes include messages whose group key has
+    reached its limit, although leases skip them."""
+
+    def __init__(self, state: State, key: str, queues: list[QueueRecord]) -> None:
+        """queues: the queue, or all partitions of the name. Empty if there is neither."""
+        self._state, self._queues, self._name = state, queues, state.partitioned.get(key)
+        #: Number of partitions, or None for a plain or unknown queue.
+        self.partitions = None if self._name is None else len(self._name.queues)
+        self.has_rate = key in state.component(QueueOptions).rate_limits
+        #: Number of messages that a lease without `groups` could begin with.
+        self.leasable = sum([leasable(state, queue) for queue in queues])
+        self._largest = max(queues, key=lambda queue: queue.bytes, default=None)
+        self._bytes = self.average = 0
+        if self._largest is not None:
+            largest = self._largest
+            self._bytes = largest.bytes
+            self.average = largest.bytes // max(largest.ready + largest.leased + largest.delayed, 1)
+        self._range_sizes = self._ready_sizes()
+        #: Number and size of all messages up to the end of each piece that was read.
+        self._counts, self._sizes = [0], [0]
+
+    def ready_for(self, lease: Lease) -> int:
+        """Return how many messages the lease could begin with now."""
+        whole_groups = isinstance(lease, LeaseGroups)
+        if lease.groups is None and not whole_groups:
+            return self.leasable
+        return sum(
+            [count_leasable(self._state, queue, lease.groups, whole_groups=whole_groups) for queue in self._queues]
+        )
+
+    def size(self, skipped: int, count: int, bytes_max: int) -> int:
+        """Return about how many bytes a lease of `count` messages returns, after other leases took `skipped` ones."""
+        if self._bytes <= _SMALL_BYTES:
+            return min(count * self.average, self._bytes)
+        before = self._size_of_first(skipped)
+        size = self._size_of_first(skipped + count, before + bytes_max) - before
+        return size if size <= bytes_max else max(self._size_of_first(skipped + 1) - before, bytes_max)
+
+    def count(self, skipped: int, size: int) -> int:
+        """Return about how many messages a lease returns that `size` is the size of."""
+        if self._bytes <= _SMALL_BYTES:
+            return size // max(self.average, 1)
+        counts, sizes, end = self._counts, self._sizes, self._size_of_first(skipped) + size
+        offset = bisect_right(sizes, end) - 1
+        if offset == len(sizes) - 1:
+            return counts[offset] - skipped
+        average = (sizes[offset + 1] - sizes[offset]) // (counts[offset + 1] - counts[offset])
+        return counts[offset] + (end - sizes[offset]) // average - skipped
+
+    def replayed_size(self, lease: Lease) -> int:
+        """Return the size of the messages that an earlier lease with the same request id holds."""
+        if lease.request is None or not self._queues:
+            return 0
+        state, scope = self._state, self._queues[0].ids_number if self._name is None else self._name.number
+        cached = state.reply_cache.find(keys.request(scope, lease.request_tag(), lease.request.id))
+        reply = None if cached is None else decode_reply(cached.reply)
+        if not isinstance(reply, Leased):
+            return 0
+        value = state.txn.get(keys.lease(reply.queue_number, reply.lease_id))
+        return 0 if value is None else sum(message_range.bytes for message_range in records.decode_lease(value).ranges)
+
+    def _size_of_first(self, count: int, bytes_max: int = sys.maxsize) -> int:
+        """Return the size of the first `count` messages. It may end where `bytes_max` was reached."""
+        counts, sizes = self._counts, self._sizes
+        while counts[-1] < count and sizes[-1] < bytes_max:
+            _, more, size = next(self._range_sizes, (0, 0, 0))
+            if not more:
+                break
+            counts.append(counts[-1] + more)
+            sizes.append(sizes[-1] + size)
+        offset = bisect_right(counts, count) - 1
+        if offset == len(counts) - 1:
+            return sizes[offset]
+        average = (sizes[offset + 1] - sizes[offset]) // (counts[offset + 1] - counts[offset])
+        return sizes[offset] + (count - counts[offset]) * average
+
+    def _ready_sizes(self) -> Iterator[_RangeSize]:
+        queue = self._largest
+        if queue is None:
+            return
+        is_round_robin = queue.settings.max_leased_per_group is None and self._state.component(Rotation).is_active(
+            queue
+        )
+        for head in queue.heads:
+            if is_round_robin:
+                yield from ((0, 1, size) for size in self._state.component(FairQueues).sizes(queue, head))
+                continue
+            found = [self._table_sizes(keys.RETURNED, queue, head)] if head.returned else []
+            if head.unread:
+                found.append(self._state.blocks.sizes_from_head(queue.number, head))
+            for feature in self._state.hooks.by_queue[queue.number]:
+                owned = feature.ready_ranges(queue, head.priority, 0)
+                found.append((message_range.first, message_range.count, message_range.bytes) for message_range in owned)
+            yield from merge(*found)
+
+    def _table_sizes(self, table: bytes, queue: QueueRecord, head: Head) -> Iterator[_RangeSize]:
+        for _, value in self._state.txn.scan(*keys.priority_bounds(table, queue.number, head.priority)):
+            message_range = records.decode_range(value)
+            yield message_range.first, message_range.count, message_range.bytes
+
+
+def count_leasable(
+    state: State, queue: QueueRecord, groups: list[str] | None = None, *, whole_groups: bool = False
+) -> int:
+    """See `View.ready`."""
+    if groups is None or queue.settings.paused:
+        return leasable(state, queue, LeaseGroups if whole_groups else Lease)
+    return state.component(RateLimits).allowed(queue, state.component(GroupLimits).count_leasable(queue, groups))

@@ -1,0 +1,220 @@
+"""The waiting messages of each queue, ready or delayed, and why they failed last.
+
+Owns the tables DUE, which has the delayed ones, and REASON. The ready ones are in `ready`. Invariants: each message is
+in exactly one place, and the counters of its queue agree. Each record in REASON belongs to a live message that has
+failed, so messages without failures need no lookup.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+
+from raftq.queues import keys, records
+from raftq.queues.blocks import BlockStore
+from raftq.queues.hooks import Hooks
+from raftq.queues.message_age import AgeIndex
+from raftq.queues.ready_messages import ReadyMessages, floor_key
+from raftq.queues.records import Cluster, DelayedRange, MessageRange, QueueRecord
+from raftq.queues.timer_index import TimerIndex
+from raftq.replication.state_machine import Tables
+
+#: Work that the switch to `ages.AGES_VERSION` spends on ready messages: 1 for each queue, piece, and 16 KiB of a batch.
+INDEXED_MAX = 1_000
+
+
+class WaitingMessages:
+    def __init__(
+        self, txn: Tables, cluster: Cluster, blocks: BlockStore, wall_timers: TimerIndex, hooks: Hooks
+    ) -> None:
+        self._txn = txn
+        self._cluster = cluster
+        self._blocks = blocks
+        self._wall_timers = wall_timers
+        self._hooks = hooks
+        self.reasons = FailureReasons(txn)
+        self.ages = AgeIndex(txn, cluster, blocks)
+        self.ready = ReadyMessages(txn, blocks, hooks, self.ages)
+
+    def bring_retention_forward(self, queue: QueueRecord, start_ms: int) -> None:
+        """Search for messages past retention earlier, because an older message becomes ready.
+
+        Every caller that makes a message ready calls this if the queue has retention. A message already past retention
+        is searched for 1 ms later: if one step did both, their order would depend on how messages are split into
+        pieces.
+        """
+        due_ms = keys.after(start_ms, queue.settings.retention_ms or 0)
+        due_ms = max(due_ms, keys.after(self._cluster.wall_ms, 1))
+        if queue.retention_due_ms is None or due_ms < queue.retention_due_ms:
+            self.schedule_retention(queue, due_ms)
+
+    def schedule_retention(self, queue: QueueRecord, due_ms: int | None) -> None:
+        """Let a step search for messages past retention at `due_ms`."""
+        key = keys.queue_prefix(keys.QUEUE, queue.number)
+        if queue.retention_due_ms is not None:
+            self._wall_timers.remove(queue.retention_due_ms, key)
+        if due_ms is not None:
+            self._wall_timers.add(due_ms, key)
+        queue.retention_due_ms = due_ms
+
+    def reschedule_retention(self, queue: QueueRecord) -> None:
+        """Set the next search, after a search or after the queue's retention changed."""
+        retention_ms = queue.settings.retention_ms
+        oldest_ms = None if retention_ms is None else self.ready.oldest_start_ms(queue)
+        self.schedule_retention(queue, None if oldest_ms is None else keys.after(oldest_ms, retention_ms or 0))
+
+    def make_ready(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        """Make a piece ready that the caller has held."""
+        if queue.settings.retention_ms is not None:
+            self.bring_retention_forward(queue, self.ages.start_ms(queue.number, message_range))
+        self.ready.add(queue, message_range)
+
+    def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
+        """See `Feature.overdue`."""
+        for feature in self._hooks.by_queue[queue.number]:
+            if (numbers := feature.find_expired(queue, message_range)) is not None:
+                return numbers
+        return None
+
+    def requeue(self, queue: QueueRecord, message_range: MessageRange) -> None:
+        """Make messages ready whose lease has ended. Overdue ones are delayed for 1 ms instead: a step then
+        dead-letters them within its limits, and no lease gets them meanwhile."""
+        while self._hooks.by_queue[queue.number] and (overdue := self.find_expired(queue, message_range)) is not None:
+            count = overdue.start - message_range.first or len(overdue)
+            front, remainders = self._blocks.split(queue.number, message_range, message_range.first, count)
+            if front.first in overdue:
+                self.delay(queue, front, keys.after(self._cluster.wall_ms, 1))
+            else:
+                self.make_ready(queue, front)
+            if not remainders:
+                return
+            [message_range] = remainders
+        self.make_ready(queue, message_range)
+
+    def delay(self, queue: QueueRecord, message_range: MessageRange, due_ms: int) -> None:
+        """Delay a piece that the caller has held until `due_ms` of wall time."""
+        key = keys.position_key(keys.DELAYED, queue.number, message_range.priority, message_range.first)
+        self._txn.put(key, records.encode(DelayedRange(due_ms, message_range)))
+        self._wall_timers.add(due_ms, key)
+        queue.delayed += message_range.count
+        for feature in self._hooks.by_queue[queue.number]:
+            feature.on_delay_change(queue, message_range, 1)
+
+    def _delete_delayed_record(self, queue: QueueRecord, key: bytes, delayed: DelayedRange) -> None:
+        self._txn.delete(key)
+        self._wall_timers.remove(delayed.due_ms, key)
+        queue.delayed -= delayed.message_range.count
+        for feature in self._hooks.by_queue[queue.number]:
+            feature.on_delay_change(queue, delayed.message_range, -1)
+
+    def end_delay(self, queue: QueueRecord, key: bytes, delayed: DelayedRange, count_max: int) -> int:
+        """Make the first messages of a delayed piece ready. Return how many."""
+        self._delete_delayed_record(queue, key, delayed)
+        message_range, remainders = self._blocks.split(
+            queue.number, delayed.message_range, delayed.message_range.first, count_max
+        )
+        for remainder in remainders:
+            self.delay(queue, remainder, delayed.due_ms)
+        self.ages.on_delay_end(queue.number, message_range, delayed.due_ms)
+        self.make_ready(queue, message_range)
+        return message_range.count
+
+    def end_delay_of(self, queue: QueueRecord, priority: int, number: int) -> None:
+        """Make one delayed message ready."""
+        message_range = self.remove_delayed(queue, priority, number, 1)
+        assert message_range is not None, (queue, priority, number)
+        self.ages.on_delay_end(queue.number, message_range, self._cluster.wall_ms)
+        self.make_ready(queue, message_range)
+
+    def index_ready(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
+        """Index the ages of messages that became ready under an older version, in queues with delayed messages.
+
+        The work is bounded. A message that is left out only seems younger while a delayed one is ready ahead of it."""
+        left, low = INDEXED_MAX, keys.DELAYED
+        while left > 0 and (key := next(iter(self._txn.keys(low, keys.DELAYED + b"\xff" * 5)), None)) is not None:
+            queue, low = queue_of(keys.queue_of(key)), keys.queue_prefix(keys.DELAYED, keys.queue_of(key) + 1)
+            left -= 1
+            if queue is None:
+                continue
+            block_key = b""
+            for message_range in chain(
+                *[source for head in queue.heads for source in self.ready.outside_main_list(queue, head)]
+            ):
+                if left <= 0:
+                    return
+                self.ages.add(queue, message_range)
+                before, block_key = block_key, self._blocks.key_of(queue.number, message_range)
+                left -= 1 if block_key == before else 1 + self._blocks.stats(block_key).bytes // 16_384
+
+    def remove(self, queue: QueueRecord, priority: int, number: int, count_max: int = 1) -> MessageRange | None:
+        """Take out up to `count_max` waiting messages from `number` on that are in the same place, or None if `number`
+        does not wait.
+
+        The caller must free them at once, because their batch may remain in line without them.
+        """
+        ready = self.ready.remove(queue, priority, number, count_max)
+        return ready or self.remove_delayed(queue, priority, number, count_max)
+
+    def remove_delayed(self, queue: QueueRecord, priority: int, number: int, count_max: int) -> MessageRange | None:
+        key = floor_key(self._txn, keys.DELAYED, queue.number, priority, number)
+        delayed = None if key is None else records.decode_delayed(self._txn.get(key) or b"")
+        if key is None or delayed is None or number >= delayed.message_range.first + delayed.message_range.count:
+            return None
+        self._delete_delayed_record(queue, key, delayed)
+        removed, remainders = self._blocks.split(queue.number, delayed.message_range, number, count_max)
+        for remainder in remainders:
+            self.delay(queue, remainder, delayed.due_ms)
+        return removed
+
+    def free(self, queue: QueueRecord, *ranges: MessageRange) -> None:
+        """Remove messages that the caller has held."""
+        features = self._hooks.by_queue[queue.number]
+        for message_range in ranges:
+            for feature in features:
+                feature.on_free(queue, message_range)
+            if message_range.failures:
+                self.reasons.free(queue.number, message_range)
+            if message_range.in_side_table:
+                self.ages.on_free(queue.number, message_range)
+            self._blocks.free(queue.number, message_range)
+            queue.bytes -= message_range.bytes
+
+
+class FailureReasons:
+    """Texts that say why messages failed last.
+
+    Only a nack with a reason adds a record. Every other failure removes it, so that the text is never that of an
+    earlier failure."""
+
+    def __init__(self, txn: Tables) -> None:
+        self._txn = txn
+
+    def find(self, queue: int, priority: int, number: int) -> str | None:
+        """Return why the message failed last in this queue, if its nack said so."""
+        value = self._txn.get(keys.position_key(keys.REASON, queue, priority, number))
+        return None if value is None else value.decode()
+
+    def on_failure(self, queue: int, message_range: MessageRange, reason: str = "") -> None:
+        """Keep the reason of a failure, which the piece has counted already. Empty: the failure has none."""
+        if reason:
+            text = reason.encode()
+            for number in range(message_range.first, message_range.first + message_range.count):
+                self._txn.put(keys.position_key(keys.REASON, queue, message_range.priority, number), text)
+        elif message_range.failures > 1:
+            self.free(queue, message_range)
+
+    def find_all(self, queue: int, message_range: MessageRange) -> dict[int, str]:
+        """Return the reasons of these messages by number."""
+        return {keys.position_of(key)[1]: value.decode() for key, value in self._scan(queue, message_range)}
+
+    def free(self, queue: int, message_range: MessageRange) -> None:
+        """Remove the reasons of these messages."""
+        for key, _ in self._scan(queue, message_range):
+            self._txn.delete(key)
+
+    def _scan(self, queue: int, message_range: MessageRange) -> Iterator[tuple[bytes, bytes]]:
+        low = keys.position_key(keys.REASON, queue, message_range.priority, message_range.first)
+        return self._txn.scan(
+            low,
+            keys.position_key(keys.REASON, queue, message_range.priority, message_range.first + message_range.count),
+        )

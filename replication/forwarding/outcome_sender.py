@@ -1,0 +1,99 @@
+"""The leader's answers to commands of followers' clients: refusals, and replies to nodes that lack the entry.
+
+A node also answers its clients itself when it applies the entry. So it gets no large reply while the entry, which is
+small, is on its way, and none while it leaves too many bytes unread. If it gets neither reply nor entry, it learns that
+the outcome is unknown.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from raftq import encoding
+from raftq.replication.forwarding import error_codec
+from raftq.replication.network import wire
+from raftq.replication.network.links import SMALL_BYTES
+from raftq.replication.network.peers import Peers
+from raftq.replication.network.wire import FRAME_BYTES
+from raftq.replication.proposals import ForwardedProposal
+from raftq.replication.raft.raft import Raft
+from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
+
+#: A larger reply is left to a node that will get the entry.
+LARGE_BYTES: Final = 1 << 20
+#: Time for a node to get an entry whose replies were left to it.
+ENTRY_TIMEOUT_SECONDS: Final = 5.0
+
+_TOO_SLOW: Final = "this node is too slow for the reply, and lacks the entry"
+
+_encode = encoding.as_msgpack
+
+
+class _OmittedReply(NamedTuple):
+    """A command that its node should answer itself."""
+
+    entry_index: int
+    number: int
+    deadline: float
+
+
+class OutcomeSender:
+    def __init__(self, raft: Raft, peers: Peers, clock: Callable[[], float]) -> None:
+        """`clock` returns monotonic seconds."""
+        self._raft, self._peers, self._clock = raft, peers, clock
+        self._refused: defaultdict[str, list[tuple[int, str, str]]] = defaultdict(list)
+        self._replies: defaultdict[str, list[tuple[Any, ...]]] = defaultdict(list)
+        self._omitted: defaultdict[str, deque[_OmittedReply]] = defaultdict(deque)
+
+    def refuse(self, node: str, number: int, error: ReplicaError) -> None:
+        self._refused[node].append((number, *error_codec.encode_error(error)))
+
+    def reply(self, proposal: ForwardedProposal, committed: Committed) -> None:
+        if committed.size > LARGE_BYTES and self._omit_reply(proposal.node, proposal.number, committed.index):
+            return
+        location = committed.index, committed.position, committed.wall_ms
+        self._replies[proposal.node].append(
+            (proposal.number, *location, _encode(committed.reply), _encode(committed.details))
+        )
+
+    def send(self) -> None:
+        if self._replies:
+            replies, self._replies = self._replies, defaultdict(list)
+            for node, node_replies in replies.items():
+                for part in wire.parts(node_replies, lambda item: len(item[4]) + len(item[5]), FRAME_BYTES):
+                    if not self._peers.send([node], {"type": "outcomes", "refused": [], "replies": part}, lane="work"):
+                        for number, index, *_ in part:
+                            if not self._omit_reply(node, number, index):
+                                self.refuse(node, number, OutcomeUnknown(_TOO_SLOW))
+        if self._refused:
+            refused, self._refused = self._refused, defaultdict(list)
+            for node, node_refusals in refused.items():
+                for part in wire.parts(node_refusals, lambda item: 32 + len(item[1]) + len(item[2]), SMALL_BYTES // 4):
+                    self._peers.send([node], {"type": "outcomes", "refused": part, "replies": []}, lane="work")
+
+    def _omit_reply(self, node: str, number: int, index: int) -> bool:
+        """Let the node answer itself. Return False if the entry is not on its way to it."""
+        if is_sent := self._raft.is_sent(node, index):
+            self._omitted[node].append(_OmittedReply(index, number, self._clock() + ENTRY_TIMEOUT_SECONDS))
+        return is_sent
+
+    def check_timeouts(self) -> None:
+        """End the commands whose nodes did not get the entry in time. Call it now and then."""
+        now = self._clock()
+        for node, omitted in self._omitted.items():
+            match = self._raft.match_index(node) or 0
+            while omitted and (omitted[0].entry_index <= match or omitted[0].deadline <= now):
+                item = omitted.popleft()
+                if item.entry_index > match:
+                    self.refuse(node, item.number, OutcomeUnknown(_TOO_SLOW))
+        self.send()
+
+    def forget(self, node: str) -> None:
+        """The connection is lost, so the node ends its commands itself."""
+        self._omitted.pop(node, None)
+
+    def forget_all(self) -> None:
+        """This node does not lead any more."""
+        self._omitted.clear()

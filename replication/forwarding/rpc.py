@@ -1,0 +1,77 @@
+"""Questions that one node asks another, such as a follower that passes a change of the members on to the leader.
+
+Each call is answered once: with the result, with the error that the other node raised, or as unknown when the
+connection breaks or the time is up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from itertools import count
+
+from raftq.replication.forwarding import error_codec
+from raftq.replication.network.peers import Peers
+from raftq.replication.raft.state import PeerMessage
+from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError, Token
+
+
+class Rpc:
+    def __init__(self, peers: Peers, handler: Callable[[PeerMessage], Awaitable[bytes]]) -> None:
+        """`answer` takes a call, and may raise ReplicaError."""
+        self._peers, self._handler = peers, handler
+        self._numbers = count(1)
+        self._pending: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
+        self._tasks: dict[asyncio.Task[None], None] = {}
+
+    async def call(self, node: str, name: str, data: bytes, within: float, token: Token | None = None) -> bytes:
+        """Return the answer of `node`. Raises ReplicaError."""
+        number, future = next(self._numbers), asyncio.get_running_loop().create_future()
+        self._pending[number] = node, future
+        try:
+            message = {"type": "call", "number": number, "name": name, "data": data}
+            message |= {"token": "", "digest": b""} if token is None else {"token": token.id, "digest": token.digest}
+            if not self._peers.send([node], message, lane="work"):
+                raise NotLeader(None)
+            async with asyncio.timeout(within):
+                response: bytes = await future
+                return response
+        except TimeoutError:
+            raise OutcomeUnknown(f"{node} did not answer in time") from None
+        finally:
+            del self._pending[number]
+
+    def on_message(self, node: str, message: PeerMessage) -> None:
+        """A call, or the result of one, has arrived."""
+        if message["type"] == "call":
+            task = asyncio.get_running_loop().create_task(self._serve(node, message))
+            self._tasks[task] = None
+            task.add_done_callback(self._tasks.pop)
+            return
+        callee, future = self._pending.get(message["number"], ("", None))
+        if callee != node or future is None or future.done():
+            return
+        if message["error"] is not None:
+            future.set_exception(error_codec.decode_error(*message["error"]))
+        else:
+            future.set_result(message["data"])
+
+    async def _serve(self, node: str, message: PeerMessage) -> None:
+        data, error = b"", None
+        try:
+            data = await self._handler(message)
+        except ReplicaError as refusal:
+            error = error_codec.encode_error(refusal)
+        result = {"type": "result", "number": message["number"], "error": error, "data": data}
+        self._peers.send([node], result, lane="work")
+
+    def on_connection_lost(self, node: str) -> None:
+        """The connection to `node` is lost."""
+        for callee, future in self._pending.values():
+            if callee == node and not future.done():
+                future.set_exception(OutcomeUnknown(f"the connection to {node} broke"))
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,0 +1,60 @@
+"""Clock and free disk of this node, which it tells in answers to the leader, and warnings about them in the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import structlog
+
+from raftq.replication.disk_space import DiskSpace
+from raftq.replication.raft.cluster_clock import ClusterClock
+from raftq.replication.raft.raft import Raft
+from raftq.replication.raft.state import PeerMessage
+from raftq.replication.replica_config import ReplicaConfig
+
+_CHECK_SECONDS = 1.0
+_WARN_SECONDS = 60.0
+
+_log = structlog.get_logger("raftq.replica")
+
+
+class Health:
+    def __init__(
+        self, config: ReplicaConfig, disks: DiskSpace, clock: ClusterClock, monotonic: Callable[[], float]
+    ) -> None:
+        self._config, self._disks, self._clock, self._monotonic = config, disks, clock, monotonic
+        self._checked_at = float("-inf")
+        self._warned_at = float("-inf")
+
+    def response_fields(self) -> PeerMessage:
+        return {"wall": self._clock.own_wall_ms(), **self._disks.report()}
+
+    def due(self) -> bool:
+        return self._monotonic() - self._checked_at >= _CHECK_SECONDS
+
+    def check(self, log_bytes: int, raft: Raft, ahead_ms: int) -> None:
+        """Check clock, disk and length of the log, which is long when a member lags. Log warnings now and then."""
+        self._checked_at = self._monotonic()
+        warnings = []
+        if self._clock.is_skewed:
+            offset = f"{self._clock.offset_ms:.0f} ms"
+            warnings.append(
+                f"set the clock of this node: it differs from the cluster's by {offset}, so this node does not lead"
+            )
+        if ahead_ms and raft.is_leader:
+            warnings.append(
+                f"the nodes' clocks were ahead: cluster time is still {ahead_ms / 1000:.0f} s ahead of them, and runs "
+                "at half speed until they have caught up. Delays, retries and schedules take up to twice as long"
+            )
+        if (own := self._config.node_id) in self._disks.low_nodes():
+            warnings.append(
+                f"the cluster refuses enqueues: {self._disks.describe(own)}. Ack or delete messages, purge a queue, "
+                "free other files there, or use a larger disk"
+            )
+        if log_bytes > self._config.long_log_bytes:
+            behind = min(raft.configuration.members, key=lambda node: raft.match_index(node) or 0)
+            warnings.append(f"the log holds {log_bytes} bytes because {behind} lags: start or replace it")
+        if warnings and self._checked_at - self._warned_at >= _WARN_SECONDS:
+            self._warned_at = self._checked_at
+            for warning in warnings:
+                _log.error(warning)

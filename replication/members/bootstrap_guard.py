@@ -1,0 +1,61 @@
+"""Decides whether a node with an empty log may help to elect the first leader of a new cluster.
+
+Nodes whose disks were lost look like the first nodes of a new cluster. If they are a majority, Raft lets them elect one
+of themselves, and the member that still has the data is left out. So such a node first listens to the other members.
+
+This only withholds candidacies and votes, so it cannot break a guarantee of Raft. It never withholds a vote from a
+candidate that has entries: a node that was absent at the first start must be able to join the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import structlog
+
+from raftq.replication.network.wire import Hello, Refusal
+from raftq.replication.raft.journal import FIRST_INDEX
+from raftq.replication.raft.raft import Raft
+from raftq.replication.replica_config import ReplicaConfig
+
+_log = structlog.get_logger("raftq.replica")
+
+
+class BootstrapGuard:
+    def __init__(self, config: ReplicaConfig, raft: Raft, connected_hello: Callable[[str], Hello | None]) -> None:
+        """`connected_hello` returns the hello of a peer, or None if the peer is not connected."""
+        self._config, self._raft, self._connected_hello = config, raft, connected_hello
+        self._absent_until = raft.clock() + config.bootstrap_wait
+        self._data_seen_until = float("-inf")
+        #: Peers that know the cluster without this folder. They stay here while they are down: an operator stops such
+        #: a peer to recover the cluster from it.
+        self._refused_by: set[str] = set()
+
+    def is_allowed(self) -> bool:
+        """Return whether this node may campaign with an empty log, or vote for a candidate with an empty log."""
+        now = self._raft.clock()
+        if self._refused_by or now < self._data_seen_until:
+            return False
+        hellos = [self._connected_hello(node) for node in self._raft.others]
+        if any(hello is not None and hello.last_index > FIRST_INDEX for hello in hellos):
+            return False
+        return None not in hellos or now >= self._absent_until
+
+    def on_hello(self, hello: Hello) -> None:
+        """A node of this cluster has introduced itself. If it refuses this folder, it dials again and again."""
+        if hello.last_index > FIRST_INDEX:
+            self._data_seen_until = self._raft.clock() + self._config.bootstrap_wait
+
+    def on_admitted(self, node: str) -> None:
+        self._refused_by.discard(node)
+
+    def on_refused(self, node: str, refusal: Refusal) -> None:
+        if not refusal.final or node in self._refused_by:
+            return
+        self._refused_by.add(node)
+        if self._raft.journal.last_index == FIRST_INDEX and self._raft.id in self._raft.voters:
+            _log.error(
+                f"this node has an empty data folder, and does not start a new cluster: {node} already belongs to "
+                f"cluster {self._config.cluster_id}. Start this node on its own folder. If that is lost, replace the "
+                f"node (raftq cluster replace), or if a majority is lost, recover from {node} (raftq recover)"
+            )

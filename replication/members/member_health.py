@@ -1,0 +1,106 @@
+"""Remembers since when members are in trouble: with their disks, their clocks, or entries that they do not catch up.
+
+Only the leader knows that. It begins to count when it begins to lead, so a new leader says less at first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final, NamedTuple
+
+from raftq.replication.disk_space import DiskSpace
+from raftq.replication.members.failure_detector import FailureDetector
+from raftq.replication.raft.cluster_clock import OFFSET_MS_MAX, ClusterClock
+from raftq.replication.raft.raft import Raft
+from raftq.replication.replica import MemberProblem, ProblemKind, entries_behind
+
+#: Cluster time that is ahead by less is no trouble.
+AHEAD_MS_MAX: Final = 60_000
+#: A follower that applies an entry later than this does not keep up.
+_KEEP_UP_SECONDS: Final = 10.0
+
+_Finding = tuple[ProblemKind, str | None, int, str]
+
+
+class _Lag(NamedTuple):
+    """How a follower comes nearer to the leader."""
+
+    #: Last index of the leader at the time `since`. The follower keeps up if it is soon that far.
+    goal: int
+    since: float
+    #: When it kept up last, the smallest number of entries that it has been behind since then, and when that was found.
+    kept_up_at: float
+    min_behind: int
+    progressed_at: float
+
+
+class MemberHealth:
+    def __init__(
+        self,
+        raft: Raft,
+        failure_detector: FailureDetector,
+        disks: DiskSpace,
+        clock: ClusterClock,
+        loads_snapshot: Callable[[str], bool],
+    ) -> None:
+        self._raft, self._failure_detector, self._disks, self._clock = raft, failure_detector, disks, clock
+        self._loads_snapshot = loads_snapshot
+        self._lags: dict[str, _Lag] = {}
+        self._since: dict[tuple[ProblemKind, str | None], float] = {}
+        #: Those of the last look. Empty unless this node leads.
+        self.problems: list[MemberProblem] = []
+
+    def update(self, now: float, ahead_ms: int) -> None:
+        """Call it every second while this node leads."""
+        self._lags = {
+            node: self._lag(node, now) for node in self._raft.others if self._failure_detector.reachable(node)
+        }
+        findings = list(self._current_problems(ahead_ms))
+        self._since = {(kind, node): self._since.get((kind, node), now) for kind, node, _, _ in findings}
+        self.problems = [
+            MemberProblem(kind, node, now - self._since[kind, node], amount, text)
+            for kind, node, amount, text in findings
+        ]
+        for node, lag in self._lags.items():
+            if now > lag.progressed_at:
+                self.problems.append(MemberProblem("lag", node, now - lag.progressed_at, self._behind(node)))
+            elif now - lag.kept_up_at > _KEEP_UP_SECONDS:
+                self.problems.append(MemberProblem("behind", node, now - lag.kept_up_at, self._behind(node)))
+
+    def reset(self) -> None:
+        """This node does not lead."""
+        if self.problems or self._lags:
+            self.problems, self._lags, self._since = [], {}, {}
+
+    def _current_problems(self, ahead_ms: int) -> Iterator[_Finding]:
+        """Yield the kind, node, amount and text of what is wrong now."""
+        low = self._disks.low_nodes()
+        for node in low:
+            yield "disk-low", node, 0, self._disks.shortage(node)
+        for node, free in self._disks.near_reserve.items():
+            if node not in low:
+                yield "disk-near", node, free, ""
+        for node in self._raft.configuration.members:
+            offset_ms = self._clock.offset_of(node) if node != self._raft.id else self._clock.offset_ms
+            if offset_ms is not None and abs(offset_ms) > OFFSET_MS_MAX:
+                yield "clock", node, round(offset_ms), ""
+        if ahead_ms > AHEAD_MS_MAX:
+            yield "ahead", None, ahead_ms, ""
+
+    def _behind(self, node: str) -> int:
+        raft = self._raft
+        return entries_behind(
+            raft.journal.last_index, raft.commit_index, raft.match_index(node), raft.applied_index_of(node)
+        )
+
+    def _lag(self, node: str, now: float) -> _Lag:
+        last, entries = self._raft.journal.last_index, self._behind(node)
+        lag = self._lags.get(node)
+        reached = lag is not None and last - entries >= lag.goal
+        if lag is None or (reached and now - lag.since <= _KEEP_UP_SECONDS):
+            return _Lag(last, now, now, entries, now)
+        if reached:
+            lag = lag._replace(goal=last, since=now)
+        if entries < lag.min_behind or self._loads_snapshot(node):
+            lag = lag._replace(min_behind=entries, progressed_at=now)
+        return lag

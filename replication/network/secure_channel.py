@@ -1,0 +1,212 @@
+"""Turns the bytes of one connection between two nodes into frames, and back.
+
+Between socket and frames are TLS, the proofs of the cluster's secret, and a seal for each frame, as far as
+`PeerSecurity` demands them. It never waits.
+
+Invariant: before everything demanded is proved, no frame is accepted and none is sent, except for the proofs. At most
+one partial frame is kept in memory.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable
+from typing import Any, Final, Protocol
+
+from raftq.replication.network import wire
+from raftq.replication.network.security import (
+    MAC_BYTES,
+    AuthenticationFailed,
+    FrameMacs,
+    PeerSecurity,
+    check_certificate_name,
+    mac_input,
+)
+from raftq.replication.network.wire import Buffer, Refusal
+from raftq.tls_trust import extension_hint, handshake_failure_reason
+
+#: A frame of at most this size is joined with its seal, so that both are written at once.
+_COALESCE_BYTES: Final = 16 << 10
+#: Maximum size of encrypted data that waits before it is given to the socket.
+_ENCRYPTED_BYTES: Final = 256 << 10
+
+
+class Transport(Protocol):
+    """The methods used here of the transports of asyncio and of uvloop, which have no common base."""
+
+    def write(self, data: bytes | bytearray) -> None: ...
+    def close(self) -> None: ...
+    def abort(self) -> None: ...
+    def is_closing(self) -> bool: ...
+    def get_write_buffer_size(self) -> int: ...
+    def get_extra_info(self, name: str) -> Any: ...
+
+
+class Channel:
+    """Call `begin` when the connection is made. Give the bytes that arrive to `decrypt`, and its result to `frames`.
+    They raise Malformed. `on_ready` is called once, when frames can be sent."""
+
+    def __init__(
+        self, transport: Transport, security: PeerSecurity, *, accepted: bool, on_ready: Callable[[], None]
+    ) -> None:
+        self._transport, self._accepted, self._on_ready = transport, accepted, on_ready
+        self._secret = security.secret
+        context = security.context(accepted=accepted)
+        self._tls = None if context is None else _Tls(transport, context, accepted=accepted)
+        self._write_raw: Callable[[bytes | bytearray], None] = transport.write if self._tls is None else self._tls.write
+        self._splitter = wire.Splitter(wire.HELLO_BYTES_MAX)
+        #: Return the payloads that are complete with the given bytes.
+        self.frames = self._splitter.feed if self._secret is None else self._verified_frames
+        self._nonce = b""
+        self._macs: FrameMacs | None = None
+        self._nothing_received = True
+        #: Frames can be sent.
+        self.ready = False
+        #: The other end proved something. With only a secret, a dialer may have repeated a proof that it overheard.
+        self.authenticated = False
+
+    def begin(self) -> None:
+        if self._tls is None:
+            self._start_authentication()
+        else:
+            self._tls.handshake()
+
+    def allow_large_frames(self) -> None:
+        """Accept large frames from now on."""
+        self._splitter.limit = wire.FRAME_BYTES_MAX
+
+    def decrypt(self, data: bytes) -> bytes:
+        """Return the content of `data`, which has arrived, without TLS."""
+        if self._nothing_received:
+            self._nothing_received = False
+            if self._tls is None and data[:1] in b"\x15\x16" and data[1:2] == b"\x03":
+                raise AuthenticationFailed("it speaks TLS, and this node does not")
+        if self._tls is None:
+            return data
+        was_established = self._tls.established
+        decrypted = self._tls.decrypt(data)
+        if self._tls.established and not was_established:
+            self._start_authentication()
+        return decrypted
+
+    def _verified_frames(self, data: bytes) -> list[memoryview]:
+        return [
+            content for payload in self._splitter.feed(data) if (content := self._verify_payload(payload)) is not None
+        ]
+
+    def write(self, frame: bytes | bytearray, mac_data: Buffer | None = None) -> None:
+        """`sealed` is `mac_input` the payload, if the caller knows it. Raises Malformed when TLS fails."""
+        if self._macs is None:
+            self._write_raw(frame)
+            return
+        payload = memoryview(frame)[wire.PREFIX_BYTES :]
+        mac = self._macs.outgoing.sign(len(payload), mac_input(payload) if mac_data is None else mac_data)
+        if len(frame) <= _COALESCE_BYTES:
+            self._write_raw(frame + mac)
+        else:
+            self._write_raw(frame)
+            self._write_raw(mac)
+
+    def refusal(self, node: str) -> Refusal | None:
+        """Return why the certificate of the other end does not belong to `node`, or None."""
+        return None if self._tls is None else check_certificate_name(self._tls.certificate, node)
+
+    def _start_authentication(self) -> None:
+        """TLS is established, or not used."""
+        if self._secret is None:
+            self._mark_ready()
+        elif not self._accepted:
+            self._secret = self._secret.pick_for_dial()
+            self._nonce, opening = self._secret.open()
+            self._write_raw(wire.framed(opening))
+
+    def _mark_ready(self) -> None:
+        self.ready = True
+        self.authenticated = self._secret is not None or self._tls is not None
+        self._on_ready()
+
+    def _verify_payload(self, payload: memoryview) -> memoryview | None:
+        """Return the content of a frame, or None for a proof."""
+        assert self._secret is not None
+        if self._macs is not None:
+            return self._macs.incoming.verify(payload)
+        if self._accepted:
+            response, macs = self._secret.accept(payload)
+            self._write_raw(wire.framed(response))
+        else:
+            macs = self._secret.verify_response(self._nonce, payload)
+        self._macs = macs
+        self._splitter.trailer = MAC_BYTES
+        self._mark_ready()
+        return None
+
+
+class _Tls:
+    """TLS over a transport.
+
+    asyncio's own TLS would hide a connection until its handshake is done. Here it is counted and limited from the
+    start, and all data that waits to be sent is in one place."""
+
+    def __init__(self, transport: Transport, context: ssl.SSLContext, *, accepted: bool) -> None:
+        self._transport = transport
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=accepted)
+        #: Whether the handshake is done, and the certificate of the other end.
+        self.established = False
+        self.certificate: dict[str, Any] = {}
+
+    def decrypt(self, data: bytes) -> bytes:
+        self._incoming.write(data)
+        if not self.established:
+            self.handshake()
+        return self._read() if self.established else b""
+
+    def handshake(self) -> None:
+        try:
+            self._tls.do_handshake()
+        except ssl.SSLWantReadError:
+            return
+        except ssl.SSLError as error:
+            raise _tls_error(error) from None
+        finally:
+            self._flush()  # also the alert with the reason of a failure
+        self.certificate = self._tls.getpeercert() or {}
+        if not self.certificate:
+            raise AuthenticationFailed("it showed no certificate")
+        self.established = True
+
+    def write(self, data: bytes | bytearray) -> None:
+        rest = memoryview(data)
+        try:
+            while rest:
+                rest = rest[self._tls.write(rest) :]
+                if self._outgoing.pending > _ENCRYPTED_BYTES:
+                    self._flush()
+        except ssl.SSLError as error:
+            raise _tls_error(error) from None
+        self._flush()
+
+    def _read(self) -> bytes:
+        parts = []
+        try:
+            while self._incoming.pending or self._tls.pending():
+                parts.append(self._tls.read(_ENCRYPTED_BYTES))
+                if not parts[-1]:
+                    raise AuthenticationFailed("it ended TLS, but not its connection")
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError as error:
+            raise _tls_error(error) from None
+        finally:
+            self._flush()
+        return b"".join(parts)
+
+    def _flush(self) -> None:
+        if self._outgoing.pending:
+            self._transport.write(self._outgoing.read())
+
+
+def _tls_error(error: ssl.SSLError) -> AuthenticationFailed:
+    return AuthenticationFailed(
+        ": ".join(filter(None, ["TLS fails", handshake_failure_reason(error), extension_hint(error)]))
+    )

@@ -1,0 +1,76 @@
+"""Hands leadership to another node, for an operator or because this node stops."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from raftq.replication.raft.raft import Raft
+from raftq.replication.replica import ChangeRefused, NotLeader, OutcomeUnknown
+
+_POLL_SECONDS = 0.005
+
+
+class LeadershipTransfer:
+    def __init__(
+        self,
+        raft: Raft,
+        reachable: Callable[[str], bool],
+        clock: Callable[[], float],
+        schedule: Callable[[], None],
+    ) -> None:
+        """`clock` returns monotonic seconds; `schedule` runs a cycle soon."""
+        self._raft, self._reachable, self._clock, self._schedule = raft, reachable, clock, schedule
+        #: The replica is closed: give up.
+        self.closed = False
+
+    async def transfer(self, target: str | None, within: float) -> str:
+        """Make `target` the leader, or the most advanced follower. Return the id of the new leader.
+
+        Raises NotLeader, ChangeRefused, or OutcomeUnknown when no node took over `within` seconds."""
+        raft = self._raft
+        if not raft.is_leader:
+            raise NotLeader(raft.leader)
+        if target == raft.id:
+            return raft.id
+        if target is not None and target not in raft.voters:
+            raise ChangeRefused(f"{target} does not vote, so it cannot lead: the voters are {', '.join(raft.voters)}")
+        if target is not None and not raft.has_valid_clock(target):
+            raise ChangeRefused(f"{target} cannot lead, since its clock is wrong: set it")
+        chosen = target or raft.most_advanced()
+        if chosen is None:
+            raise OutcomeUnknown("no follower is connected that can lead")
+        if not self._reachable(chosen):  # proposals would wait for nothing
+            raise OutcomeUnknown(f"{chosen} does not answer")
+        deadline = self._clock() + within
+        while self._clock() < deadline and not self.closed:
+            if raft.leader is not None and not raft.is_leader:
+                return raft.leader
+            if not any(self._reachable(node) for node in raft.voters if node != raft.id):
+                raise OutcomeUnknown("no other node answers any more")
+            chosen = target or raft.most_advanced() or chosen
+            self._start_transfer(chosen)
+            await asyncio.sleep(_POLL_SECONDS)
+        raise OutcomeUnknown(f"{chosen} has not taken over within {within:.1f} s")
+
+    async def wait_for_leader(self, node: str, within: float) -> bool:
+        """Wait until this node follows `node`, or leads. Return False if that takes too long."""
+        deadline = self._clock() + within
+        while self._raft.leader != node and self._clock() < deadline and not self.closed:
+            await asyncio.sleep(_POLL_SECONDS)
+        return self._raft.leader == node
+
+    async def hand_over(self, within: float) -> None:
+        """Let a follower lead, if one is connected. When all nodes stop at once, none is."""
+        deadline = self._clock() + within
+        while self._raft.is_leader and not self.closed and self._clock() < deadline:
+            target = self._raft.most_advanced()
+            if target is None:
+                return
+            self._start_transfer(target)
+            await asyncio.sleep(_POLL_SECONDS)
+
+    def _start_transfer(self, target: str) -> None:
+        if self._raft.is_leader and not self._raft.transferring:
+            self._raft.transfer(target)
+            self._schedule()

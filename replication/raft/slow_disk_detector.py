@@ -1,0 +1,81 @@
+"""Decides when a leader stops leading because its disk is slow.
+
+Raft may not be stepped during a commit, so all writes wait for the disk of the leader. If the other nodes are faster,
+one of them should lead instead. If all disks are slow, as on a busy machine, another leader would be no better, and an
+election would take seconds. So the leader remembers which nodes were slow, too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from raftq.replication.raft.raft import Raft
+from raftq.replication.raft.state import PeerMessage
+
+#: Parts of `slow_commit`. A commit of `_SLOW` counts as slow. After `_HAND_OVER` a leader hands over to faster nodes.
+#: Slow commits that follow each other count together: a command can wait for the one before its entry, and for its own.
+_SLOW, _HAND_OVER = 0.25, 0.6
+#: A node is fast if it was not slow for this time, in which this node led.
+_MEMORY_SECONDS = 5.0
+
+
+class SlowDiskDetector:
+    def __init__(self, raft: Raft, slow_commit: float) -> None:
+        self._raft, self._limit = raft, slow_commit
+        #: When the running commit began, and the first one of a series of slow ones.
+        self._started_at = 0.0
+        self._since: float | None = None
+        self._elected_at = 0.0
+        #: Voter -> when it was slow last.
+        self._slow_at: dict[str, float] = {}
+
+    def on_elected(self, now: float) -> None:
+        """This node begins to lead."""
+        self._elected_at = now
+
+    def on_write_start(self, now: float) -> None:
+        self._started_at = now
+        if self._since is None:
+            self._since = now
+
+    def on_write_end(self, now: float) -> None:
+        if now - self._started_at < _SLOW * self._limit:
+            self._since = None
+
+    def too_slow(self, now: float, inbox: Iterable[tuple[str, PeerMessage]]) -> tuple[bool, str | None]:
+        """Leader, during a commit: return whether to stop leading, and which follower should campaign at once.
+
+        inbox: messages that have arrived during the commit."""
+        raft, elapsed = self._raft, now - self._started_at
+        is_late = self._since is not None and now - self._since > _HAND_OVER * self._limit
+        if elapsed <= _SLOW * self._limit and not is_late:
+            return False, None
+        caught_up = self._caught_up_voters(inbox)
+        if elapsed > _SLOW * self._limit:
+            self._slow_at |= {node: now for node in raft.voters if node != raft.id and node not in caught_up}
+        if elapsed > self._limit:
+            return True, self._successor(caught_up)
+        if not is_late:
+            return False, None
+        since = now - _MEMORY_SECONDS
+        fast = {node for node in caught_up if max(self._slow_at.get(node, 0.0), self._elected_at) < since}
+        successor = self._successor(fast) if raft.journal.durable_index < raft.journal.last_index else None
+        return successor is not None, successor
+
+    def _successor(self, nodes: set[str]) -> str | None:
+        """Return one of the nodes if they are a majority without this one."""
+        return max(nodes) if len(nodes) >= self._raft.majority() else None
+
+    def _caught_up_voters(self, inbox: Iterable[tuple[str, PeerMessage]]) -> set[str]:
+        """Return the other voters that have the whole log of this node on disk."""
+        raft = self._raft
+        last = raft.journal.last_index
+        others = {node for node in raft.voters if node != raft.id}
+        acknowledged = {
+            node
+            for node, message in inbox
+            if message["type"] == "append_answer"
+            and (message["term"], message["ok"]) == (raft.term, True)
+            and message["match"] >= last
+        }
+        return others & (acknowledged | {node for node in others if (raft.match_index(node) or 0) >= last})

@@ -1,0 +1,155 @@
+"""`enqueue`: stores a message in the outbox, through the connection or the session that has the transaction.
+
+No library of databases is imported here: an object can only be theirs if the program has imported it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Protocol, Unpack, overload
+from uuid import uuid4
+
+from msgspec import UNSET
+
+from raftq.client.worker.handler_function import HandlerFunction, Options
+from raftq.outbox import message_json, sqlalchemy_sessions
+from raftq.outbox.schema import CODEC_SUFFIX, TABLE_MISSING_TEXT, insert_statement, is_table_missing
+
+
+class _Async(Protocol):
+    def execute(self, *given: Any, **named: Any) -> Coroutine[Any, Any, Any]: ...
+
+
+@overload
+def enqueue(  # type: ignore[overload-overlap] # the first one that fits counts
+    connection: _Async, to: HandlerFunction[..., Any] | str, body: Any = ..., **options: Unpack[Options]
+) -> Coroutine[Any, Any, None]: ...
+@overload
+def enqueue(
+    connection: object, to: HandlerFunction[..., Any] | str, body: Any = ..., **options: Unpack[Options]
+) -> None: ...
+def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
+    """Store a message as a row of the connection's transaction. It is sent if, and only if, the transaction commits.
+
+    Await the call if the connection is async. Raises TypeError and ValueError for a message that no node would take,
+    ValueError for a session that writes to another database than that of the outbox, and RuntimeError if the table is
+    missing.
+
+    connection: a session or a connection of SQLAlchemy, or a connection of psycopg 3, asyncpg, sqlite3 or Django.
+    to: a handler of a `Worker`, or the name of a queue.
+    body: may be left out if the handler takes none.
+    options: those of `Queue.enqueue`, except `batch`. Delays count from this call.
+    """
+    store = _find_store_function(connection)
+    try:
+        queue, message = message_json.build_message(to, body, options)
+    except TypeError as error:
+        if getattr(connection, "new", None):  # rows that SQLAlchemy has not sent yet
+            raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
+        raise
+    text = message_json.to_json(message)
+    tests = sys.modules.get("raftq.client.recorder")
+    if tests is not None and tests.Recorder.running is not None:
+        tests.Recorder.running.record(queue, message_json.from_json(text, 0.0))
+    suffix = CODEC_SUFFIX if message_json.needs_codec(to) else ""
+    return store((f"{uuid4()}{suffix}", queue, text))
+
+
+#: Id, queue and message.
+Row = tuple[str, str, str]
+
+
+def _find_store_function(connection: Any) -> Callable[[Row], Any]:
+    """Return the function that stores a row. Raises TypeError."""
+    for module, names, store in _DRIVERS:
+        found = sys.modules.get(module)
+        if found is not None and isinstance(connection, tuple(getattr(found, name) for name in names)):
+            return partial(store, connection)
+    kind = type(connection)
+    raise TypeError(
+        f"outbox.enqueue() takes the session or the connection that has the transaction, of SQLAlchemy, psycopg 3, "
+        f"asyncpg, sqlite3 or Django, not {kind.__module__}.{kind.__qualname__}"
+    )
+
+
+@contextmanager
+def _explain_missing_table() -> Iterator[None]:
+    """Raises RuntimeError instead of the driver's error if the table is missing."""
+    try:
+        yield
+    except Exception as error:
+        if is_table_missing(error):
+            raise RuntimeError(TABLE_MISSING_TEXT) from error
+        raise
+
+
+def _psycopg_insert(connection: Any) -> str:
+    psycopg = sys.modules["psycopg"]
+    raw_cursors = tuple(getattr(psycopg, name, ()) for name in ("RawCursor", "AsyncRawCursor"))  # since psycopg 3.2
+    placeholders = ("$1", "$2", "$3") if issubclass(connection.cursor_factory, raw_cursors) else ("%s", "%s", "%s")
+    return insert_statement("postgresql", *placeholders)
+
+
+def _psycopg(connection: Any, row: Row) -> None:
+    with _explain_missing_table():
+        connection.execute(_psycopg_insert(connection), row)
+
+
+async def _psycopg_async(connection: Any, row: Row) -> None:
+    with _explain_missing_table():
+        await connection.execute(_psycopg_insert(connection), row)
+
+
+async def _asyncpg(connection: Any, row: Row) -> None:
+    with _explain_missing_table():
+        await connection.execute(insert_statement("postgresql", "$1", "$2", "$3"), *row)
+
+
+def _sqlite(connection: Any, row: Row) -> None:
+    with _explain_missing_table():
+        connection.execute(insert_statement("sqlite", "?", "?", "?"), row)
+
+
+def _django(connection: Any, row: Row) -> None:
+    sql = insert_statement(connection.vendor, "?", "?", "?").replace("%", "%%").replace("?", "%s")
+    with _explain_missing_table(), connection.cursor() as cursor:
+        cursor.execute(sql, row)
+
+
+def _sqlalchemy_session(session: Any, row: Row) -> None:
+    _sqlalchemy(sqlalchemy_sessions.outbox_connection(session() if callable(session) else session), row)
+
+
+def _sqlalchemy(connection: Any, row: Row) -> None:
+    from sqlalchemy import text
+
+    table = sqlalchemy_sessions.outbox_table_name(connection).replace(":", r"\:")
+    with _explain_missing_table():
+        sql = text(insert_statement(connection.dialect.name, ":id", ":queue", ":message", table=table))
+        connection.execute(sql, dict(zip(("id", "queue", "message"), row, strict=True)))
+
+
+async def _sqlalchemy_async_session(session: Any, row: Row) -> None:
+    await (session() if callable(session) else session).run_sync(_sqlalchemy_session, row)
+
+
+async def _sqlalchemy_async(connection: Any, row: Row) -> None:
+    await connection.run_sync(_sqlalchemy, row)
+
+
+_DRIVERS: tuple[tuple[str, tuple[str, ...], Callable[[Any, Row], Any]], ...] = (
+    ("sqlalchemy.ext.asyncio", ("AsyncSession", "async_scoped_session"), _sqlalchemy_async_session),
+    ("sqlalchemy.ext.asyncio", ("AsyncConnection",), _sqlalchemy_async),
+    ("sqlalchemy.orm", ("Session", "scoped_session"), _sqlalchemy_session),
+    ("sqlalchemy", ("Connection",), _sqlalchemy),
+    ("psycopg", ("Connection",), _psycopg),
+    ("psycopg", ("AsyncConnection",), _psycopg_async),
+    ("asyncpg", ("Connection",), _asyncpg),
+    ("asyncpg.pool", ("PoolConnectionProxy",), _asyncpg),
+    ("sqlite3", ("Connection",), _sqlite),
+    ("django.db.backends.base.base", ("BaseDatabaseWrapper",), _django),
+    ("django.utils.connection", ("ConnectionProxy",), _django),
+)

@@ -1,0 +1,160 @@
+"""Messages of the outbox as JSON, in the form of the HTTP API. What no node would take is refused where it is made."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64decode
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec import structs
+
+from raftq.client.body_encoding import (
+    ATTRIBUTES_BYTES_MAX,
+    ATTRIBUTES_MAX,
+    DEPTH_MAX,
+    THEN_MAX,
+    encode_hook,
+    is_too_deep,
+    prepare_messages,
+)
+from raftq.client.models import NewMessage, NextMessage
+from raftq.client.validation import queue_name
+from raftq.client.worker.handler_function import EnqueueTarget
+from raftq.requests import ID_BYTES_MAX
+
+_encode = json.JSONEncoder(ensure_ascii=False, allow_nan=False).encode
+
+
+class AddressedMessage(NamedTuple):
+    queue: str
+    message: NewMessage
+
+
+def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessage:
+    """Return a message for a handler or a queue. Raises TypeError and ValueError, as `enqueue` of a handler does."""
+    recipient: Any
+    if isinstance(to, str):
+        recipient = EnqueueTarget("outbox", queue_name(to), None, ())
+    else:
+        recipient = _recipient(to)
+        if recipient is ValueError:  # it handles several queues, and says so
+            to.enqueue(body)
+        if not isinstance(recipient, EnqueueTarget):
+            raise TypeError(f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}")
+    if options.get("batch") is not None:
+        raise ValueError(
+            "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
+            "enqueue a job that adds the parts"
+        )
+    found: AddressedMessage = recipient.enqueuing((body,), options)(_Capture())
+    return found
+
+
+def needs_codec(to: Any) -> bool:
+    """Return whether this is a handler of a worker with a codec."""
+    recipient = _recipient(to)
+    return isinstance(recipient, EnqueueTarget) and recipient.has_codec()
+
+
+def _recipient(handler: Any) -> Any:
+    return next(iter(getattr(getattr(handler, "enqueue", None), "args", ())), None)
+
+
+class _Capture:
+    """Stands for the client that would send the message."""
+
+    def queue(self, name: str) -> _Capture:
+        self._name = name
+        return self
+
+    def enqueue(self, body: Any, *, attributes: Any = None, **options: Any) -> AddressedMessage:
+        return AddressedMessage(self._name, NewMessage(body=body, attributes=dict(attributes or {}), **options))
+
+
+def to_json(message: NewMessage) -> str:
+    """Return the message with the current trace. Raises TypeError and ValueError for one that a node would refuse."""
+    [message] = prepare_messages([message])
+    fields = _to_fields(message)
+    _check_priorities(fields, "")
+    text = _encode(fields)
+    text.encode()  # raises for half of a surrogate pair
+    # This runs in the program's transaction. A body without options can only be too deep, which takes many brackets.
+    if fields.keys() != {"body"} or text.count("[") + text.count("{") > DEPTH_MAX:
+        _check(from_json(text, 0.0), "")
+    return text
+
+
+def from_json(text: str, age_seconds: float) -> NewMessage:
+    """Return the message as it must be sent now. Raises ValueError.
+
+    age_seconds: how long it has waited. Its times count from `enqueue`."""
+    message = _from_fields(json.loads(text), NewMessage)
+    if message.delay_seconds:
+        message.delay_seconds = max(message.delay_seconds - age_seconds, 0.0)
+    if message.expires_seconds:
+        if message.expires_seconds <= age_seconds:
+            # It has expired in the outbox. A delay past its end makes it a dead letter that no worker gets before.
+            message.delay_seconds = 0.002
+        message.expires_seconds = max(message.expires_seconds - age_seconds, 0.001)
+    return message
+
+
+def _to_fields(message: NewMessage) -> dict[str, Any]:
+    alone = structs.replace(message, then=()) if message.then else message
+    fields: dict[str, Any] = msgspec.to_builtins(alone, enc_hook=encode_hook, str_keys=True)
+    if isinstance(message.body, bytes | bytearray | memoryview):
+        fields["encoding"] = "base64"
+    if message.then:
+        fields["then"] = [_to_fields(follow_up) for follow_up in message.then]  # type: ignore[union-attr] # it is a list
+    return fields
+
+
+def _from_fields(fields: dict[str, Any], kind: type[NewMessage]) -> NewMessage:
+    if unknown := sorted(fields.keys() - set(kind.__struct_fields__)):
+        raise ValueError(f"a message has no {', '.join(unknown)}")
+    then = [_from_fields(follow_up, NextMessage) for follow_up in fields.pop("then", ())]
+    if fields.get("encoding") == "base64":
+        fields |= {"body": b64decode(fields["body"], validate=True), "encoding": None}
+    message = msgspec.convert(fields, kind)
+    message.then = then or ()  # type: ignore[assignment]
+    return message
+
+
+def _check_priorities(fields: dict[str, Any], field: str) -> None:
+    priority = fields.get("priority", 0)
+    if type(priority) is not int or not 0 <= priority <= 9:
+        raise ValueError(f"{field}priority must be an integer from 0 to 9, not {priority!r}")
+    for position, follow_up in enumerate(fields.get("then", ())):
+        _check_priorities(follow_up, f"{field}then[{position}].")
+
+
+def _check(message: NewMessage, field: str) -> None:
+    """Raises ValueError for what the types of the fields do not say."""
+    for name in ("group", "dedup_id", "replace_key"):
+        value = getattr(message, name)
+        if value is not None and not 1 <= len(value.encode()) <= ID_BYTES_MAX:
+            raise ValueError(f"{field}{name} must have 1 to {ID_BYTES_MAX} bytes, not {len(value.encode())}")
+    if message.dedup_until and (message.dedup_id is None or message.replace_key is not None):
+        raise ValueError(f"{field}dedup_until says how long a dedup_id counts: give one, and no replace_key")
+    size = len(msgspec.json.encode(message.attributes))
+    if len(message.attributes) > ATTRIBUTES_MAX or size > ATTRIBUTES_BYTES_MAX:
+        raise ValueError(
+            f"{field}attributes may have {ATTRIBUTES_MAX} keys and {ATTRIBUTES_BYTES_MAX:,} bytes as JSON, not "
+            f"{len(message.attributes)} and {size:,}"
+        )
+    for name, value in message.attributes.items():
+        if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
+            raise ValueError(f"{field}attributes: {name!r} does not fit in 64 bits: send it as text")
+    if is_too_deep(message.body):
+        raise ValueError(f"{field}body is nested more than {DEPTH_MAX} deep")
+    then: Any = message.then
+    if len(then) > THEN_MAX:
+        raise ValueError(f"{field}then may have {THEN_MAX} messages, not {len(then)}")
+    for position, follow_up in enumerate(then):
+        within = f"{field}then[{position}]."
+        queue_name(follow_up.queue)
+        for name in ("dedup_id", "replace_key", "batch", "eta"):
+            if getattr(follow_up, name) is not None:
+                raise ValueError(f"{within}{name}: leave it out, since this message is sent later, exactly once")
+        _check(follow_up, within)

@@ -1,0 +1,46 @@
+"""`relay`: lets a worker send the rows of an outbox while it runs."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from raftq.client.sync import Client
+from raftq.client.worker.worker import Worker
+from raftq.outbox import table_discovery
+from raftq.outbox.relay_thread import CLIENT_TIMEOUTS, LIST_SECONDS, Relay
+from raftq.outbox.task_rows import Destination
+
+if TYPE_CHECKING:
+    from sqlalchemy import URL
+
+
+def relay(worker: Worker, url: str | URL) -> None:
+    """Let the worker send the rows of a database beside its work, as `raftq worker --outbox URL` does.
+
+    url: such as `postgresql://user:password@host/name` or `sqlite:///file.db`, or `engine.url` of SQLAlchemy. Raises
+    ValueError for an invalid one, and ImportError if its driver is missing.
+    """
+    outbox, running = table_discovery.open_outbox(url), ExitStack()
+
+    @worker.on_start
+    async def start_relay() -> None:
+        arguments = worker.client.arguments
+        if arguments is None:
+            raise ValueError("the outbox needs a client of its own, so give the worker URLs, not your own transport")
+        outbox.destination = Destination.from_access(arguments)
+        client = plain_client = Client(**arguments | {"patience": CLIENT_TIMEOUTS})
+        running.callback(client.close)
+        if arguments.get("codec") is not None:
+            plain_client = Client(**arguments | {"patience": CLIENT_TIMEOUTS, "codec": None})
+            running.callback(plain_client.close)
+        started = Relay(outbox, client, plain_client)
+        running.callback(started.stop)
+        # A worker that runs until its queues are empty must find these messages.
+        await asyncio.to_thread(started.send_waiting, LIST_SECONDS)
+        started.start()
+
+    @worker.on_stop
+    async def stop_relay() -> None:
+        await asyncio.to_thread(running.close)

@@ -1,0 +1,114 @@
+"""Makes the TLS contexts that verify the certificates of others, and explains failed handshakes.
+
+Invariants: OpenSSL always verifies the chain and its dates. With a file, the system's certificates are never trusted,
+whatever the file contains.
+"""
+
+from __future__ import annotations
+
+import functools
+import logging
+import ssl
+from pathlib import Path
+from typing import Final
+
+from raftq import text_files
+
+_log = logging.getLogger("raftq.client")
+
+#: Part of an error of OpenSSL -> the extension that a certificate needs.
+_EXTENSION_HINTS: Final = {
+    "certificate purpose": (
+        "its extendedKeyUsage needs serverAuth, and between nodes clientAuth too; its keyUsage needs digitalSignature"
+    ),
+    "invalid ca certificate": "the certificate of its CA needs basicConstraints with CA:TRUE",
+    "is not valid for": "use a name or address in its subjectAltName, or add this one there",
+}
+
+
+class TrustStore:
+    """The context for the next connection. It follows changes of the CA file.
+
+    ca_file: as in `trusting`. Raises ValueError for an unusable file. Later, an unusable file changes nothing, and is
+    reported."""
+
+    def __init__(self, ca_file: str | Path | None) -> None:
+        self._file = None if ca_file is None else Path(ca_file).absolute()
+        if self._file is not None:
+            self._file_stamp = file_stamp(self._file)
+            self._context = create_context(self._file)
+
+    def context(self) -> ssl.SSLContext:
+        if self._file is None:
+            return _system_context()
+        if (found := file_stamp(self._file)) != self._file_stamp:
+            self._file_stamp = found
+            try:
+                self._context = create_context(self._file)
+            except ValueError as error:
+                _log.warning("the previous CA certificates are still in use: %s", error)
+        return self._context
+
+
+def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
+    """Return a context that trusts only the CA certificates in the file; None: the system's. Raises ValueError."""
+    if ca_file is None:
+        context = normalize_verify_flags(ssl.create_default_context())
+        context.set_alpn_protocols(["http/1.1"])  # like the default context of aiohttp
+        return context
+    try:
+        data = Path(ca_file).read_bytes()
+        if data.startswith(text_files.BYTE_ORDER_MARKS):  # OpenSSL does not find a certificate after a byte-order mark
+            # An empty `cadata` would mean the certificates of the system.
+            context = ssl.create_default_context(cadata=f"{text_files.decode(data)}\n")
+        else:
+            context = ssl.create_default_context(cafile=ca_file)
+    except (ssl.SSLError, ValueError) as error:
+        raise _no_certificate_error(ca_file) from error
+    except OSError as error:
+        raise ValueError(f"cannot read the CA file {ca_file}: {error.strerror}") from error
+    if not context.cert_store_stats()["x509"]:  # only revoked ones
+        raise _no_certificate_error(ca_file)
+    return normalize_verify_flags(context)
+
+
+def normalize_verify_flags(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make the context accept the same certificates with every version of Python, and return it.
+
+    Since 3.13, Python refuses certificates without extensions that no check needs, and which many authorities leave
+    out. It also trusts an intermediate CA without its root, if it is in the file."""
+    context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+def handshake_failure_reason(error: ssl.SSLError) -> str:
+    """Return why a handshake failed, in the words of OpenSSL."""
+    verified: str = getattr(error, "verify_message", "")
+    return verified.rstrip(".") or (error.reason or str(error)).lower().replace("_", " ")
+
+
+def extension_hint(error: ssl.SSLError) -> str | None:
+    """Return which extension a certificate needs, if a handshake failed because of one."""
+    why = handshake_failure_reason(error).lower()
+    return next((extension for part, extension in _EXTENSION_HINTS.items() if part in why), None)
+
+
+def file_stamp(path: Path) -> tuple[int, ...] | None:
+    """Return data that changes with the file, or None if there is no file.
+
+    It follows symbolic links, which Kubernetes replaces to renew mounted files.
+    """
+    try:
+        found = path.stat()
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+
+
+@functools.cache
+def _system_context() -> ssl.SSLContext:
+    return create_context(None)
+
+
+def _no_certificate_error(ca_file: str | Path) -> ValueError:
+    return ValueError(f"{ca_file} contains no certificate in PEM: name the file with the CA certificate of the nodes")

@@ -1,0 +1,45 @@
+"""Reads the data folder of a stopped node, in any released format, and changes nothing. The disk may be read-only.
+
+So a damaged or torn end of the log stays as it is, and an old folder keeps its format.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from raftq.storage import log_location
+from raftq.storage.database import Database
+from raftq.storage.environment import lock_folder
+from raftq.storage.errors import open_failure
+from raftq.storage.format1_migration import Format1Log
+from raftq.storage.log_reader import LogReader
+
+
+class FolderReader(Database):
+    log: LogReader | Format1Log
+
+    def __init__(self, folder: Path) -> None:
+        """Raises StorageError, but not for a damaged log: see `log.damage`."""
+        try:
+            self._lock = lock_folder(folder, shared=True)
+        except OSError as exc:
+            raise open_failure(folder, exc) from exc
+        try:
+            super().__init__(folder, read_only=True)
+        except BaseException:
+            os.close(self._lock)
+            raise
+
+    def _after_open(self) -> None:
+        found = log_location.find(self)
+        if found is None:
+            self.log = Format1Log(self)
+            return
+        self.log = LogReader(*found)
+        if self.log.damage is None:
+            log_location.check(self, self.log)
+
+    def close(self) -> None:
+        super().close()
+        os.close(self._lock)

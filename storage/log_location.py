@@ -1,0 +1,56 @@
+"""Where the log of a data folder is, and whether it continues the tables.
+
+The log is in `log.<number>/`, and LMDB names that number. A new log is first prepared in `log.<number>.part/`. It
+counts from the moment when it is durable and LMDB names it.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from raftq.storage.database import DATA, Database, from_u64
+from raftq.storage.errors import EnvironmentDamaged
+
+if TYPE_CHECKING:
+    from raftq.storage.log_reader import LogReader
+
+PART: Final = ".part"
+
+
+def number_of(log: Path) -> int | None:
+    """Return the number of a log, complete or not, or None if the path is not one."""
+    number = log.name.removesuffix(PART).removeprefix("log.")
+    return int(number) if number.isdecimal() else None
+
+
+def find(database: Database) -> tuple[Path, int] | None:
+    """Return the folder and the seed of the log, or None if LMDB names none yet. Raises EnvironmentDamaged.
+
+    The folder has the suffix PART if a crash came before it was renamed."""
+    folder, stored = database.folder, database.value("log")
+    number = 0 if stored is None else from_u64(stored)
+    for path in folder.glob("log.*"):
+        other_number = number_of(path)
+        if other_number is not None and other_number > number and path.suffix != PART:
+            raise EnvironmentDamaged(
+                f"{folder}: {DATA} is missing, or older than the log in {path.name}: put the newest one back. "
+                "Nothing was changed"
+            )
+    if stored is None:
+        return None
+    path = folder / f"log.{number}"
+    part = path.with_name(path.name + PART)
+    if not path.exists() and not part.exists():
+        raise EnvironmentDamaged(f"{folder}: the folder {path.name} is missing, which holds its log")
+    return path if path.exists() else part, from_u64(database.value("seed") or b"")
+
+
+def check(database: Database, log: LogReader) -> None:
+    """Check that the log continues the tables. Raises EnvironmentDamaged."""
+    applied = database.applied()
+    if log.first > applied or (log.last < applied and database.value("applied") is not None):
+        raise EnvironmentDamaged(
+            f"{database.folder}: {DATA} and {log.folder.name} do not belong together: the tables include the entries "
+            f"up to {applied}, and the log has {log.first} to {log.last}{log.end}. Restore both from the same copy"
+        )

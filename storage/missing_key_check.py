@@ -1,0 +1,61 @@
+"""Proves that a table of LMDB has no key in some range.
+
+A checksum covers its key, but a look-up that misses reads no checksum: a record with a damaged key would seem not to
+exist. Two adjacent records that are intact and in order prove that no record belongs between them.
+
+Damage that removes records from a page, such as a lower count in its header, leaves intact neighbours. Only a scan of
+the whole table finds it, by the number of records (`digest.packed`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from raftq.storage.checksums import checksum_error, verify_checksum
+from raftq.storage.errors import EnvironmentDamaged
+
+if TYPE_CHECKING:
+    import lmdb
+
+#: Stand for a missing neighbour. A key of LMDB has 1 to 511 bytes.
+BEFORE_ALL: Final = b""
+AFTER_ALL: Final = b"\xff" * 512
+
+
+def neighbours(
+    table: str, cursor: lmdb.Cursor[bytes], key: bytes, is_split: Callable[[bytes], bool] = lambda _key: False
+) -> tuple[bytes, bytes]:
+    """Return the adjacent keys with before < key <= after, both verified. Raises EnvironmentDamaged and lmdb.Error.
+
+    `is_divided` returns whether there are parts for a key. A divided value may have megabytes, so it is not read: its
+    parts have a second copy of its key. If damage turned the key into that of another divided value, the table has that
+    key twice, so the next record on the far side is out of order.
+    """
+    before, after = BEFORE_ALL, AFTER_ALL
+    if cursor.set_range(key):
+        after, stored = cursor.item()
+        if stored:
+            verify_checksum(table, after, stored)
+        elif not is_split(after) or (cursor.next() and cursor.key() <= after):
+            raise checksum_error(table, after)
+        else:
+            cursor.set_range(key)
+        if after < key:
+            raise out_of_order(table, key)
+        found = cursor.prev()
+    else:
+        found = cursor.last()
+    if found:
+        before, stored = cursor.item()
+        if stored:
+            verify_checksum(table, before, stored)
+        elif not is_split(before) or (cursor.prev() and cursor.key() >= before):
+            raise checksum_error(table, before)
+        if before >= key:
+            raise out_of_order(table, key)
+    return before, after
+
+
+def out_of_order(table: str, key: bytes) -> EnvironmentDamaged:
+    return EnvironmentDamaged(f"table {table!r} is damaged: the keys around {key.hex()} are out of order")

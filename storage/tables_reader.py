@@ -1,0 +1,143 @@
+"""A long-lived reader of the state machine's tables.
+
+It owns one LMDB read transaction and one cursor, and never writes. Renew it after each commit: an old read transaction
+stops LMDB from reusing pages. The values it returns are copies with checked checksums, so they outlive the transaction.
+
+Invariant: it reports that a key or a range has no record only after it has verified the records on both sides.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final
+
+import lmdb
+from xxhash import xxh3_64_digest
+
+from raftq.storage.checksums import LARGE_BYTES, checksum_error, verify_checksum
+from raftq.storage.errors import read_failure
+from raftq.storage.missing_key_check import AFTER_ALL, neighbours, out_of_order
+
+if TYPE_CHECKING:
+    from raftq.storage.records import Records
+
+    Transaction = lmdb.Transaction[bytes]
+    Cursor = lmdb.Cursor[bytes]
+
+#: Pairs of neighbours that are cached. Most misses and seeks fall between the same few records.
+_PAIRS_MAX: Final = 256
+
+
+class TablesReader:
+    """Reads one committed state of the tables. Use it from one thread at a time."""
+
+    __slots__ = (
+        "_afters",
+        "_befores",
+        "_begin_read",
+        "_cursor",
+        "_get",
+        "_is_split",
+        "_next_low",
+        "_records",
+        "_txn",
+    )
+
+    def __init__(self, begin_read: Callable[[], Transaction], records: Records) -> None:
+        self._begin_read, self._records = begin_read, records
+        self._begin()
+
+    def _begin(self) -> None:
+        self._txn = self._begin_read()
+        self._get = self._txn.get
+        self._cursor = self._txn.cursor()
+        self._is_split = self._records.split_checker(self._txn)
+        #: The cursor is at a verified record, and this is the lowest key after it: where a scan continues.
+        self._next_low: bytes | None = None
+        self._clear_pairs()
+
+    def _clear_pairs(self) -> None:
+        #: Verified pairs of adjacent keys, in order. The last pair encloses no key, so that every search finds a pair.
+        self._befores, self._afters = [AFTER_ALL], [AFTER_ALL]
+
+    def renew(self) -> None:
+        """Continue with the state of the last commit."""
+        self._txn.abort()
+        self._begin()
+
+    def close(self) -> None:
+        self._txn.abort()
+
+    def get(self, key: bytes) -> bytes | None:
+        at = bisect_left(self._afters, key)
+        if self._befores[at] < key < self._afters[at]:
+            return None
+        try:
+            stored = self._get(key)
+            if stored == b"":
+                stored = self._records.join_parts(self._txn, key)
+        except lmdb.Error as exc:
+            raise read_failure(f"table 'tables' at key {key.hex()}", exc) from exc
+        if stored is None:
+            if self._verify_pair(key)[1] == key:
+                raise out_of_order("tables", key)
+            return None
+        if len(stored) > LARGE_BYTES:
+            return verify_checksum("tables", key, stored)
+        value = stored[:-8]
+        if xxh3_64_digest(key + value) != stored[-8:]:
+            raise checksum_error("tables", key)
+        return value
+
+    def first(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the first key with low <= key < high."""
+        at = bisect_left(self._afters, low)
+        key = self._afters[at] if self._befores[at] < low else self._seek(low)
+        return key if key < high else None
+
+    def _seek(self, low: bytes) -> bytes:
+        """Return the first key from `low` on. A step of a scan has to verify only the record that it finds."""
+        cursor = self._cursor
+        try:
+            if low == self._next_low and cursor.next():
+                key, stored = cursor.item()
+                if key >= low and xxh3_64_digest(key + stored[:-8]) == stored[-8:]:
+                    self._next_low = key + b"\0"
+                    return key
+            key = self._verify_pair(low)[1]
+            if cursor.set_range(low):
+                self._next_low = key + b"\0"
+        except lmdb.Error as exc:
+            raise read_failure(f"table 'tables' from key {low.hex()}", exc) from exc
+        return key
+
+    def last(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the last key with low <= key < high."""
+        key = self._befores[bisect_left(self._afters, high)]
+        if key >= high:
+            key = self._verify_pair(high)[0]
+        return key if key and key >= low else None
+
+    def _verify_pair(self, key: bytes) -> tuple[bytes, bytes]:
+        """Return the adjacent keys with before < key <= after, and cache them."""
+        self._next_low = None
+        try:
+            pair = before, after = neighbours("tables", self._cursor, key, self._is_split)
+        except lmdb.Error as exc:
+            raise read_failure(f"table 'tables' around key {key.hex()}", exc) from exc
+        if len(self._afters) > _PAIRS_MAX:
+            self._clear_pairs()
+        at = bisect_left(self._afters, after)
+        self._befores.insert(at, before)
+        self._afters.insert(at, after)
+        return pair
+
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the items with low <= key < high in order. Each step searches again from the last key."""
+        while (key := self.last(low, high) if reverse else self.first(low, high)) is not None:
+            yield key, self.get(key)  # type: ignore[misc]
+            if reverse:
+                high = key
+            else:
+                low = key + b"\0"

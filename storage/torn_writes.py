@@ -1,0 +1,65 @@
+"""Tells what follows the last record of a segment: nothing, a mark, a part of the next record, or damage.
+
+A power cut may leave any of the sectors of the record that was being written, and the others as zeros. A killed
+process leaves its first pages. Everything else is damage, and raises EnvironmentDamaged with the file and the offset.
+A record is begun only when the one before is on disk, so no other can follow a torn one.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from pathlib import Path
+
+from raftq.storage.log_format import ALIGNED, SECTOR, RecordHeader, blank_sectors, damaged, decode_header, end_marker
+
+
+class SegmentTail(Enum):
+    ZEROS = auto()
+    #: A part of the next record, which was never on disk as a whole.
+    TORN = auto()
+    #: The mark of a log that ends here, and of one that has another segment.
+    END = auto()
+    CONTINUED = auto()
+
+
+def inspect_tail(path: Path, seed: int, offset: int, number: int, *, marked: bool) -> SegmentTail:
+    """Return what is at `offset` of the newest segment, where record `number` or its mark would be.
+
+    `marked`: the segment ends with a mark when it is complete.
+    """
+    with path.open("rb") as file:
+        file.seek(offset)
+        rest = file.read()
+    header, end = decode_header(rest, seed), offset + len(rest)
+    if header is not None and header.number == number:
+        if not header.length:
+            return SegmentTail.CONTINUED if header.checksum else SegmentTail.END
+        if ALIGNED + header.length > len(rest):
+            raise damaged(path, end, f"the file was cut short, and ends within record {number}")
+    elif marked and len(rest) < ALIGNED:
+        raise damaged(path, end, f"the file was cut short: record {number} or the mark of the log's end is missing")
+    rest = rest.rstrip(b"\0")
+    if not rest:
+        return SegmentTail.ZEROS
+    for at in range(ALIGNED, len(rest), ALIGNED):
+        later = decode_header(rest[at : at + ALIGNED], seed)
+        if later is not None and later.number > number:
+            raise damaged(path, offset, f"record {number} is not readable, but the log continues after it")
+    if not _is_torn(rest, offset, number, header):
+        raise damaged(path, offset, f"record {number} is invalid")
+    return SegmentTail.TORN
+
+
+def _is_torn(rest: bytes, offset: int, number: int, header: RecordHeader | None) -> bool:
+    """Return whether a sector is all zeros that was not when the record was written."""
+    if header is None:
+        return not rest[: SECTOR - offset % SECTOR].strip(b"\0")
+    payload = rest[ALIGNED : ALIGNED + header.length].ljust(header.length, b"\0")
+    return header.number == number and blank_sectors(payload, offset + ALIGNED) >= max(header.blank, 1)
+
+
+def has_end_marker(path: Path, seed: int, number: int) -> bool:
+    """Return whether the file ends with the mark before record `number`, as a complete segment does."""
+    with path.open("rb") as file:
+        file.seek(max(file.seek(0, 2) - ALIGNED, 0))
+        return file.read() == end_marker(number, seed, continues=True)

@@ -1,0 +1,230 @@
+"""The state machine's tables with the changes that are not on disk yet (`replication.state_machine.Tables`).
+
+It has three layers: the current changes, the changes of the running checkpoint, and the committed tables. It
+never writes to disk. Invariant: get and scan return the newest value of these layers, so a reader sees all applied
+entries before LMDB has them.
+
+Only keys with a value are kept in order. A deleted key only hides the value in the layers below.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftq.storage.database import Database
+
+KEY_BYTES_MAX: Final = 511
+
+#: The layer does not know the key. None means that it deletes the key.
+_UNKNOWN: Final[Any] = object()
+
+
+class Layer:
+    """One layer of changes: a dict of key to value (None: deleted), and the sorted keys that have a value."""
+
+    __slots__ = ("_order", "changes", "unsorted")
+
+    def __init__(self) -> None:
+        self.changes: dict[bytes, bytes | None] = {}
+        self._order: list[bytes] = []
+        #: New keys, which are not in `_order` yet. Many are deleted before anything needs the order.
+        self.unsorted: dict[bytes, None] = {}
+
+    def delete(self, key: bytes) -> None:
+        if self.changes.get(key) is not None:
+            if key in self.unsorted:
+                del self.unsorted[key]
+            else:
+                del self._order[bisect_left(self._order, key)]
+        self.changes[key] = None
+
+    def order(self) -> list[bytes]:
+        """Return the sorted keys that have a value. New keys are sorted only when this is called."""
+        order, unsorted = self._order, self.unsorted
+        if unsorted:
+            # Sorting costs time for each key in the order, and inserting mostly for each new one.
+            if len(unsorted) > min(8 + len(order) // 32, 256):
+                order += unsorted
+                order.sort()
+            else:
+                for key in unsorted:
+                    order.insert(bisect_left(order, key), key)
+            self.unsorted = {}
+        return order
+
+
+class Gaps:
+    """Ranges of keys in which nothing is left to find, so that a search need not step over them again.
+
+    They are in order and do not touch. Each includes its start, and not its end."""
+
+    __slots__ = ("_ends", "_starts")
+
+    def __init__(self) -> None:
+        self._starts: list[bytes] = []
+        self._ends: list[bytes] = []
+
+    def after(self, key: bytes) -> bytes:
+        """Return the first key from `key` on that is in no gap."""
+        at = bisect_right(self._starts, key) - 1
+        return self._ends[at] if at >= 0 and self._ends[at] > key else key
+
+    def before(self, key: bytes) -> bytes:
+        """Return the start of the gap that reaches to `key`, or `key` if there is none."""
+        at = bisect_left(self._starts, key) - 1
+        return self._starts[at] if at >= 0 and self._ends[at] >= key else key
+
+    def add(self, start: bytes, end: bytes) -> None:
+        """Add a gap, and join it with those that it touches."""
+        first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
+        if first < last:
+            start, end = min(start, self._starts[first]), max(end, self._ends[last - 1])
+        self._starts[first:last], self._ends[first:last] = [start], [end]
+
+    def clear(self) -> None:
+        self._starts.clear()
+        self._ends.clear()
+
+
+class Overlay:
+    """Use it from one thread. It can be read and changed between `take` and `landed`."""
+
+    def __init__(self, database: Database) -> None:
+        self._committed = database.tables_reader()
+        self._current = Layer()
+        self._changes = self._current.changes
+        self._flushing: Layer | None = None
+        self._flushing_changes: dict[bytes, bytes | None] = {}
+        #: Where every committed key is changed by a layer above. Correct until the committed tables are renewed: until
+        #: then, the set of changed keys only grows.
+        self._gaps = Gaps()
+        #: The same for the keys of the running checkpoint, which the current changes hide.
+        self._flushing_gaps = Gaps()
+        #: Bytes of the keys and values changed since the last `take`. A key that changed twice counts twice.
+        self.pending_bytes = 0
+
+    def close(self) -> None:
+        self._committed.close()
+
+    def get(self, key: bytes) -> bytes | None:
+        value: bytes | None = self._changes.get(key, _UNKNOWN)
+        if value is not _UNKNOWN:
+            return value
+        value = self._flushing_changes.get(key, _UNKNOWN)
+        if value is not _UNKNOWN:
+            return value
+        return self._committed.get(key)
+
+    def put(self, key: bytes, value: bytes) -> None:
+        assert 0 < len(key) <= KEY_BYTES_MAX
+        if self._changes.get(key) is None:
+            self._current.unsorted[key] = None
+        self._changes[key] = value
+        self.pending_bytes += len(key) + len(value)
+
+    def delete(self, key: bytes) -> None:
+        self._current.delete(key)
+        self.pending_bytes += len(key)
+
+    def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the items with low <= key < high in order. Each step searches again from the last key."""
+        for key in self.keys(low, high, reverse=reverse):
+            yield key, self.get(key)  # type: ignore[misc]
+
+    def keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
+        """Yield the same keys, and read no value."""
+        if reverse:
+            while (key := self._last(low, high)) is not None:
+                yield key
+                high = key
+        else:
+            while (key := self._first(low, high)) is not None:
+                yield key
+                low = key + b"\0"
+
+    def _first(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the first key in the range."""
+        order = self._current.order()
+        at = bisect_left(order, low)
+        above: bytes | None = None
+        if at < len(order) and order[at] < high:
+            above = high = order[at]
+        if self._flushing is not None and (key := self._first_flushing(self._flushing.order(), low, high)) is not None:
+            above = high = key
+        return self._first_committed(low, high) or above
+
+    def _first_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
+        """Return the first key of the running checkpoint in the range that was not changed since."""
+        start = low
+        while (at := bisect_left(order, start)) < len(order) and order[at] < high and order[at] in self._changes:
+            start = self._flushing_gaps.after(order[at] + b"\0")
+        if start != low:
+            self._flushing_gaps.add(low, start)
+        return order[at] if at < len(order) and order[at] < high else None
+
+    def _first_committed(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the first committed key in the range that no layer above changes."""
+        start = self._gaps.after(low)
+        skipped = False
+        while (key := self._committed.first(start, high)) is not None:
+            if key not in self._changes and key not in self._flushing_changes:
+                break
+            start = self._gaps.after(key + b"\0")
+            skipped = True
+        if skipped:
+            self._gaps.add(low, start)
+        return key
+
+    def _last(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the last key in the range."""
+        order = self._current.order()
+        at = bisect_left(order, high) - 1
+        above: bytes | None = None
+        start = low
+        if at >= 0 and order[at] >= low:
+            above = start = order[at]
+        if self._flushing is not None and (key := self._last_flushing(self._flushing.order(), start, high)) is not None:
+            above = start = key
+        return self._last_committed(start, high) or above
+
+    def _last_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
+        """Return the last key of the running checkpoint in the range that was not changed since."""
+        end = high
+        while (at := bisect_left(order, end) - 1) >= 0 and order[at] >= low and order[at] in self._changes:
+            end = self._flushing_gaps.before(order[at])
+        if end != high:
+            self._flushing_gaps.add(end, high)
+        return order[at] if at >= 0 and order[at] >= low else None
+
+    def _last_committed(self, low: bytes, high: bytes) -> bytes | None:
+        """Return the last committed key in the range that no layer above changes."""
+        end = self._gaps.before(high)
+        skipped = False
+        while (key := self._committed.last(low, end)) is not None:
+            if key not in self._changes and key not in self._flushing_changes:
+                break
+            end = self._gaps.before(key)
+            skipped = True
+        if skipped:
+            self._gaps.add(end, high)
+        return key
+
+    def begin_flush(self) -> dict[bytes, bytes | None]:
+        """Return the current changes for a checkpoint. They stay in a layer of their own until `landed`."""
+        assert self._flushing is None, "the last changes are still being committed"
+        self._flushing, self._flushing_changes = self._current, self._changes
+        self._current = Layer()
+        self._changes = self._current.changes
+        self.pending_bytes = 0
+        return self._flushing_changes
+
+    def end_flush(self) -> None:
+        """Forget the changes of the last checkpoint, and read them from disk from now on."""
+        assert self._flushing is not None
+        self._flushing = None
+        self._flushing_changes = {}
+        self._gaps.clear()
+        self._flushing_gaps.clear()
+        self._committed.renew()

@@ -1,0 +1,76 @@
+"""A thread that writes to disk while the event loop continues.
+
+Invariant: `done(None)` is called only when the whole batch is on disk. After a failure nothing more is written, because
+it would build on missing data.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from queue import SimpleQueue
+from time import perf_counter
+from typing import Generic, TypeVar
+
+from raftq.storage.errors import StorageError, commit_failure
+
+Item = TypeVar("Item")
+Done = Callable[[BaseException | None], None]
+
+
+class Writer(Generic[Item]):
+    def __init__(self, folder: Path, write: Callable[[Item], None], name: str) -> None:
+        """`write` returns when its batch is on disk. It runs in the thread `name`."""
+        self._folder, self._write = folder, write
+        self._queue: SimpleQueue[tuple[Item, Done] | None] = SimpleQueue()
+        self._busy = self._closed = False
+        #: The first failure. After it, nothing is written.
+        self.failure: StorageError | None = None
+        #: Number of written batches, and the duration of the last one.
+        self.written = 0
+        self.last_seconds = 0.0
+        self._thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self._thread.start()
+
+    def submit(self, data: Item, done: Done) -> None:
+        """Write `batch`, then call `done` in the writer's thread with None or the error. Call this again only after
+        `done`."""
+        assert not self._busy, "the last batch is still being written"
+        assert not self._closed, "the writer is closed"
+        self._busy = True
+        self._queue.put((data, done))
+
+    def close(self) -> None:
+        """Finish the given batches and end the thread."""
+        self._closed = True
+        self._queue.put(None)
+        self._thread.join()
+
+    def _run(self) -> None:
+        while (item := self._queue.get()) is not None:
+            data, done = item
+            if self.failure is None:
+                self._write_item(data)
+            self._busy = False
+            self._notify(done)
+
+    def _write_item(self, data: Item) -> None:
+        started_at = perf_counter()
+        try:
+            self._write(data)
+        except BaseException as exc:  # after any exception, the batch is not on disk
+            self.failure = commit_failure(self._folder, exc)
+            return
+        self.last_seconds = perf_counter() - started_at
+        self.written += 1
+
+    def _notify(self, done: Done) -> None:
+        """Call `done`.
+
+        If that fails, for example because its event loop is closed, the thread must go on for the next caller.
+        """
+        try:
+            done(self.failure)
+        except Exception as exc:
+            self.failure = self.failure or commit_failure(self._folder, exc)

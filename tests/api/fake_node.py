@@ -1,0 +1,303 @@
+"""A node with one replica in this process: the real state machine over a table in memory, and no Raft.
+
+Each command is an entry of its own, and is applied in the next pass of the event loop. Time advances only with `later`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import Counter
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from ssl import SSLContext
+from typing import Any
+
+from raftq.api.app import Api
+from raftq.api.interfaces import BackupRefused, Limits, NodeMetric
+from raftq.api.request import advertised_urls
+from raftq.chaos.simulation.checkers import command_encoding
+from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
+from raftq.queues import commands
+from raftq.queues.features.results import CompletedRange
+from raftq.queues.features.schedules import tick_proposer
+from raftq.queues.machine import Machine
+from raftq.queues.replies import Effect, Leased
+from raftq.queues.views.view import View
+from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping
+from raftq.replication.stage_metrics import Stages
+from raftq.replication.state_machine import Meta
+
+
+class LocalReplica:
+    def __init__(
+        self, node_id: str, on_effects: Callable[[list[Effect]], None], on_ended: Callable[[list[CompletedRange]], None]
+    ) -> None:
+        self.node_id = node_id
+        self.machine = Machine(MemoryTxn())
+        self.leading = True
+        self.leader: str | None = node_id
+        #: `propose` raises `refuse`. Its future raises `unsure`.
+        self.refuse: Exception | None = None
+        self.unsure: Exception | None = None
+        #: How many of the next commands of a type no leader takes.
+        self.untaken: Counter[type] = Counter()
+        #: If there is a gate, proposals wait for it in `withheld`.
+        self.gate: asyncio.Event | None = None
+        self.withheld: list[Any] = []
+        self.applied: list[Any] = []
+        #: Other members, and the calls of `add` and `remove`.
+        self.members: list[PeerStatus] = []
+        self.asked: list[tuple[Any, ...]] = []
+        self.index, self.clock_ms = 0, 1_700_000_000_000
+        #: How far `clock_ms` is ahead of the nodes' clocks.
+        self.clocks_were_ahead_ms = 0
+        self.stages = Stages()
+        self._on_effects, self._on_ended = on_effects, on_ended
+        #: The node that leads, when this one follows and sends commands to it.
+        self.above: LocalNode | None = None
+        #: Nodes that follow this one, by the names under which they send messages.
+        self.below: dict[str, LocalNode] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def propose(self, command: Any, client: str = "", token: Any = None) -> asyncio.Future[Committed]:
+        if self.above is not None:
+            self.machine = self.above.replica.machine
+            return self.above.replica.propose(command, client, token)
+        self._check()
+        if self.refuse is not None:
+            raise self.refuse
+        if self.untaken[kind := type(command)]:
+            self.untaken[kind] -= 1
+            raise NotLeader(None)
+        future = asyncio.get_running_loop().create_future()
+        task = asyncio.ensure_future(self._commit(command, commands.encode(command), future))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return future
+
+    async def _commit(self, command: Any, encoded: bytes, future: asyncio.Future[Committed]) -> None:
+        if self.gate is not None:
+            self.withheld.append(command)
+            await self.gate.wait()
+            self.withheld.remove(command)
+        command_encoding.check(command, encoded, commands.decode(encoded))
+        committed = self.apply(command)
+        if self.unsure is not None:
+            future.set_exception(self.unsure)
+        elif not future.done():
+            future.set_result(committed)
+
+    def apply(self, command: Any) -> Committed:
+        self.index += 1
+        meta = Meta(self.index, 0, 1, self.clock_ms, self.clock_ms)
+        reply, effects = self.machine.run(meta, command)
+        messages: Any = self.machine.deliveries(reply) if isinstance(reply, Leased) else None
+        self.machine.end_entry(meta)
+        self.applied.append(command)
+        self._on_effects(effects)
+        self._on_ended(self.machine.take_completed())
+        size = sum(len(one.data) for one in messages or () if one is not None)
+        return Committed(self.index, 0, reply, messages, self.clock_ms, size)
+
+    def take_over(self, other: LocalReplica) -> None:
+        """Share the tables of another node, and go on at its time."""
+        self.machine, self.index, self.clock_ms = other.machine, other.index, other.clock_ms
+
+    def later(self, seconds: float) -> None:
+        """Time passes: what is due happens."""
+        self.clock_ms += round(seconds * 1000)
+        self.apply(commands.Expire())
+        while due := self.machine.schedules_due(self.clock_ms, 1):
+            self.apply(tick_proposer.build_tick(due[0], self.clock_ms))
+
+    def accepts_commands(self) -> bool:
+        return self.leading or self.above is not None
+
+    @property
+    def forwards(self) -> int:
+        return 0
+
+    def notify(self, node: str | None, message: dict[str, Any]) -> None:
+        if node is not None:
+            self.below[node].api.on_peer_message("n2", message)
+        elif self.above is not None:
+            [name] = [name for name, below in self.above.replica.below.items() if below.replica is self]
+            self.above.api.on_peer_message(name, message)
+
+    async def call_peer(self, node: str, name: str, data: bytes, within: float = 10.0) -> bytes:
+        if self.above is None:
+            raise NotLeader(None)
+        return await self.above.api.on_peer_request(name, data)
+
+    def read(self) -> asyncio.Future[View]:
+        if self.above is not None:
+            self.machine = self.above.replica.machine  # it has caught up
+            return self.above.replica.read()
+        self._check()
+        future = asyncio.get_running_loop().create_future()
+        asyncio.get_running_loop().call_soon(lambda: future.done() or future.set_result(self.machine.view()))
+        return future
+
+    def stale(self) -> View:
+        return self.machine.view()
+
+    def wall_ms(self) -> int:
+        return self.clock_ms
+
+    def ahead_ms(self) -> int:
+        return self.clocks_were_ahead_ms
+
+    def _check(self) -> None:
+        if isinstance(self.refuse, Stopping):
+            raise self.refuse
+        if not self.leading:
+            raise NotLeader(self.leader)
+
+    def status(self) -> Status:
+        role: Any = "leader" if self.leading else "follower"
+        version = "0"
+        peer = PeerStatus(self.node_id, "http://x", "x:1", role, True, True, self.index, self.index, version)
+        return Status(
+            node_id=self.node_id,
+            cluster_id="c1",
+            role=role,
+            leader=self.leader,
+            term=3,
+            commit_index=self.index,
+            applied_index=self.index,
+            last_index=self.index,
+            first_index=1,
+            log_bytes=100,
+            ready=self.leader is not None,
+            peers=[peer, *self.members],
+            clock_offset_ms=0.5,
+        )
+
+    async def transfer(self, target: str | None = None, *, token: Any = None) -> str:
+        if self.above is not None:
+            return await self.above.replica.transfer(target)
+        self._check()
+        if self.refuse is not None:
+            raise self.refuse
+        return target or "n2"
+
+    async def add(self, node: str, peer_address: str, *, replaces: str | None = None, token: Any = None) -> int:
+        self._change("add", node, peer_address, replaces)
+        self.members.append(PeerStatus(node, "", peer_address, "learner", False, False, 0, None, None))
+        return self.index
+
+    async def remove(self, node: str, *, token: Any = None) -> int:
+        self._change("remove", node)
+        self.members = [member for member in self.members if member.id != node]
+        return self.index
+
+    def _change(self, *asked: Any) -> None:
+        if self.above is not None:
+            return self.above.replica._change(*asked)
+        self._check()
+        if self.refuse is not None:
+            raise self.refuse
+        self.asked.append(asked)
+        self.index += 1
+        return None
+
+    async def digest(self, *, token: Any = None) -> tuple[int, dict[str, str | None]]:
+        if self.above is not None:
+            return await self.above.replica.digest()
+        self._check()
+        return self.index, {"n1": "abc", "n2": None}
+
+
+class LocalBackup:
+    """Implements `api.ports.Backup`: `body`, in pieces; `fault` is raised before the second."""
+
+    cluster_id = "c1"
+
+    def __init__(self, index: int, body: bytes, fault: Exception | None) -> None:
+        self.index, self.size_bytes = index, len(body)
+        self._pieces = [body[at : at + 100_000] for at in range(0, len(body), 100_000)]
+        self._fault, self._read = fault, 0
+
+    async def read(self) -> bytes:
+        self._read += 1
+        if self._read == 2 and self._fault is not None:
+            raise self._fault
+        return self._pieces.pop(0) if self._pieces else b""
+
+
+class LocalNode:
+    """Implements `api.ports.Node`, and serves on a free port."""
+
+    version = "0"
+
+    def __init__(self, node_id: str = "n1", limits: Limits | None = None, folder: Path | None = None) -> None:
+        self.limits = limits or Limits()
+        self.tokens_required = False
+        self.aws_key: bytes | None = b"k" * 32
+        self.stopping = False
+        self.url_of_leader: str | None = None
+        #: As advertised.
+        self.api_url = ""
+        self.folder = folder
+        #: The result of `leads`, when it must differ from what the replica knows.
+        self.believes: bool | None = None
+        self.replica = LocalReplica(node_id, self._on_effects, self._on_ended)
+        #: Under way; what one holds; what it meets.
+        self.backups, self.backup_body = 0, b"tables"
+        self.backup_fault: Exception | None = None
+        self.api = Api(self)
+
+    def _on_effects(self, effects: list[Effect]) -> None:
+        for node in (self, *self.replica.below.values()):
+            node.api.on_effects(effects)
+
+    def _on_ended(self, ended: list[CompletedRange]) -> None:
+        for node in (self, *self.replica.below.values()):
+            node.api.on_completed(ended)
+
+    def leads(self) -> bool:
+        return self.replica.leading if self.believes is None else self.believes
+
+    def leader_url(self, host: str | None = None) -> str | None:
+        return self.url_of_leader and advertised_urls.url_for_client(self.url_of_leader, self.api_url, host)
+
+    @asynccontextmanager
+    async def backup(self) -> AsyncIterator[LocalBackup]:
+        if self.backups:
+            raise BackupRefused("there is one already: wait")
+        self.backups += 1
+        try:
+            yield LocalBackup(self.replica.index, self.backup_body, self.backup_fault)
+        finally:
+            self.backups -= 1
+
+    def fail(self, error: Exception) -> None:
+        raise AssertionError("no test damages data") from error
+
+    def measures(self) -> Iterable[NodeMetric]:
+        return [NodeMetric("raftq_leaders_met_total", "Leaders.", "counter", 7.0)]
+
+    def follow(self, url: str | None, above: LocalNode | None = None) -> None:
+        """Leadership is lost to the node at `url`. With `above`, that node takes commands of this one."""
+        self.replica.above = above
+        if above is not None:
+            above.replica.below[f"below{len(above.replica.below)}"] = self
+        self.replica.leading = False
+        self.replica.leader = None if url is None else "n2"
+        self.url_of_leader = url
+        self.api.on_role("follower", self.replica.leader, 4)
+
+    def lead(self) -> None:
+        """This node is elected."""
+        self.replica.leading, self.replica.leader, self.url_of_leader = True, self.replica.node_id, self.url
+        self.api.on_role("leader", self.replica.leader, 5)
+
+    async def start(self, ssl: SSLContext | None = None) -> str:
+        bound = socket.socket()
+        bound.bind(("127.0.0.1", 0))
+        await self.api.start(bound, ssl)
+        self.port = bound.getsockname()[1]
+        self.url = f"{'http' if ssl is None else 'https'}://127.0.0.1:{self.port}"
+        return self.url

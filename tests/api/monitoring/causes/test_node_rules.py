@@ -1,0 +1,140 @@
+"""Nodes in trouble are named, and a cluster that is upgraded or elects a leader is silent."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftq.api.monitoring.causes import node_rules
+from raftq.replication.replica import MemberProblem, PeerStatus, ProblemKind, Status
+from tests.api.conftest import Client
+
+NOW_MS = 1_700_000_000_000
+
+
+def peer(node: str, silent: float | None = None, **given: Any) -> PeerStatus:
+    return PeerStatus(node, f"http://{node}", f"{node}:1", "follower", True, silent is None, 1, 1, "0", silent, **given)
+
+
+def status(*peers: PeerStatus, leader: str | None = "n1", **given: Any) -> Status:
+    known = Status(
+        node_id="n1",
+        cluster_id="c1",
+        role="leader" if leader == "n1" else "follower",
+        leader=leader,
+        term=1,
+        commit_index=1,
+        applied_index=1,
+        last_index=1,
+        first_index=1,
+        log_bytes=1,
+        ready=leader is not None,
+        peers=[peer("n1"), *peers],
+        clock_offset_ms=0.0,
+    )
+    return msgspec.structs.replace(known, **given)
+
+
+def texts(seen: Status) -> list[str]:
+    return [found.cause.text for found in node_rules.find(seen, NOW_MS)]
+
+
+def test_a_node_that_is_silent_for_10_seconds_is_stuck() -> None:
+    assert texts(status(peer("n2", 9.9), peer("n3"))) == []
+    [found] = node_rules.find(status(peer("n2", 12.0), peer("n3")), NOW_MS)
+    assert (found.cause.type, found.cause.level, found.cause.node) == ("silent-node", "stuck", "n2")
+    assert found.cause.text == "`n2` has not answered for 12 s."
+    assert found.cause.since_ms == NOW_MS - 12_000
+
+
+def test_a_rolling_upgrade_is_silent_unless_a_node_does_not_return() -> None:
+    for node in ("n2", "n3"):
+        for seconds in range(0, 120, 5):
+            other = peer("n3" if node == "n2" else "n2")
+            assert texts(status(peer(node, float(seconds), stopping=True), other)) == []
+    assert texts(status(peer("n2", 180.0, stopping=True))) == ["`n2` has not answered for 3 min, since it was stopped."]
+
+
+def test_a_node_of_an_older_version_may_be_in_its_upgrade() -> None:
+    assert texts(status(peer("n2", 119.0, stopping=None))) == []
+    assert texts(status(peer("n2", 121.0, stopping=None))) == ["`n2` has not answered for 2 min 1 s."]
+
+
+def test_every_node_can_say_that_it_sees_no_leader_and_whom_it_misses() -> None:
+    missed = [peer("n2", 60.0), peer("n3", 60.0)]
+    assert texts(status(*missed, leader=None, leaderless_seconds=4.0)) == texts(status()) == []
+    [found] = node_rules.find(status(*missed, leader=None, leaderless_seconds=7.0), NOW_MS)
+    assert (found.cause.type, found.cause.level) == ("no-majority", "stuck")
+    assert found.cause.text == (
+        "`n1` has seen no leader for 7 s, and does not reach `n2` and `n3`. Nothing is enqueued, leased or acked."
+    )
+
+
+@pytest.mark.parametrize(
+    ("kind", "amount", "patience", "cause", "text"),
+    [
+        ("disk-low", 0, 0, "disk stuck", "`n2` has 9 MiB left, so the cluster refuses enqueues."),
+        ("disk-near", 900 << 20, 300, "disk look", "`n2` has 900 MiB of free disk. Below its reserve, the cluster"),
+        (
+            "lag",
+            1234,
+            60,
+            "lagging-node look",
+            "`n2` is 1,234 entries behind the leader, and has not come nearer for 1 min",
+        ),
+        (
+            "behind",
+            14_000,
+            300,
+            "lagging-node look",
+            "`n2` is 14,000 entries behind the leader, and has not caught up for",
+        ),
+        ("clock", -4000, 300, "clock look", "The clock of `n2` is 4 s behind the cluster's, so `n2` cannot lead."),
+        ("ahead", 120_000, 300, "clock look", "Cluster time is 2 min ahead of the nodes' clocks"),
+    ],
+)
+def test_a_trouble_counts_only_if_it_lasts(
+    kind: ProblemKind, amount: int, patience: int, cause: str, text: str
+) -> None:
+    def seen(seconds: float) -> Status:
+        return status(peer("n2"), troubles=[MemberProblem(kind, "n2", seconds, amount, "9 MiB left")])
+
+    if patience:
+        assert texts(seen(patience - 1)) == []
+    [found] = node_rules.find(seen(patience), NOW_MS)
+    assert f"{found.cause.type} {found.cause.level}" == cause
+    assert found.cause.text.startswith(text)
+    assert not found.cause.help.startswith("'")
+
+
+async def test_the_api_lists_the_nodes_in_trouble(client: Client) -> None:
+    assert (await client("GET", "/v1/causes")).json == {"causes": []}
+    client.replica.members = [peer("n2", 12.0)]
+    client.node.api.shared.causes.invalidate()
+    [cause] = (await client("GET", "/v1/causes")).json["causes"]
+    assert (cause["type"], cause["node"]) == ("silent-node", "n2")
+
+
+async def test_what_stops_everything_comes_first(client: Client) -> None:
+    await client.enqueue("a")
+    client.replica.later(600)
+    found = client.replica.status()
+    found.troubles = [MemberProblem("disk-low", "n2", 1.0, 0, "9 MiB left")]
+    client.replica.status = lambda: found  # type: ignore[method-assign]
+    for path in ("/v1/causes", "/v1/queues/jobs/causes"):
+        first, second = (await client("GET", path)).json["causes"]
+        assert first["headline"] == "New messages are refused: the disk of n2 is full"
+        assert (second["type"], "headline" in second) == ("no-consumer", False)
+
+
+async def test_without_a_majority_every_queue_is_stuck(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await client.enqueue("a")
+    client.node.follow(None)
+    now = client.replica.status()
+    now.leaderless_seconds = 7.0
+    monkeypatch.setattr(client.replica, "status", lambda: now)
+    for path in ("/v1/causes", "/v1/queues/jobs/causes"):
+        causes = (await client("GET", path)).json["causes"]
+        assert (causes[0]["type"], causes[0]["level"]) == ("no-majority", "stuck")

@@ -1,0 +1,65 @@
+"""Whether a node can be restarted without a pause of the cluster."""
+
+from __future__ import annotations
+
+import pytest
+from msgspec.structs import replace
+
+from raftq.api.monitoring.restart_safety import restart_blocker
+from raftq.replication.replica import PeerStatus
+from tests.api.conftest import Client, Serve
+from tests.api.monitoring.causes.test_node_rules import peer, status
+
+
+def following(node: str, lacks: int = 0, silent: float | None = None, unapplied: int = 0, **given: bool) -> PeerStatus:
+    return replace(
+        peer(node, silent), match_index=100_000 - lacks, applied_index=100_000 - max(lacks, unapplied), **given
+    )
+
+
+@pytest.mark.parametrize(
+    ("peers", "reasons"),
+    [
+        ([following("n2"), following("n3")], {}),
+        ([following("n2"), following("n3", lacks=900)], {}),
+        (
+            [following("n2"), following("n3", lacks=14_000)],
+            dict.fromkeys(("n1", "n2"), "n3 is 14,000 entries behind, and 2 of 3 must work"),
+        ),
+        ([following("n2", unapplied=4_000), following("n3")], {"n1": ..., "n3": ...}),
+        (
+            [following("n2"), following("n3", silent=3.0)],
+            dict.fromkeys(("n1", "n2"), "n3 does not answer, and 2 of 3 must work"),
+        ),
+        ([following("n2"), following("n3", silent=3.0), following("n4", voter=False)], {"n1": ..., "n2": ...}),
+        ([following("n2")], dict.fromkeys(("n1", "n2"), "a cluster of two nodes needs both")),
+        ([], {"n1": "it is the only node"}),
+    ],
+)
+def test_a_node_can_be_restarted_if_a_majority_works_without_it(
+    peers: list[PeerStatus], reasons: dict[str, object]
+) -> None:
+    seen = status(*peers, last_index=100_000, commit_index=100_000)
+    found = {one.id: reason for one in seen.peers if (reason := restart_blocker(seen, one.id))}
+    assert found == {node: found[node] if reason is ... else reason for node, reason in reasons.items()}
+
+
+async def test_the_api_says_which_nodes_can_be_restarted(client: Client) -> None:
+    client.replica.members = [peer("n2"), peer("n3", 5.0)]
+    [own, *others] = (await client("GET", "/v1/cluster/restarts")).json["nodes"]
+    assert (own["safe"], own["reason"]) == (False, "n3 does not answer, and 2 of 3 must work")
+    assert [one["safe"] for one in others] == [False, True]
+
+
+async def test_a_follower_gives_the_answer_of_the_leader(serve: Serve) -> None:
+    """Only the leader knows which entries each node has."""
+    follower, leader = await serve(), await serve()
+    leader.replica.members = [following("n2"), following("n3")]
+    follower.node.follow(leader.node.url, leader.node)
+    follower.replica.members = [peer("n2"), peer("n3")]
+    await leader.enqueue(*range(5))
+    headers = {"Raftq-Forward": "proxy"}
+    found = (await follower("GET", "/v1/cluster/restarts", headers=headers)).json
+    assert found == (await leader("GET", "/v1/cluster/restarts")).json
+    follower.node.follow(None)
+    assert (await follower("GET", "/v1/cluster/restarts", headers=headers)).status == 503

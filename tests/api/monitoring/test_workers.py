@@ -1,0 +1,135 @@
+"""The workers of all queues, as `GET /v1/consumers` joins them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.api.monitoring import workers
+from raftq.replication.commands import SetVersion
+from raftq.replication.replica import PeerStatus
+from tests.api.conftest import Client, Serve
+from tests.api.token_helpers import bearer, guarded
+
+
+@pytest.fixture
+def eight(client: Client) -> Client:
+    client.replica.apply(SetVersion(8))
+    return client
+
+
+async def take(client: Client, queue: str, worker: str, **fields: Any) -> None:
+    headers = {"Raftq-Worker": worker, "Raftq-Forward": "proxy"}
+    assert (await client("POST", f"/v1/queues/{queue}/lease", fields, headers=headers)).status == 200
+
+
+async def listed(client: Client, **options: Any) -> Any:
+    reply = await client("GET", "/v1/consumers", **options)
+    assert reply.status == 200, reply
+    return reply.json
+
+
+async def names(client: Client, **options: Any) -> list[tuple[str, str]]:
+    return [(one["worker"], one["queue"]) for one in (await listed(client, **options))["consumers"]]
+
+
+async def test_the_workers_of_all_queues_are_listed_with_what_they_hold(eight: Client) -> None:
+    await eight.enqueue(1, 2, 3, queue="mail")
+    await eight.enqueue(1, queue="images")
+    begun_ms = eight.replica.clock_ms
+    await take(eight, "mail", "w1", max=2)
+    eight.replica.clock_ms += 1_000
+    await take(eight, "mail", "w1")
+    await take(eight, "images", "w2")
+    await take(eight, "images", "w3")
+    found = await listed(eight)
+    assert [(one["worker"], one["queue"], one["holds"], one["holds_since_ms"]) for one in found["consumers"]] == [
+        ("w1", "mail", 3, begun_ms),
+        ("w2", "images", 1, begun_ms + 1_000),
+        ("w3", "images", 0, None),
+    ]
+    assert found["complete"]
+
+
+async def test_silent_workers_come_first(eight: Client) -> None:
+    await eight.enqueue(1, queue="mail")
+    await eight.enqueue(1, queue="slow")
+    await eight.enqueue(1, queue="fresh")
+    await take(eight, "slow", "careful", lease_seconds=3600)  # it extends its lease only after 20 minutes
+    await take(eight, "mail", "hung", lease_seconds=700)
+    eight.replica.clock_ms += 400_000
+    await take(eight, "fresh", "busy")
+    found = (await listed(eight))["consumers"]
+    assert [(one["worker"], one["silent"]) for one in found] == [("hung", True), ("careful", False), ("busy", False)]
+
+
+async def test_a_worker_that_still_asks_for_messages_is_not_silent(eight: Client) -> None:
+    await eight.enqueue(1, queue="mail")
+    await take(eight, "mail", "w1", lease_seconds=700)
+    eight.replica.clock_ms += 400_000
+    await take(eight, "mail", "w1")
+    assert [one["silent"] for one in (await listed(eight))["consumers"]] == [False]
+
+
+async def test_workers_of_all_nodes_are_joined(serve: Serve) -> None:
+    follower, leader = await serve(), await serve()
+    leader.replica.apply(SetVersion(8))
+    follower.node.follow(leader.node.url, leader.node)
+    follower.replica.members.append(PeerStatus("n2", leader.node.url, "y:1", "leader", True, True, 0, 0, "0"))
+    await leader.enqueue("a", "b")
+    for client in (leader, follower):
+        await take(client, "jobs", "w1")
+    for _ in range(2):
+        found = await listed(follower)
+        assert [(one["worker"], one["leased"], one["holds"]) for one in found["consumers"]] == [("w1", 2, 2)]
+
+
+async def test_a_worker_is_not_called_silent_while_a_node_does_not_answer(eight: Client) -> None:
+    await eight.enqueue(1, queue="mail")
+    await take(eight, "mail", "w1", lease_seconds=700)
+    eight.replica.clock_ms += 400_000
+    eight.replica.members.append(PeerStatus("n2", "http://y:1", "y:1", "follower", True, False, 0, 0, "0"))
+    found = await listed(eight)
+    assert ([one["silent"] for one in found["consumers"]], found["silent_nodes"]) == ([False], ["n2"])
+
+
+async def test_a_token_sees_the_workers_of_its_queues_only(serve: Serve) -> None:
+    client = await guarded(serve)
+    client.replica.apply(SetVersion(8))
+    everything = bearer(client, "produce:*", "consume:*", "admin:*")
+    other = bearer(client, "produce:*", "consume:*", "admin:*", namespace="team")
+    for queue, headers in (("mail.in", everything), ("secret", everything), ("mail.out", other)):
+        await client("POST", f"/v1/queues/{queue}/messages", {"body": 1}, headers=headers)
+        await client("POST", f"/v1/queues/{queue}/lease", {}, headers=headers | {"Raftq-Worker": "w1"})
+    assert await names(client, headers=bearer(client, "read:mail.*")) == [("w1", "mail.in")]
+    assert await names(client, headers=everything) == [("w1", "mail.in"), ("w1", "secret")]
+    assert await names(client, headers=bearer(client, "read:*", namespace="team")) == [("w1", "mail.out")]
+
+
+async def test_the_workers_of_partitions_are_those_of_their_queue(eight: Client) -> None:
+    await eight("PUT", "/v1/queues/whole", {"partitions": 2})
+    await eight(
+        "POST", "/v1/queues/whole/messages", {"messages": [{"body": 1, "group": "a"}, {"body": 2, "group": "b"}]}
+    )
+    await take(eight, "whole", "w1", max=10)
+    [found] = (await listed(eight))["consumers"]
+    assert (found["queue"], found["worker"]) == ("whole", "w1")
+    assert found["holds"] == found["leased"] > 0
+
+
+async def test_the_workers_of_a_deleted_queue_are_not_listed(eight: Client) -> None:
+    await eight.enqueue(1)
+    await take(eight, "jobs", "w1")
+    await eight("DELETE", "/v1/queues/jobs")
+    assert await names(eight) == []
+
+
+async def test_a_list_that_was_cut_says_so(eight: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    await eight.enqueue(*range(4))
+    for worker in ("w1", "w2", "w3"):
+        await take(eight, "jobs", worker)
+        eight.replica.clock_ms += 1_000
+    monkeypatch.setattr(workers, "_WORKERS_MAX", 2)
+    found = await listed(eight)
+    assert ([one["worker"] for one in found["consumers"]], found["complete"]) == (["w1", "w2"], False)

@@ -1,0 +1,46 @@
+"""A release with a delay returns messages later without a failure, whichever way it comes."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftq.queues.commands import Release, ReleaseLater
+from raftq.replication.commands import SetVersion
+from tests.api.conftest import Client, Serve
+from tests.api.routes.messages.test_nack_reasons import JOBS, each_way, nack
+
+
+@each_way
+async def test_a_released_message_comes_again_after_the_delay_without_a_failure(client: Client, way: str) -> None:
+    client.replica.apply(SetVersion(ReleaseLater.since))
+    await client.enqueue("a")
+    await nack(client, way, *await client.lease(), verb="release", delay_seconds=60)
+    client.replica.later(59)
+    assert await client.lease() == []
+    client.replica.later(1)
+    [again] = await client.lease()
+    assert (again["deliveries"], again["failures"]) == (2, 0)
+
+
+@each_way
+async def test_until_every_member_has_the_version_only_a_release_with_a_delay_is_refused(
+    serve: Serve, way: str
+) -> None:
+    client = await serve()
+    await client.enqueue("a")
+    leased = await client.lease()
+    answer = await nack(client, way, *leased, verb="release", delay_seconds=60)
+    problem = answer.get("problem", answer)
+    assert (problem["status"], problem["reason"], problem["applied"]) == (409, "version", "no")
+    assert problem["detail"].startswith("Releases with a delay need this version on every node")
+    await nack(client, way, *leased, verb="release", delay_seconds=0)
+    assert [message["failures"] for message in await client.lease()] == [0]
+
+
+@pytest.mark.parametrize("fields", [{}, {"delay_seconds": None}, {"delay_seconds": 0}, {"delay_seconds": 0.0001}])
+async def test_a_release_without_a_delay_is_the_released_command(client: Client, fields: dict[str, float]) -> None:
+    client.replica.apply(SetVersion(ReleaseLater.since))
+    await client.enqueue("a")
+    await nack(client, "route", *await client.lease(), verb="release", **fields)
+    assert type(client.replica.applied[-1]) is Release
+    assert (await client("GET", f"{JOBS}/stats")).json["ready"] == 1

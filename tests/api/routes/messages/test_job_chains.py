@@ -1,0 +1,51 @@
+"""`when` in requests, and what is shown of a job whose dead letter was acked."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.api.conftest import Client
+from tests.api.routes.test_batches import BATCH, JOBS, work
+
+THEN = [{"queue": "next", "body": "ship", "then": [{"queue": "next", "body": "apologize", "when": "failed"}]}]
+STEP = {"body": 1, "then": THEN}
+REQUESTS = [
+    ("POST", f"{JOBS}/messages", STEP),
+    ("POST", f"{JOBS}/messages", {"messages": [{"body": 0}, STEP]}),
+    ("POST", "/v1/transactions", {"operations": [{"enqueue": {"queue": "jobs", "messages": [STEP]}}]}),
+    ("PUT", BATCH, {"then": THEN}),
+]
+
+
+@pytest.mark.parametrize(("method", "path", "body"), REQUESTS)
+async def test_when_is_refused_until_all_nodes_know_it(client: Client, method: str, path: str, body: Any) -> None:
+    client.replica.apply(SetVersion(10))
+    reply = await client(method, path, body)
+    assert reply.status == 409
+    assert reply.json["detail"].startswith("Messages with `when` need this version on every node")
+    client.replica.apply(SetVersion(VERSION_MAX))
+    assert (await client(method, path, body)).status in (200, 201)
+
+
+async def test_an_unknown_outcome_is_refused(client: Client) -> None:
+    reply = await client("PUT", BATCH, {"then": [{"queue": "next", "body": 1, "when": "error"}]})
+    assert reply.status == 422
+    assert "then[0].when" in reply.json["detail"]
+
+
+async def test_a_job_stays_dead_when_its_dead_letter_is_acked(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", JOBS, {"dead_letter_queue": "dead", "result_seconds": 60})
+    await client("POST", f"{JOBS}/messages", STEP)
+    [step] = await client.lease()
+    await client("POST", f"{JOBS}/reject", {"receipts": [step["receipt"]], "reason": "declined"})
+    assert [one["body"] for one in await work(client, "next")] == ["apologize"]
+    await work(client, "dead", results=["alarm raised"])
+    job = (await client("GET", f"{JOBS}/messages/{step['id']}?wait=0")).json
+    assert (job["state"], job["reason"], job.get("result")) == ("dead", "rejected: declined", None)
+    story = (await client("GET", f"/v1/messages/{step['id']}/story")).json
+    assert story["text"].startswith("It did not succeed (rejected: declined), and its dead letter was acked")

@@ -1,0 +1,98 @@
+"""A nack says why the work failed, whichever way it comes, and every answer with the message shows it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.api.http.responses import JSON as JSON_TYPE
+from raftq.api.http.responses import MSGPACK
+from raftq.queues.commands import NackWithReason
+from raftq.replication.commands import SetVersion
+from tests.api.conftest import Client, Serve
+from tests.api.streams.test_stream_handler import JSON, opener
+
+JOBS = "/v1/queues/jobs"
+REASON = 'TimeoutError: "x" took 100 %, länger'
+
+each_way = pytest.mark.parametrize("way", ["route", "stream", "transaction"])
+
+
+@pytest.fixture
+def client(client: Client) -> Client:
+    client.replica.apply(SetVersion(NackWithReason.since))
+    return client
+
+
+async def nack(client: Client, way: str, *messages: Any, verb: str = "nack", **fields: Any) -> Any:
+    """Return the answer, or the problem."""
+    given = {"queue": "jobs", "receipts": [message["receipt"] for message in messages], **fields}
+    if way == "stream":
+        async with opener(JSON) as connect:
+            return (await (await connect(client)).ask({"op": verb, **given}))[0]
+    if way == "transaction":
+        return (await client("POST", "/v1/transactions", {"operations": [{verb: given}]})).json
+    del given["queue"]
+    return (await client("POST", f"{JOBS}/{verb}", given)).json
+
+
+async def shown(client: Client, path: str) -> list[Any]:
+    return [message["nack_reason"] for message in (await client("GET", path)).json["messages"]]
+
+
+@each_way
+async def test_the_message_shows_the_reason_of_its_nack(client: Client, way: str) -> None:
+    first, _ = await client.enqueue("a", "b")
+    await nack(client, way, *await client.lease(), reason=REASON)
+    assert await shown(client, f"{JOBS}/messages") == [REASON, None]
+    assert (await client("GET", f"{JOBS}/messages/{first}")).json["nack_reason"] == REASON
+
+
+@each_way
+async def test_until_every_member_has_the_version_the_nack_succeeds_without_its_reason(serve: Serve, way: str) -> None:
+    client = await serve()
+    await client.enqueue("a")
+    [leased] = await client.lease()
+    await nack(client, way, leased, reason=REASON)
+    assert not any(isinstance(one, NackWithReason) for one in client.replica.applied)
+    [message] = (await client("GET", f"{JOBS}/messages")).json["messages"]
+    assert (message["failures"], message["nack_reason"]) == (1, None)
+
+
+@each_way
+@pytest.mark.parametrize("reason", ["x" * 1025, "é" * 513, 5])
+async def test_an_invalid_reason_is_refused(client: Client, way: str, reason: Any) -> None:
+    await client.enqueue("a")
+    [leased] = await client.lease()
+    answer = await nack(client, way, leased, reason=reason)
+    problem = answer.get("problem", answer)
+    assert problem["status"] == 422
+    assert problem["field"].endswith("reason")
+
+
+@pytest.mark.parametrize("accept", [JSON_TYPE, MSGPACK])
+async def test_a_lease_shows_the_reason_only_of_messages_that_have_one(client: Client, accept: str) -> None:
+    await client.enqueue("a", "b", "c")
+    leased = await client.lease(max=3)
+    await nack(client, "route", leased[0], reason=REASON)
+    await nack(client, "route", leased[1], leased[2])
+    reply = await client("POST", f"{JOBS}/lease", {"max": 3}, headers={"Accept": accept})
+    messages = (reply.json if accept == JSON_TYPE else reply.msgpack)["messages"]
+    assert [(one["body"], one.get("nack_reason", "left out")) for one in messages] == [
+        ("a", REASON),
+        ("b", "left out"),
+        ("c", "left out"),
+    ]
+
+
+async def test_a_dead_letter_and_its_redrive_show_the_reason(client: Client) -> None:
+    await client("PUT", JOBS, {"dead_letter_queue": "dead", "max_failures": 1})
+    await client.enqueue("a")
+    await nack(client, "route", *await client.lease(), reason=REASON)
+    [letter] = (await client("GET", "/v1/queues/dead/messages")).json["messages"]
+    assert (letter["dead_letter"]["reason"], letter["nack_reason"]) == ("max_failures", REASON)
+    assert [one["nack_reason"] for one in await client.lease("dead", lease_seconds=1)] == [REASON]
+    client.replica.later(1)
+    await client("POST", "/v1/queues/dead/messages/redrive", {"ids": [letter["id"]]})
+    assert await shown(client, f"{JOBS}/messages") == [REASON]

@@ -1,0 +1,102 @@
+"""The values of a large request are converted in steps, and mean the same as in a small request."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftq.api.http.list_length_check import UNCHECKED_BYTES
+from raftq.api.routes.messages.value_conversion import DEPTH_MAX, STEP_BYTES
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.api.conftest import Client
+from tests.api.streams.test_stream_handler import JSON, MSGPACK, opener, put, settle
+
+PADDING = "x" * (STEP_BYTES + 1)
+DEEP = msgspec.json.decode("[" * (DEPTH_MAX + 1) + "]" * (DEPTH_MAX + 1))
+VALUES = [{"pages": 3}, "", 0, None, [], "é" * 100]
+MESSAGES: list[dict[str, Any]] = [
+    *[{"body": value} for value in VALUES],
+    {"body": "", "encoding": "base64"},
+    {"body": "AP8=", "encoding": "base64", "attributes": {"a": 1}, "group": "g"},
+    {"body": "[1]", "encoding": "json", "expires_seconds": 60},
+    {"body": 1, "then": [{"queue": "next", "body": 2}, {"queue": "next", "takes_result": True}]},
+]
+INVALID: list[dict[str, Any]] = [
+    {},
+    {"body": DEEP},
+    {"body": "!", "encoding": "base64"},
+    {"body": "", "encoding": "json"},
+]
+forms = pytest.mark.parametrize("form", ["json", "msgpack"])
+
+
+@pytest.fixture
+async def client(client: Client) -> Client:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"result_seconds": 60})
+    return client
+
+
+async def post(client: Client, form: str, path: str, given: Any) -> Any:
+    headers = {"Content-Type": f"application/{form}", "Accept": "application/json"}
+    return await client("POST", path, data=getattr(msgspec, form).encode(given), headers=headers)
+
+
+async def jobs(client: Client, ids: list[str], field: str) -> list[Any]:
+    found = (await client("GET", f"/v1/queues/jobs/jobs?ids={','.join(ids)}")).json["jobs"]
+    return [one.get(field) for one in found]
+
+
+@forms
+async def test_a_large_transaction_stores_its_results(client: Client, form: str) -> None:
+    ids = await client.enqueue(*VALUES)
+    ack = {"queue": "jobs", "receipts": [one["receipt"] for one in await client.lease(max=10)], "results": VALUES}
+    operations = [{"ack": ack}, {"enqueue": {"queue": "next", "messages": [{"body": PADDING}]}}]
+    assert (await post(client, form, "/v1/transactions", {"operations": operations})).status == 200
+    assert await jobs(client, ids, "result") == VALUES
+
+
+@pytest.mark.parametrize("protocol", [JSON, MSGPACK])
+async def test_a_large_frame_stores_its_progress_and_results(client: Client, protocol: str) -> None:
+    ids = await client.enqueue(*VALUES)
+    leased = await client.lease(max=10)
+    async with opener(protocol) as connect:
+        stream = await connect(client)
+        reports = [settle("extend", one, progress=one["body"]) for one in leased]
+        await stream.ask(*reports, put(PADDING, "next"))
+        shown = [(await client("GET", f"/v1/queues/jobs/messages/{one}")).json.get("progress") for one in ids]
+        assert shown == VALUES
+        await stream.ask(settle("ack", *leased, results=VALUES), put(PADDING, "next"))
+    assert await jobs(client, ids, "result") == VALUES
+
+
+@forms
+@pytest.mark.parametrize("route", ["enqueue", "transaction", "stream"])
+async def test_a_message_means_the_same_in_a_large_request(client: Client, form: str, route: str) -> None:
+    async def outcome(message: dict[str, Any], padding: str) -> Any:
+        given = {"queue": "jobs", "messages": [message, {"body": padding}]}
+        if route == "enqueue":
+            answer = (await post(client, form, "/v1/queues/jobs/messages", {"messages": given["messages"]})).json
+        elif route == "transaction":
+            answer = (await post(client, form, "/v1/transactions", {"operations": [{"enqueue": given}]})).json
+        else:
+            [answer] = await stream.ask({"op": "enqueue", **given})
+        stored = [(one["body"], one.get("encoding"), one["attributes"]) for one in await client.lease(max=2)]
+        return answer.get("detail"), stored[:1]
+
+    async with opener(f"raftq.v1.{form}") as connect:
+        stream = await connect(client)
+        for message in [*MESSAGES, *INVALID, *([{"body": b""}] if form == "msgpack" else [])]:
+            small = await outcome(message, "")
+            assert bool(small[1]) == (message not in INVALID), (message, small)
+            assert await outcome(message, PADDING) == small, message
+
+
+async def test_a_large_transaction_may_have_an_operation_for_each_message_and_receipt(client: Client) -> None:
+    await client.enqueue(*range(600))
+    acks = [{"ack": {"queue": "jobs", "receipts": [one["receipt"]]}} for one in await client.lease(max=600)]
+    enqueue = {"enqueue": {"queue": "next", "messages": [{"body": "x" * (UNCHECKED_BYTES // 600)}]}}
+    assert (await client("POST", "/v1/transactions", {"operations": [*acks, *[enqueue] * 600]})).status == 200

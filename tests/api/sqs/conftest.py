@@ -1,0 +1,82 @@
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import boto3
+import pytest
+from botocore.config import Config
+
+from raftq.api.interfaces import Limits
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.api.fake_node import LocalNode
+
+
+class Served:
+    """A node in a thread of its own, so that AWS's blocking client can ask it."""
+
+    def __init__(self, version: int = VERSION_MAX) -> None:
+        self._version = version
+        self.loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self.loop.run_forever)
+        self._thread.start()
+        self.node = self.do(self._start)
+        self.url = self.node.url
+
+    async def _start(self) -> LocalNode:
+        node = LocalNode(limits=Limits())
+        node.replica.clock_ms = round(time.time() * 1000)  # signatures name the time
+        node.replica.apply(SetVersion(self._version))
+        await node.start()
+        return node
+
+    def do(self, work: Callable[[], Any]) -> Any:
+        """Run `work` in the node's thread, and return its result."""
+
+        async def run() -> Any:
+            done = work()
+            return await done if asyncio.iscoroutine(done) else done
+
+        return asyncio.run_coroutine_threadsafe(run(), self.loop).result(60)
+
+    def later(self, seconds: float) -> None:
+        """Time passes for the node."""
+        self.do(lambda: self.node.replica.later(seconds))
+
+    def client(self, service: str = "sqs", keys: tuple[str, str] = ("any", "any"), **options: Any) -> Any:
+        """Return AWS's client. It does not repeat requests."""
+        config = Config(retries={"total_max_attempts": 1}, **options)
+        session = boto3.Session(*keys, region_name="eu-west-1")
+        return session.client(service, endpoint_url=self.url, config=config)
+
+    def stop(self) -> None:
+        self.do(lambda: self.node.api.stop())
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join()
+        self.loop.close()
+
+
+@pytest.fixture
+def served() -> Iterator[Served]:
+    served = Served()
+    yield served
+    served.stop()
+
+
+@pytest.fixture
+def sqs(served: Served) -> Any:
+    return served.client()
+
+
+@pytest.fixture
+def sns(served: Served) -> Any:
+    return served.client("sns")
+
+
+@pytest.fixture
+def topic(sns: Any) -> str:
+    return str(sns.create_topic(Name="news", Tags=[{"Key": "a", "Value": "b"}])["TopicArn"])

@@ -1,0 +1,295 @@
+"""Fan-out by SNS: as boto3 does it."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+import urllib3
+
+from raftq.queues.commands import AWS_VERSION, DefineTopic, Subscribe
+from raftq.queues.features.topics.topics import SUBSCRIPTIONS_MAX
+from raftq.queues.replies import Refused
+from raftq.replication.commands import SetVersion
+from tests.api.sqs.conftest import Served
+from tests.api.sqs.test_endpoint import FORM
+from tests.api.sqs.test_sending_and_receiving import ATTRIBUTES, bodies, receive, refused
+from tests.api.sqs.test_signature import keys
+from tests.cluster.client import ask
+
+
+def subscribed(sqs: Any, sns: Any, topic: str, name: str, **attributes: str) -> tuple[str, str]:
+    """Return the URL of a new queue, and the ARN of its subscription."""
+    url = sqs.create_queue(QueueName=name)["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    return url, sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn, Attributes=attributes)["SubscriptionArn"]
+
+
+def test_every_subscribed_queue_gets_the_message(served: Served, sqs: Any, sns: Any, topic: str) -> None:
+    raw, _ = subscribed(sqs, sns, topic, "raw", RawMessageDelivery="true")
+    wrapped, _ = subscribed(sqs, sns, topic, "wrapped")
+    sns.publish(TopicArn=topic, Message="hé", Subject="s", MessageAttributes={"text": ATTRIBUTES["text"]})
+    [found] = receive(sqs, raw)
+    assert (found["Body"], found["MessageAttributes"]) == ("hé", {"text": ATTRIBUTES["text"]})
+    [found] = receive(sqs, wrapped)
+    notification = json.loads(found["Body"])
+    assert (notification["Message"], notification["Subject"], notification["TopicArn"]) == ("hé", "s", topic)
+    assert notification["MessageAttributes"] == {"text": {"Type": "String", "Value": "é"}}
+    ask("POST", f"{served.url}/v1/topics/news/messages", {"body": "native"})
+    assert bodies(receive(sqs, wrapped)) == ["native"]
+
+
+def test_a_message_may_differ_between_protocols(sqs: Any, sns: Any, topic: str) -> None:
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    for texts in ({"default": "a", "sqs": "b", "http": 1}, {"default": "c", "email": "d"}):
+        sns.publish(TopicArn=topic, MessageStructure="json", Message=json.dumps(texts))
+    assert bodies(receive(sqs, queue)) == ["b", "c"]
+    for wrong in ("text", '["default"]', '{"sqs": "a"}'):
+        given = {"TopicArn": topic, "MessageStructure": "json", "Message": wrong}
+        assert refused(sns.publish, **given) == "InvalidParameter"
+
+
+def test_a_filter_policy_selects_messages(sqs: Any, sns: Any, topic: str) -> None:
+    policy = json.dumps({"kind": [{"anything-but": ["b"]}]})
+    queue, arn = subscribed(sqs, sns, topic, "some", RawMessageDelivery="true", FilterPolicy=policy)
+    attributes = sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
+    assert json.loads(attributes["FilterPolicy"]) == json.loads(policy)
+    entries = [
+        {"Id": kind, "Message": kind, "MessageAttributes": {"kind": {"DataType": "String", "StringValue": kind}}}
+        for kind in "abc"
+    ]
+    assert len(sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)["Successful"]) == 3
+    assert bodies(receive(sqs, queue)) == ["a", "c"]
+    sns.set_subscription_attributes(SubscriptionArn=arn, AttributeName="FilterPolicy", AttributeValue="{}")
+    sns.publish(TopicArn=topic, Message="b")
+    assert bodies(receive(sqs, queue)) == ["b"]
+
+
+@pytest.mark.parametrize(
+    ("condition", "taken"),
+    [
+        ({"suffix": "b"}, ["ab", "b"]),
+        ({"anything-but": {"prefix": "a"}}, ["b"]),
+        ({"anything-but": "a"}, ["ab", "b"]),
+        ({"prefix": "a"}, ["a", "ab"]),
+    ],
+)
+def test_a_condition_selects_messages(sqs: Any, sns: Any, topic: str, condition: Any, taken: list[str]) -> None:
+    policy = {"anything-but": [condition]}  # attributes can have the name of a condition
+    queue, arn = subscribed(sqs, sns, topic, "some", RawMessageDelivery="true", FilterPolicy=json.dumps(policy))
+    for text in ("a", "ab", "b"):
+        attributes = {"anything-but": {"DataType": "String", "StringValue": text}}
+        sns.publish(TopicArn=topic, Message=text, MessageAttributes=attributes)
+    sns.publish(TopicArn=topic, Message="without")
+    assert bodies(receive(sqs, queue)) == taken
+    shown = json.loads(sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]["FilterPolicy"])
+    assert shown["anything-but"][0].keys() == condition.keys()
+
+
+def test_a_condition_waits_until_every_node_has_it() -> None:
+    served = Served(version=AWS_VERSION - 1)
+    try:
+        served.do(lambda: served.node.replica.apply(DefineTopic("default/news")))
+        url = f"{served.url}/v1/topics/news/subscriptions/jobs"
+        for condition in ({"suffix": "b"}, {"anything_but": {"prefix": "a"}}):
+            given = {"filter": {"a": [condition]}}
+            assert ask("PUT", url, given).status == 409
+            stored = Subscribe("default/news", "default/jobs", json.dumps(given["filter"]).encode())
+            refused = served.do(partial(served.node.replica.apply, stored))  # an older node may have proposed it
+            assert isinstance(refused.reply, Refused)
+        assert ask("PUT", url, {"filter": {"a": [{"prefix": "a"}]}}).status == 201
+    finally:
+        served.stop()
+
+
+def test_subscribing_again_changes_nothing(sqs: Any, sns: Any, topic: str) -> None:
+    given = {"RawMessageDelivery": "true", "FilterPolicy": '{"kind":["a"]}', "RedrivePolicy": "{}"}
+    _, arn = subscribed(sqs, sns, topic, "jobs", **given)
+    before = sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"]
+    for same in ({}, given, {"FilterPolicy": '{ "kind": ["a"] }'}):
+        assert subscribed(sqs, sns, topic, "jobs", **same)[1] == arn
+    assert sns.get_subscription_attributes(SubscriptionArn=arn)["Attributes"] == before
+    for other in ({"RawMessageDelivery": "false"}, {"FilterPolicy": "{}"}, {"FilterPolicyScope": "MessageBody"}):
+        wanted = {"TopicArn": topic, "Protocol": "sqs", "Endpoint": before["Endpoint"], "Attributes": other}
+        assert refused(sns.subscribe, **wanted) == "InvalidParameter"
+
+
+@pytest.mark.parametrize("raw", ["true", "false"])
+def test_a_notification_keeps_the_form_of_its_publish(served: Served, sqs: Any, sns: Any, topic: str, raw: str) -> None:
+    """It does not matter what happens to the subscription or where the message moves."""
+    dead, repaired = (sqs.create_queue(QueueName=name)["QueueUrl"] for name in ("dead", "repaired"))
+    jobs, subscription = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery=raw)
+    arn = "arn:aws:sqs:eu-west-1:000000000000:"
+    policy = {"deadLetterTargetArn": f"{arn}dead", "maxReceiveCount": 1}
+    sqs.set_queue_attributes(QueueUrl=jobs, Attributes={"RedrivePolicy": json.dumps(policy), "VisibilityTimeout": "1"})
+    sent = sns.publish(TopicArn=topic, Message="a", MessageAttributes={"text": ATTRIBUTES["text"]})["MessageId"]
+    other = {"true": "false", "false": "true"}[raw]
+    sns.set_subscription_attributes(
+        SubscriptionArn=subscription, AttributeName="RawMessageDelivery", AttributeValue=other
+    )
+    [first] = receive(sqs, jobs)
+    if raw == "true":
+        assert (first["Body"], first["MessageAttributes"]) == ("a", {"text": ATTRIBUTES["text"]})
+    else:
+        assert json.loads(first["Body"])["MessageId"] == sent
+    served.later(2)
+    [letter] = receive(sqs, dead, VisibilityTimeout=0)
+    sqs.start_message_move_task(SourceArn=f"{arn}dead", DestinationArn=f"{arn}repaired")
+    served.later(1)
+    [moved] = receive(sqs, repaired)
+    for found in (letter, moved):
+        # Only the URL to unsubscribe follows the queue.
+        assert found["Body"].partition("Unsubscribe")[0] == first["Body"].partition("Unsubscribe")[0]
+        assert found.get("MessageAttributes") == first.get("MessageAttributes")
+
+
+def test_an_upgrade_keeps_messages_and_topics() -> None:
+    served = Served(AWS_VERSION - 1)
+    try:
+        sqs, sns = served.client(), served.client("sns")
+        given: dict[str, Any] = {"Name": "news", "Attributes": {"DisplayName": "News"}}
+        topic = sns.create_topic(**given)["TopicArn"]
+        queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+        sns.publish(TopicArn=topic, Message="before")
+        served.do(partial(served.node.replica.apply, SetVersion(AWS_VERSION)))
+        sns.publish(TopicArn=topic, Message="after")
+        assert bodies(receive(sqs, queue)) == ["before", "after"]
+        sns.create_topic(**given)
+        assert sns.get_topic_attributes(TopicArn=topic)["Attributes"]["DisplayName"] == "News"
+    finally:
+        served.stop()
+
+
+def test_a_topic_keeps_the_attributes_that_sns_has(sns: Any) -> None:
+    given = {"DisplayName": "News", "Policy": '{"Version": "2012-10-17"}', "FifoTopic": "true"}
+    topic = sns.create_topic(Name="news.fifo", Attributes=given)["TopicArn"]
+    for same in ({}, given, {"Policy": '{"Version":"2012-10-17"}'}, {"FifoThroughputScope": "Topic"}):
+        assert sns.create_topic(Name="news.fifo", Attributes=same)["TopicArn"] == topic
+    for other in ({"DisplayName": "Old"}, {"TracingConfig": "Active"}, {"FifoTopic": "false"}, {"Colour": "red"}):
+        assert refused(sns.create_topic, Name="news.fifo", Attributes=other) == "InvalidParameter"
+    change = partial(sns.set_topic_attributes, TopicArn=topic)
+    change(AttributeName="ContentBasedDeduplication", AttributeValue="True")
+    change(AttributeName="Policy", AttributeValue="")
+    for name, value in (("FifoTopic", "true"), ("FifoThroughputScope", "Queue"), ("Colour", "red")):
+        assert refused(change, AttributeName=name, AttributeValue=value) == "InvalidParameter"
+    found = sns.get_topic_attributes(TopicArn=topic)["Attributes"]
+    assert found.items() >= {"DisplayName": "News", "ContentBasedDeduplication": "true"}.items()
+    assert "FifoThroughputScope" not in found  # SNS shows it once it is set
+    assert "__default_policy_ID" in found["Policy"]
+    assert refused(sns.create_topic, Name="news", Attributes={"FifoThroughputScope": "Topic"}) == "InvalidParameter"
+
+
+@pytest.mark.parametrize(("scope", "expected"), [("Topic", ["a"]), ("MessageGroup", ["a", "b"])])
+def test_ids_count_for_the_topic_or_for_their_group(sqs: Any, sns: Any, scope: str, expected: list[str]) -> None:
+    given = {"FifoTopic": "true", "FifoThroughputScope": scope, "ContentBasedDeduplication": "false"}
+    topic = sns.create_topic(Name="news.fifo", Attributes=given)["TopicArn"]
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    for group in ("a", "b", "a"):
+        sns.publish(TopicArn=topic, Message=group, MessageGroupId=group, MessageDeduplicationId="1")
+    assert bodies(receive(sqs, queue)) == expected
+    assert refused(sns.publish, TopicArn=topic, Message="no id", MessageGroupId="a") == "InvalidParameter"
+
+
+def test_a_message_is_delivered_once_when_its_publish_is_repeated(served: Served, sqs: Any, sns: Any) -> None:
+    topic = sns.create_topic(Name="news.fifo", Attributes={"FifoTopic": "true"})["TopicArn"]
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    ids = []
+    for invocation, body in (("1", "a"), ("1", "a"), ("2", "a"), ("3", "b")):  # a retry, and the same content again
+        form = urlencode({"Action": "Publish", "TopicArn": topic, "Message": body, "MessageGroupId": "g"})
+        headers = FORM | {"amz-sdk-invocation-id": invocation}
+        answer = urllib3.request("POST", served.url, body=form, headers=headers)
+        ids.append(answer.data.partition(b"<MessageId>")[2].partition(b"<")[0])
+    assert bodies(receive(sqs, queue)) == ["a", "b"]
+    assert ids[0] == ids[1]
+    assert len(set(ids)) == 3
+
+
+def test_a_standard_topic_delivers_all_messages_with_one_dedup_id(sqs: Any, sns: Any, topic: str) -> None:
+    queue, _ = subscribed(sqs, sns, topic, "jobs", RawMessageDelivery="true")
+    sns.publish(TopicArn=topic, Message="paid", MessageDeduplicationId="order")
+    entries = [{"Id": text, "Message": text, "MessageDeduplicationId": "order"} for text in ("packed", "shipped")]
+    sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
+    assert bodies(receive(sqs, queue)) == ["paid", "packed", "shipped"]
+
+
+def test_a_fifo_topic_reports_whether_it_deduplicates_by_content(sns: Any) -> None:
+    name = "ContentBasedDeduplication"
+    topic = sns.create_topic(Name="news.fifo")["TopicArn"]
+    for value in ("true", "false"):  # the first is what the topic reports, the second what AWS would
+        assert sns.create_topic(Name="news.fifo", Attributes={name: value})["TopicArn"] == topic
+    assert sns.get_topic_attributes(TopicArn=topic)["Attributes"][name] == "true"
+    sns.set_topic_attributes(TopicArn=topic, AttributeName=name, AttributeValue="false")
+    assert sns.get_topic_attributes(TopicArn=topic)["Attributes"][name] == "false"
+    assert refused(sns.create_topic, Name="news.fifo", Attributes={name: "true"}) == "InvalidParameter"
+
+
+def test_a_topic_refuses_what_exceeds_its_maximum_size(sns: Any, topic: str) -> None:
+    publish = partial(sns.publish, TopicArn=topic)
+    limit = partial(sns.set_topic_attributes, TopicArn=topic, AttributeName="MaximumMessageSize")
+    limit(AttributeValue="1024")
+    publish(Message="é" * 512)
+    assert refused(publish, Message="é" * 513) == "InvalidParameter"
+    attributes = {"a": {"DataType": "String", "StringValue": "b"}}
+    publish(Message="x" * 1016, MessageAttributes=attributes)
+    assert refused(publish, Message="x" * 1017, MessageAttributes=attributes) == "InvalidParameter"
+    entries = [{"Id": name, "Message": "x" * 600} for name in "ab"]
+    assert refused(sns.publish_batch, TopicArn=topic, PublishBatchRequestEntries=entries) == "BatchRequestTooLong"
+    for no_limit in ("", "large", "0"):
+        limit(AttributeValue=no_limit)
+        publish(Message="x" * 300_000)
+
+
+def test_subscriptions_are_listed_until_they_end(sqs: Any, sns: Any, topic: str) -> None:
+    queue, arn = subscribed(sqs, sns, topic, "jobs")
+    [found] = sns.list_subscriptions_by_topic(TopicArn=topic)["Subscriptions"]
+    assert (found["SubscriptionArn"], found["Protocol"], found["TopicArn"]) == (arn, "sqs", topic)
+    assert found["Endpoint"].endswith(":jobs")
+    assert sns.list_topics()["Topics"] == [{"TopicArn": topic}]
+    sns.unsubscribe(SubscriptionArn=arn)
+    sns.publish(TopicArn=topic, Message="a")
+    assert receive(sqs, queue) == []
+    sns.delete_topic(TopicArn=topic)
+    assert refused(sns.publish, TopicArn=topic, Message="a") == "NotFound"
+
+
+def test_only_queues_can_be_subscribed(sns: Any, topic: str) -> None:
+    for protocol, endpoint in (("email", "a@b"), ("http", "http://localhost"), ("sqs", "none")):
+        given = {"TopicArn": topic, "Protocol": protocol, "Endpoint": endpoint}
+        assert refused(sns.subscribe, **given).startswith("InvalidParameter")
+
+
+def test_errors_have_the_names_of_sns(served: Served, sqs: Any, sns: Any, topic: str) -> None:
+    _, subscription = subscribed(sqs, sns, topic, "jobs")
+    entry = {"Id": "a", "Message": "x"}
+    untyped = {"MessageAttributes": {"x": {"DataType": "Text", "StringValue": "x"}}}
+    cases: list[tuple[str, dict[str, Any], str]] = [
+        ("publish", {"Message": "x"} | untyped, "InvalidParameterValue"),
+        ("publish", {"Message": ""}, "InvalidParameter"),
+        ("publish", {"Message": "x", "TopicArn": topic + "x"}, "NotFound"),
+        ("publish_batch", {"PublishBatchRequestEntries": []}, "EmptyBatchRequest"),
+        ("publish_batch", {"PublishBatchRequestEntries": [entry, entry]}, "BatchEntryIdsNotDistinct"),
+        ("publish_batch", {"PublishBatchRequestEntries": [entry | {"Id": "a b"}]}, "InvalidBatchEntryId"),
+        ("publish_batch", {"PublishBatchRequestEntries": [entry | {"Id": "é"}]}, "InvalidBatchEntryId"),
+        ("publish_batch", {"PublishBatchRequestEntries": [entry | {"Id": "b"} | untyped]}, "InvalidParameterValue"),
+        ("subscribe", {"Protocol": "sqs", "Endpoint": "none"}, "InvalidParameter"),
+        ("get_topic_attributes", {"TopicArn": topic + "x"}, "NotFound"),
+    ]
+    for operation, given, name in cases:
+        with pytest.raises(getattr(sns.exceptions, f"{name}Exception")):
+            getattr(sns, operation)(**{"TopicArn": topic} | given)
+    with pytest.raises(sns.exceptions.NotFoundException):
+        sns.get_subscription_attributes(SubscriptionArn=subscription + "x")
+    served.node.tokens_required = True
+    limited = served.client("sns", keys=keys(served, "produce:other"))
+    with pytest.raises(limited.exceptions.AuthorizationErrorException):
+        limited.publish(TopicArn=topic, Message="x")
+
+
+def test_a_topic_has_a_limit_of_subscriptions(served: Served, sqs: Any, sns: Any, topic: str) -> None:
+    for at in range(SUBSCRIPTIONS_MAX):
+        served.do(partial(served.node.replica.apply, Subscribe("default/news", f"default/{at}", b"{}")))
+    with pytest.raises(sns.exceptions.SubscriptionLimitExceededException):
+        subscribed(sqs, sns, topic, "jobs")

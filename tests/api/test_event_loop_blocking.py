@@ -1,0 +1,550 @@
+"""No request keeps the event loop from the rest of the node, however many queues there are and however large messages.
+
+Each test measures the passes of the loop: the callbacks that run before the loop looks at its sockets and timers again.
+It counts the CPU time of the loop's thread, without garbage collection. The limit is a part of what an undivided read
+takes on the same machine, so a slow one has a higher limit. A pass that is too long by accident is not too long again
+when the request is repeated on a new node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import http.client
+import socket
+import threading
+from collections.abc import Callable, Coroutine, Iterator
+from time import thread_time
+from typing import Any, NamedTuple, TypeVar, cast
+
+import aiohttp
+import msgspec
+import pytest
+
+from raftq.api.http import identifiers
+from raftq.api.interfaces import Limits
+from raftq.api.monitoring import diagnosis_routes, metrics
+from raftq.api.request.routing import Route
+from raftq.api.route_table import ROUTES
+from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
+from raftq.queues import commands
+from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart, Grant, QueueSettings
+from raftq.queues.machine import Machine
+from raftq.queues.message_format import pack, pack_message
+from raftq.replication import state_machine
+from raftq.replication.commands import SetVersion
+from raftq.storage.database import Database
+from raftq.storage.write_overlay import Overlay
+from tests.api.fake_node import LocalNode, LocalReplica
+from tests.storage.data_folders import save
+
+T = TypeVar("T")
+
+#: A tenth of what a cluster may have.
+QUEUES = 10_000
+#: A body in which a search for TEXT takes long.
+LARGE = b'"%b"' % (b"n" * 8_000_000)
+#: Has three forms: as it is, and as two kinds of JSON may have it.
+TEXT = "%22%C3%A9nothing"
+#: A value that takes long to convert.
+VALUES = [{"a": 1}] * 1_000_000
+#: Paths of WebSockets, which have a test of their own.
+WEBSOCKETS = ("/v1/stream", "/v1/events")
+HANDSHAKE = (
+    b"GET %b HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+)
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """Measures the CPU time of its passes."""
+
+    longest_ms = total_ms = began = 0.0
+
+    def _run_once(self) -> None:
+        self.began = thread_time()
+        super()._run_once()  # type: ignore[misc]
+        took_ms = (thread_time() - self.began) * 1000
+        self.longest_ms = max(self.longest_ms, took_ms)
+        self.total_ms += took_ms
+
+    def begin_anew(self) -> None:
+        """Call it in a pass: it counts only what follows."""
+        self.longest_ms = self.total_ms = 0.0
+        self.began = thread_time()
+
+
+class Apart:
+    """An event loop in a thread of its own, without the clients of its nodes."""
+
+    def __init__(self) -> None:
+        self.loop = Loop()
+        self._thread = threading.Thread(target=self.loop.run_forever)
+        self._thread.start()
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return asyncio.run_coroutine_threadsafe(work, self.loop).result()
+
+    def close(self) -> None:
+        self.loop.call_soon_threadsafe(self.loop.stop)
+        self._thread.join()
+        self.loop.close()
+
+
+class Tables(NamedTuple):
+    node: LocalNode
+    #: Returns a copy, which takes changes of its own.
+    copy: Callable[[], state_machine.Tables]
+    #: Maximum CPU time of a pass, in milliseconds.
+    most_ms: float
+
+
+class Held(NamedTuple):
+    """Content of the requests: ids of ready messages of the queue `jobs`, receipts of leased ones, the body of new
+    messages, and their number in one request."""
+
+    ids: list[str]
+    receipts: list[str]
+    body: msgspec.Raw
+    batch: int
+
+
+@pytest.fixture(scope="module")
+def apart() -> Iterator[Apart]:
+    apart = Apart()
+    yield apart
+    apart.close()
+
+
+def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[LocalReplica], object]) -> Tables:
+    """read: takes about eight times as long as a pass may take."""
+
+    async def filled() -> Tables:
+        node = LocalNode()
+        replica = node.replica
+        replica.apply(SetVersion(VERSION_MAX))
+        part = EnqueuePart(0, None, pack([pack_message(b"1")]))
+        replica.apply(Enqueue("default/q00000", [part]))
+        replica.apply(commands.DefineQueue("default/jobs", QueueSettings(max_leased_per_group=1)))
+        replica.apply(commands.DefineTopic("default/t000"))
+        replica.apply(commands.CreateBatch("default/b000", [], 3_600_000, 86_400_000))
+        replica.apply(commands.CloseBatch("default/b000"))  # only a batch that has ended has results
+        replica.apply(commands.Subscribe("default/t000", "default/jobs"))
+        replica.apply(commands.CreateToken(f"{0:012x}", b"d" * 32, "tests", "default", [Grant("read", "*")], None))
+        fill(replica)
+        replica.apply(commands.Redrive("default/jobs", "default/q00000"))
+        replica.apply(commands.CancelRedrive("default/jobs"))
+        for number in range(QUEUES):  # the last consumers have left long ago
+            node.api.shared.consumers.record_request(f"default/q{number:05}", "w", replica.clock_ms)
+        began = thread_time()
+        read(replica)
+        most_ms = (thread_time() - began) * 1000 / 8
+        txn = cast("MemoryTxn", replica.machine._state.txn)
+
+        def copy() -> state_machine.Tables:
+            copied = MemoryTxn()
+            copied.values, copied._keys = dict(txn.values), list(txn._keys)
+            return copied
+
+        return Tables(node, copy, most_ms)
+
+    return apart.run(filled())
+
+
+@pytest.fixture(scope="module")
+def many(apart: Apart) -> Tables:
+    """Return tables with many queues, messages, leases, groups, topics, schedules and tokens."""
+
+    def fill(replica: LocalReplica) -> None:
+        part = EnqueuePart(0, None, pack([pack_message(b"1")]))
+        for number in range(1, QUEUES):
+            replica.apply(Enqueue(f"default/q{number:05}", [part]))
+        for at in range(0, 5000, 100):
+            group = [pack_message(b'{"n":1}', group=b"g%d" % (at + place)) for place in range(100)]
+            replica.apply(Enqueue("default/jobs", [EnqueuePart(0, None, pack(group))]))
+        for number in range(1, 1000):
+            replica.apply(commands.LeaseBy("default/jobs", 1, 3_600_000, worker=f"w{number}"))
+            schedule = commands.Schedule(None, "UTC", 3_600_000, "default/jobs", None, part)
+            replica.apply(commands.DefineSchedule(f"default/s{number:03}", schedule, replica.clock_ms + 3_600_000))
+            replica.apply(commands.DefineTopic(f"default/t{number:03}"))
+            replica.apply(commands.CreateBatch(f"default/b{number:03}", [], 3_600_000, 86_400_000))
+            token = f"{number:012x}", b"d" * 32, "tests", "default", [Grant("read", "*")], None
+            replica.apply(commands.CreateToken(*token))
+        for number in range(63):
+            replica.apply(commands.Subscribe("default/t000", f"default/q{number:05}"))
+
+    return _filled(apart, fill, lambda replica: replica.stale().counters_page(None, limit=QUEUES))
+
+
+@pytest.fixture(scope="module")
+def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tables]:
+    """Return tables with large messages, on disk."""
+
+    def fill(replica: LocalReplica) -> None:
+        blob = pack([pack_message(LARGE)])
+        for at in range(24):
+            replica.apply(
+                Enqueue("default/jobs" if at < 12 else f"default/large{at}", [EnqueuePart(at % 10, None, blob)])
+            )
+        part = EnqueuePart(0, None, pack([pack_message(LARGE[:50_000] + b'"')]))
+        schedule = commands.Schedule(None, "UTC", 3_600_000, "default/jobs", None, part)
+        for number in range(500):
+            replica.apply(commands.DefineSchedule(f"default/s{number:03}", schedule, replica.clock_ms + 3_600_000))
+
+    tables = _filled(apart, fill, lambda _: [LARGE.lower() for _ in range(32)])
+    database = Database(tmp_path_factory.mktemp("tables"))
+    save(database, tables.copy().scan(b"", b"\xff"))
+    overlays: list[Overlay] = []
+
+    def copy() -> Overlay:
+        while overlays:  # the node of the last test has ended, and a database has a limited number of readers
+            overlays.pop().close()
+        overlays.append(Overlay(database))
+        return overlays[-1]
+
+    yield tables._replace(copy=copy)
+    for overlay in overlays:
+        overlay.close()
+    database.close()
+
+
+#: Requests that ask for much: route -> query, and fields of the body. Without an entry: none.
+QUERIES = {
+    "/v1/queues": "limit=500&stats=true",
+    "/v1/queues/{queue}/messages": "limit=500&state=any&text=" + TEXT,
+    "/v1/messages": "limit=500&text=" + TEXT,
+    "/v1/queues/{queue}/groups": "limit=500",
+    "/v1/queues/{queue}/history": "range=86400",
+    "/v1/history": "range=86400",
+    "/v1/topics": "limit=500",
+    "/v1/batches": "limit=500",
+    "/v1/schedules": "limit=500",
+    "/v1/tokens": "limit=500",
+    "/v1/activity": "limit=500",
+    "/healthz": "limit=500",
+}
+
+
+def body_of(route: Route, held: Held) -> dict[str, Any]:
+    message = {"body": held.body}
+    match route.method, route.pattern.removeprefix("/v1").removeprefix("/queues/{queue}"):
+        case _, "/messages":
+            return {"messages": [message] * held.batch}
+        case _, "/topics/{topic}/messages":
+            return message
+        case _, "/messages/delete" | "/messages/ready" | "/messages/redrive":
+            return {"ids": held.ids, "to": "q00000"} if "redrive" in route.pattern else {"ids": held.ids}
+        case _, "/ack" | "/nack" | "/release" | "/reject" | "/extend":
+            return {"receipts": held.receipts}
+        case _, "/leases/end":
+            return {"worker": "w0"}
+        case _, "/lease":
+            return {"max": 20}
+        case _, "/transactions":
+            return {"operations": [{"enqueue": {"queue": "q00000", "messages": [message] * held.batch}}]}
+        case "PUT", "/schedules/{schedule}":
+            return {"interval_seconds": 3600, "queue": "jobs", "message": {"body": 1}}
+        case _, "/notes":
+            return {"notes": {"tag.team": "red"}}
+        case _, "/muted":
+            return {"types": ["no-consumer"]}
+        case _, "/cluster/nodes":
+            return {"id": "n4", "peer_address": "x:1"}
+        case _, "/tokens":
+            return {"name": "tests", "grants": [{"scope": "read", "names": "*"}]}
+        case "PUT" | "PATCH", "":
+            return {"max_leased_per_group": 1}
+    return {}
+
+
+def _path(route: Route, held: Held) -> str:
+    path = route.pattern
+    asset = "swagger-ui.css" if path.startswith("/docs") else "activity.js"
+    for name, value in {
+        "queue": "jobs",
+        "topic": "t000",
+        "schedule": "s001",
+        "batch": "b000",
+        "node": "n1",
+        "id": f"{0:012x}" if "tokens" in path else held.ids[0],
+        "receipt": held.receipts[0],
+        "asset": asset,
+    }.items():
+        path = path.replace(f"{{{name}}}", value)
+    if route.pattern.endswith("/jobs"):
+        return f"{path}?ids={','.join([*held.ids, *(f'1-0-{at}' for at in range(1, 500))])}&wait=0.01"
+    return f"{path}?{QUERIES.get(route.pattern, '')}" if route.method == "GET" else path
+
+
+async def _started(tables: Tables) -> LocalNode:
+    """Start a node on a copy of the tables, so that it knows nothing yet."""
+    node = LocalNode(limits=Limits(body_bytes=16 << 20, batch_bytes=32 << 20))
+    node.replica.take_over(tables.node.replica)
+    node.replica.machine = Machine(tables.copy())
+    node.replica.clock_ms += 600_000  # queues without consumers are stuck
+    await node.start()
+    node.api.shared.consumers._queues.update(tables.node.api.shared.consumers._queues)
+    return node
+
+
+async def _held(node: LocalNode, body: bytes) -> Held:
+    replica, is_large = node.replica, len(body) > 1000
+    found, _ = replica.stale().peek("default/jobs", "ready", 2 if is_large else 40, None, 1 << 40)
+    number = replica.stale().queue("default/jobs").number  # type: ignore[union-attr]
+    ids = [identifiers.message_id(number, one.priority, one.number) for one in found]
+    leased = replica.apply(commands.LeaseBy("default/jobs", len(ids) // 2, 3_600_000, worker="w0")).reply
+    receipts = [identifiers.receipt(leased, slot) for slot in range(len(ids) // 2)]
+    return Held(ids[len(ids) // 2 :], receipts, msgspec.Raw(body), 1 if is_large else 20)
+
+
+def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
+    """Return the CPU time of the longest pass while a new node answers the request, in milliseconds."""
+    node = apart.run(_started(tables))
+    try:
+        held = apart.run(_held(node, body))
+        given = None if route.request_schema is None else msgspec.json.encode(body_of(route, held))
+        headers = {"Content-Type": "application/json"} if given else {}
+        status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
+        assert status < 400 or route.pattern == "/v1/token/aws", told  # it is refused where no token is required
+        return apart.loop.longest_ms
+    finally:
+        apart.run(node.api.stop())
+
+
+def _ask(
+    apart: Apart, node: LocalNode, method: str, path: str, given: bytes | None, headers: dict[str, str]
+) -> tuple[int, bytes]:
+    """Return status and body of the answer. The loop counts from the request on."""
+    client = http.client.HTTPConnection("127.0.0.1", node.port, timeout=60)
+    try:
+        gc.disable()
+        apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
+        client.request(method, path, given, headers)
+        answer = client.getresponse()
+        return answer.status, answer.read()
+    finally:
+        gc.enable()
+        client.close()
+
+
+def _check(apart: Apart, tables: Tables, route: Route, body: bytes) -> None:
+    took = [_longest(apart, tables, route, body)]
+    while took[-1] > tables.most_ms and len(took) < 6:
+        took.append(_longest(apart, tables, route, body))
+    assert min(took) <= tables.most_ms, took
+
+
+EACH_ROUTE = pytest.mark.parametrize(
+    "route", [pytest.param(one, id=f"{one.method} {one.pattern}") for one in ROUTES if one.pattern not in WEBSOCKETS]
+)
+
+
+@EACH_ROUTE
+def test_no_pass_walks_through_many_records(
+    apart: Apart, many: Tables, route: Route, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)  # else the scrape does not wait for them
+    monkeypatch.setattr(diagnosis_routes, "CAUSES_MAX", 1000, raising=False)
+    _check(apart, many, route, b"1")
+
+
+@EACH_ROUTE
+def test_no_pass_reads_several_large_messages(apart: Apart, large: Tables, route: Route) -> None:
+    _check(apart, large, route, LARGE)
+
+
+def _check_msgpack(apart: Apart, tables: Tables, method: str, path: str, given: bytes | None) -> None:
+    """Send a request in msgpack to a new node, whose queue `values` has a large message. The answer has many objects.
+    With `given`, it is the body, and the answer is not checked."""
+    most_ms = 3 * tables.most_ms  # msgspec reads or writes 8 MB in one call, and its oldest version takes longest
+    took: list[float] = []
+    while not took or (took[-1] > most_ms and len(took) < 6):
+        node = apart.run(_started(tables))
+        try:
+            apart.run(_enqueue_values(node))
+            headers = {"Content-Type": "application/msgpack", "Accept": "application/msgpack"}
+            number = apart.run(_number(node, "default/values"))
+            status, told = _ask(apart, node, method, path.replace("{id}", f"{number}-0-1"), given, headers)
+            assert status < 400, told
+            assert given or told.count(b"\x81\xa1a\x01") == len(VALUES)
+            took.append(apart.loop.longest_ms)
+        finally:
+            apart.run(node.api.stop())
+    assert min(took) <= most_ms, took
+
+
+async def _number(node: LocalNode, key: str) -> int:
+    """Return the number of a queue. Only the node's own loop may read the tables."""
+    queue = node.replica.stale().queue(key)
+    assert queue is not None
+    return queue.number
+
+
+async def _enqueue_values(node: LocalNode) -> None:
+    part = EnqueuePart(0, None, pack([pack_message(msgspec.json.encode(VALUES))]))
+    node.replica.apply(Enqueue("default/values", [part]))
+
+
+@pytest.mark.parametrize(
+    "request_line",
+    [
+        "POST /v1/queues/values/lease",
+        "GET /v1/queues/values/messages",
+        "GET /v1/queues/values/messages/{id}",
+        "GET /v1/messages?text={id}",
+    ],
+)
+def test_no_pass_converts_a_large_value_to_msgpack(apart: Apart, large: Tables, request_line: str) -> None:
+    _check_msgpack(apart, large, *request_line.split(), None)
+
+
+@pytest.mark.parametrize(
+    "request_line", ["POST /v1/queues/new/messages", "POST /v1/topics/t000/messages", "POST /v1/transactions"]
+)
+@pytest.mark.parametrize("value", [VALUES, [1] * 7_000_000, '"' * 7_000_000], ids=["objects", "numbers", "text"])
+def test_no_pass_converts_a_large_value_from_msgpack(
+    apart: Apart, large: Tables, request_line: str, value: Any
+) -> None:
+    message = {"body": value}
+    given = (
+        message
+        if "transactions" not in request_line
+        else {"operations": [{"enqueue": {"queue": "new", "messages": [message]}}]}
+    )
+    _check_msgpack(apart, large, *request_line.split(), msgspec.msgpack.encode(given))
+
+
+@pytest.mark.parametrize(
+    ("path", "field"),
+    [
+        ("/v1/queues/jobs/messages", "messages"),
+        ("/v1/topics/t000/messages", "messages"),
+        ("/v1/queues/jobs/ack", "receipts"),
+        ("/v1/queues/jobs/ack", "results"),
+        ("/v1/transactions", "operations"),
+        ("/v1/transactions", "operations.messages"),
+    ],
+)
+@pytest.mark.parametrize("encoder", [msgspec.json, msgspec.msgpack], ids=["json", "msgpack"])
+def test_no_pass_decodes_a_million_items(apart: Apart, large: Tables, path: str, field: str, encoder: Any) -> None:
+    items = [{"body": 1}] * 700_000
+    if field == "operations.messages":
+        field, items = "operations", [{"enqueue": {"queue": "new", "messages": items[:700]}}] * 1000
+    given = encoder.encode({"receipts": [], field: items})
+    headers = {"Content-Type": "application/json" if encoder is msgspec.json else "application/msgpack"}
+    took: list[float] = []
+    while not took or (took[-1] > large.most_ms and len(took) < 6):
+        node = apart.run(_started(large))
+        try:
+            status, told = _ask(apart, node, "POST", path, given, headers)
+            assert (status, b"too many items" in told) == (413, True), told
+            took.append(apart.loop.longest_ms)
+        finally:
+            apart.run(node.api.stop())
+    assert min(took) <= large.most_ms, took
+
+
+def test_no_pass_finds_many_large_messages_after_a_restart(apart: Apart, large: Tables) -> None:
+    took: list[float] = []
+    while not took or (took[-1] > large.most_ms and len(took) < 6):
+        node = apart.run(_started(large))
+        try:
+            number = apart.run(_number(node, "default/jobs"))
+            ids = [f"{number}-{at % 10}-{at + 1}" for at in range(12)]
+            headers = {"Content-Type": "application/json"}
+            path = "/v1/queues/jobs/messages/delete"
+            status, told = _ask(apart, node, "POST", path, msgspec.json.encode({"ids": ids}), headers)
+            assert (status, told.count(b"done")) == (200, 12), told
+            took.append(apart.loop.longest_ms)
+        finally:
+            apart.run(node.api.stop())
+    assert min(took) <= large.most_ms, took
+
+
+@pytest.mark.parametrize("protocol", ["raftq.v1.json", "raftq.v1.msgpack"])
+@pytest.mark.parametrize(
+    "operations",
+    [
+        [{"queue": "new", "body": VALUES[:-100]}],
+        [{"queue": f"new{number}", "body": 1} for number in range(2000)],
+        [{"queue": "new", "body": 1}] * 100_000,
+        [{"queue": f"new{number % 2}", "messages": [{"body": 1}] * 1000} for number in range(200)],
+    ],
+    ids=["large", "queues", "small", "batches"],
+)
+def test_no_pass_takes_a_whole_frame(
+    apart: Apart, large: Tables, protocol: str, operations: list[dict[str, Any]]
+) -> None:
+    encoder = msgspec.json if "json" in protocol else msgspec.msgpack
+    frame = encoder.encode([{"op": "enqueue", "id": number, **one} for number, one in enumerate(operations)])
+
+    async def send(port: int) -> None:
+        url = f"http://127.0.0.1:{port}/v1/stream"
+        async with aiohttp.ClientSession() as session, session.ws_connect(url, protocols=[protocol]) as socket:
+            apart.loop.call_soon_threadsafe(apart.loop.begin_anew)
+            await (socket.send_str(frame.decode()) if "json" in protocol else socket.send_bytes(frame))
+            answers: list[Any] = []
+            while len(answers) < len(operations):
+                answers += encoder.decode((await socket.receive()).data)
+            assert all("answer" in answer for answer in answers)
+
+    took: list[float] = []
+    while not took or (took[-1] > 2 * large.most_ms and len(took) < 6):
+        node = apart.run(_started(large))
+        try:
+            gc.disable()
+            asyncio.run(send(node.port))
+            took.append(apart.loop.longest_ms)
+        finally:
+            gc.enable()
+            apart.run(node.api.stop())
+    assert min(took) <= 2 * large.most_ms, took  # msgspec reads a large operation in one call
+
+
+@pytest.mark.parametrize("path", WEBSOCKETS)
+def test_no_pass_opens_or_ends_many_websockets(apart: Apart, large: Tables, path: str) -> None:
+    parts = [_parts_of_websockets(apart, large, path)]
+    while max(map(min, zip(*parts, strict=True))) >= 1 / 3 and len(parts) < 6:
+        parts.append(_parts_of_websockets(apart, large, path))
+    assert max(map(min, zip(*parts, strict=True))) < 1 / 3, parts
+
+
+def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float, float]:
+    """Return the longest part of the work in one pass, when many clients come and when they leave."""
+    node = apart.run(_started(large))
+    shared = node.api.shared
+    clients = [socket.create_connection(("127.0.0.1", node.port)) for _ in range(300)]
+
+    def begin() -> None:
+        for client in clients:
+            client.sendall(HANDSHAKE % path.encode())
+
+    def end() -> None:
+        for client in clients:
+            client.close()
+
+    try:
+        gc.disable()
+        _longest_part(apart, lambda: None, lambda: shared.counters.connections == len(clients))
+        begun = _longest_part(apart, begin, lambda: len(shared.websockets) == len(clients))
+        return begun, _longest_part(apart, end, lambda: not shared.websockets)
+    finally:
+        gc.enable()
+        apart.run(node.api.stop())
+
+
+def _longest_part(apart: Apart, act: Callable[[], None], is_done: Callable[[], bool]) -> float:
+    """Act while the loop stands still, so that it finds everything at once. Return the part of its work until `is_done`
+    that it did in the longest pass."""
+    goes_on = threading.Event()
+    apart.loop.call_soon_threadsafe(lambda: (goes_on.wait(), apart.loop.begin_anew()))
+    act()
+    goes_on.set()
+
+    async def done() -> None:
+        async with asyncio.timeout(60):
+            while not is_done():
+                await asyncio.sleep(0)
+
+    apart.run(done())
+    return apart.loop.longest_ms / apart.loop.total_ms

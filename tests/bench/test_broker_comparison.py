@@ -1,0 +1,39 @@
+import pytest
+
+from raftq.bench import broker_comparison
+
+
+def results(rate):
+    return [{"rate": times * rate, "p50_ms": 1000 / rate, "cpu_seconds": 1.0} for times in (1, 2)]
+
+
+def outcome():
+    rates = {"raftq": 300.0, "rabbitmq": 600.0, "nats": 200.0}
+    found = {
+        scenario.name: {system: results(rate) for system, rate in rates.items()}
+        for scenario in broker_comparison.SCENARIOS
+    }
+    idle = {system: [2.0**20] for system in broker_comparison.SYSTEMS}
+    return broker_comparison.build_result(2, 3, found, idle, {"rabbitmq": "4.3.6", "nats": "2.15.1"})
+
+
+def test_the_faster_one_of_the_others_decides():
+    bars = outcome().thresholds
+    assert bars[0].value == 0.5
+    assert len(bars) == len(broker_comparison.SCENARIOS)
+    assert not any(bar.passed for bar in bars)
+
+
+def test_the_tables_show_rates_and_latencies():
+    body = outcome().body
+    assert "| 1 connection, 1 in flight | 300 | 600 | 200 | 0.50 | 1.50 |" in body
+    assert "| median latency, ms | raftq | rabbitmq | nats |" in body
+    assert "| memory of three nodes, MiB |" in body
+    assert "RabbitMQ 4.3.6 has quorum queues" in body
+    assert "batches of 100" not in body.partition("median latency")[2].partition("CPU seconds")[0]
+
+
+def test_what_is_missing_is_named(monkeypatch, tmp_path):
+    monkeypatch.setattr(broker_comparison.shutil, "which", lambda _name: None)
+    with pytest.raises(SystemExit, match="apt-get install"):
+        broker_comparison._build_load_program(tmp_path)

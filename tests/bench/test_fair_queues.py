@@ -1,0 +1,20 @@
+"""A small run of `turns`: it works, whatever its speed."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from raftq.bench import fair_queues
+
+
+@pytest.mark.cluster
+@pytest.mark.bench
+def test_a_quiet_customer_does_not_wait_in_a_fair_queue(tmp_path: Path) -> None:
+    waits, costs, _ = fair_queues.run(tmp_path, messages=60, rounds=1, seconds=1).parts
+    (_, plain, _), _, (_, fair, seconds) = waits.rows
+    assert plain > 60 - fair_queues.WORKERS
+    assert fair <= fair_queues.WORKERS + 1
+    assert seconds > 60 / fair_queues.WORKERS * fair_queues.WORK_SECONDS
+    assert all(ratio > 0 for *_, ratio in costs.rows)

@@ -1,0 +1,116 @@
+"""Deliberate errors in nodes, each of which a chaos run must find.
+
+Each replaces pieces of source that must occur exactly once. Only the processes of the nodes are changed
+(`broken/sitecustomize.py`), not the files.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_FOLDER = Path(__file__).parent / "broken"
+
+
+class Edit(NamedTuple):
+    #: Module below `raftq`.
+    module: str
+    old: str
+    new: str
+
+
+class Break(NamedTuple):
+    name: str
+    #: Description of the error in one line.
+    does: str
+    workload: str
+    nemesis: str
+    edits: tuple[Edit, ...]
+    #: Seed of a run that found the error.
+    seed: int = 1
+
+    def environment(self) -> dict[str, str]:
+        """Return environment variables for the nodes' processes."""
+        edits = [(f"raftq.{edit.module}", edit.old, edit.new) for edit in self.edits]
+        return {"PYTHONPATH": str(_FOLDER), "BROKEN": json.dumps(edits)}
+
+
+BREAKS: Final = (
+    Break(
+        "answer before commit",
+        "The leader answers when its own disk has it, not a majority.",
+        "queue",
+        "isolate",
+        (Edit("replication.raft.leader", "index = matches[-self.majority()]", "index = matches[-1]"),),
+    ),
+    Break(
+        "no sync",
+        "The log is written, and not synced.",
+        "queue",
+        "power",
+        (Edit("storage.log", "        self._sync(self._file)\n", "        pass\n"),),
+    ),
+    Break(
+        "lease without replication",
+        "The leader alone notes who has leased what.",
+        "queue",
+        "kill:leader",
+        (
+            Edit(
+                "replication.applier",
+                "            if data[1] in commands.TAGS:\n",
+                "            if self.proposals.waiters(index, term) is None and data[1] in (2, 35):\n"
+                "                continue\n"
+                "            if data[1] in commands.TAGS:\n",
+            ),
+        ),
+    ),
+    Break(
+        "dedup forgotten at failover",
+        "Dedup ids count for as long as the leader that took them leads.",
+        "dedup",
+        "kill:leader",
+        (
+            Edit("queues.dedup", "IdempotentCommand = Any\n", "IdempotentCommand = Any\n_terms = {}\n"),
+            Edit(
+                "queues.dedup",
+                "    return None if record is None or _is_expired(state, meta, queue, record) else record\n",
+                "    return record if _terms.get(keys.dedup(queue.ids_number, dedup_id)) == meta.term else None\n",
+            ),
+            Edit(
+                "queues.dedup",
+                "        if not _is_expired(state, meta, queue, record):\n            return record\n",
+                "        if _terms.get(key) == meta.term:\n            return record\n",
+            ),
+            Edit(
+                "queues.dedup",
+                "    expires_ms = keys.after(meta.wall_ms, queue.settings.dedup_window_ms)\n",
+                "    _terms[key] = meta.term\n"
+                "    expires_ms = keys.after(meta.wall_ms, queue.settings.dedup_window_ms)\n",
+            ),
+        ),
+        seed=4,
+    ),
+    Break(
+        "receipts not checked",
+        "Every receipt is answered `done`, also when its lease has passed.",
+        "queue",
+        "none",
+        (Edit("api.routes.messages.settlements", '= ("done", "gone")', '= ("done", "done")'),),
+    ),
+    Break(
+        "stale read served",
+        "Any node answers every read from what it has applied.",
+        "reads",
+        "partition",
+        (
+            Edit("api.request.reads", 'if consistency == "stale":', 'if consistency in ("stale", "linearizable"):'),
+            Edit(
+                "api.request.routing",
+                'return self.leader or ("consistency" in self.query and query.get("consistency") != "stale")',
+                "return self.leader",
+            ),
+        ),
+    ),
+)

@@ -1,0 +1,28 @@
+"""Faults that damage a folder damage data that counts."""
+
+from __future__ import annotations
+
+import random
+
+import lmdb
+import pytest
+
+from raftq.chaos.nemeses import data_loss as damage
+from raftq.storage.environment import Environment
+from raftq.storage.errors import EnvironmentDamaged
+
+
+def test_a_truncated_folder_is_refused_also_after_a_commit_was_cut_off(tmp_path):
+    Environment(tmp_path).close()
+    data = tmp_path / "data.mdb"
+    with lmdb.open(str(tmp_path), readonly=True, lock=False) as opened:
+        pages = opened.info()["last_pgno"] + 1
+    with data.open("ab") as file:
+        file.write(bytes(100 * 4096))
+    for seed in range(5):
+        whole = data.read_bytes()
+        damage.truncate(tmp_path, random.Random(seed))
+        assert data.stat().st_size < pages * 4096
+        with pytest.raises(EnvironmentDamaged):
+            Environment(tmp_path)
+        data.write_bytes(whole)

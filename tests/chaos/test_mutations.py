@@ -1,0 +1,38 @@
+"""Every deliberate error still fits the source that it changes."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.chaos.mutations import BREAKS, Break
+
+SOURCES = Path(__file__).parents[2] / "src" / "raftq"
+
+
+@pytest.mark.parametrize("broken", BREAKS, ids=lambda broken: broken.name)
+def test_each_piece_stands_there_once(broken: Break) -> None:
+    for edit in broken.edits:
+        source = SOURCES.joinpath(*edit.module.split(".")).with_suffix(".py").read_text(encoding="utf-8")
+        assert source.count(edit.old) == 1, edit
+
+
+@pytest.mark.parametrize("broken", BREAKS, ids=lambda broken: broken.name)
+def test_a_process_runs_the_changed_source(broken: Break) -> None:
+    modules = ", ".join(sorted({f"raftq.{edit.module}" for edit in broken.edits}))
+    told = subprocess.run(
+        [
+            sys.executable,
+            "-P",
+            "-c",
+            f"import sys, {modules}; print('raftq.chaos.simulation.import_hook' in sys.modules)",
+        ],
+        env=broken.environment(),
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert told.stdout == "True\n"

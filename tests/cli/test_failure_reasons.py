@@ -1,0 +1,169 @@
+"""Why messages failed, and what the command line does with all that failed for one reason."""
+
+from __future__ import annotations
+
+import asyncio
+from itertools import count
+from typing import Any
+
+import pytest
+
+from raftq.cli import failure_reasons
+from raftq.client.client import AsyncClient
+from raftq.client.errors import Unavailable
+from raftq.node.exit_codes import Exit
+from raftq.queues.commands import NackWithReason
+from raftq.replication.commands import SetVersion
+from tests.cli.conftest import Raftq
+
+
+@pytest.fixture
+async def raftq(raftq: Raftq) -> Raftq:
+    """The queue `dead` has three letters without a mailbox, and one without a template."""
+    raftq.node.replica.apply(SetVersion(NackWithReason.since))
+    await raftq("queues", "create", "jobs", "--dead-letter-queue=dead", "--max-failures=1")
+    for body, reason in (("a", "no mailbox 1"), ("b", "no template"), ("c", "no mailbox 2"), ("d", "no mailbox 3")):
+        await raftq("enqueue", "jobs", body)
+        [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+        assert (await raftq("nack", "jobs", leased["receipt"], f"--reason={reason}")).code == 0
+    return raftq
+
+
+async def ready(raftq: Raftq, queue: str) -> list[str]:
+    return [one["body"] for one in (await raftq("messages", "peek", queue, "--json")).json["messages"]]
+
+
+async def test_reasons_are_listed_with_their_counts(raftq: Raftq) -> None:
+    code, out, error = await raftq("reasons", "dead")
+    head, *rows = [line.split() for line in out.splitlines()]
+    assert (code, error, head) == (0, "", ["messages", "first", "last", "reason"])
+    assert [(row[0], " ".join(row[5:])) for row in rows] == [("3", 'like "no mailbox 1"'), ("1", "no template")]
+    assert (await raftq("reasons", "dead", "--json")).json["reasons"][0]["count"] == 3
+
+
+async def test_a_message_is_shown_with_its_reason(raftq: Raftq) -> None:
+    assert "\nfailed with     no template\n" in (await raftq("messages", "show", "dead", "2-0-2")).out
+    [row] = (await raftq("messages", "peek", "dead", "--reason", "no mailbox 7", "--limit=1")).out.splitlines()[1:]
+    assert row.endswith("  no mailbox 1  a")
+
+
+async def test_messages_are_redriven_by_reason(raftq: Raftq) -> None:
+    ended = await raftq("queues", "redrive", "dead", "--reason", "no mailbox 7", "--limit=2")
+    assert (ended.code, ended.out) == (0, "done: 2 moved, 0 skipped\n")
+    assert (await ready(raftq, "jobs"), await ready(raftq, "dead")) == (["a", "c"], ["b", "d"])
+
+
+async def test_a_redrive_says_that_no_message_has_the_reason(raftq: Raftq) -> None:
+    ended = await raftq("queues", "redrive", "dead", "--reason", "typo")
+    assert (ended.code, ended.out) == (0, "done: 0 moved, 0 skipped\n")
+    assert ended.error == "no message of dead matches --reason. To list the reasons: raftq reasons dead\n"
+
+
+async def test_messages_are_deleted_by_reason(raftq: Raftq) -> None:
+    refused = await raftq("messages", "delete", "dead", "--reason", "no mailbox 7")
+    assert refused.code == Exit.USAGE
+    assert "Delete 3 messages of dead that failed with no mailbox 7?" in refused.error
+    assert (await raftq("messages", "delete", "dead", "--reason", "no mailbox 7", "--yes")).out == "deleted 3\n"
+    assert await ready(raftq, "dead") == ["b"]
+
+
+async def test_messages_that_cannot_be_deleted_are_counted(raftq: Raftq) -> None:
+    await raftq("lease", "dead")
+    ended = await raftq("messages", "delete", "dead", "--reason", "no mailbox 7", "--yes")
+    assert (ended.code, ended.out) == (Exit.NOT_ALL, "deleted 2\n")
+    assert ended.error == "raftq: 1 of 3 messages were not deleted: 1 leased\n"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("messages", "delete", "dead", "--yes"),
+        ("messages", "delete", "dead", "2-0-1", "--reason=x", "--yes"),
+        ("messages", "delete", "dead", "--reason=", "--yes"),
+        ("queues", "redrive", "dead", "--reason="),
+        ("queues", "redrive", "dead", "--reason=x", "--rate=5"),
+    ],
+)
+async def test_an_empty_or_unclear_reason_changes_nothing(raftq: Raftq, arguments: tuple[str, ...]) -> None:
+    """An empty one, perhaps of a missing variable in a script, must not stand for all messages."""
+    assert (await raftq(*arguments)).code == Exit.USAGE
+    assert await ready(raftq, "dead") == ["a", "b", "c", "d"]
+
+
+async def test_a_redrive_by_reason_that_ends_early_may_have_had_an_effect(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failure_reasons, "_PAGE_MESSAGES", 1)
+    redrive, calls = AsyncClient.redrive_messages, count()
+
+    async def lose_second(*given: Any, **options: Any) -> Any:
+        if next(calls):
+            raise Unavailable("no node accepted the request in time")
+        return await redrive(*given, **options)
+
+    monkeypatch.setattr(AsyncClient, "redrive_messages", lose_second)
+    assert (await raftq("queues", "redrive", "dead", "--reason", "no mailbox 7")).code == Exit.OUTCOME_UNKNOWN
+    assert await ready(raftq, "jobs") == ["a"]
+
+
+@pytest.fixture
+async def redrives_advance(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node of the tests does the steps of a redrive only when its clock is moved."""
+    read = AsyncClient.redrive_state
+    loop = asyncio.get_running_loop()
+
+    async def advance_and_read(client: AsyncClient, queue: str) -> Any:
+        loop.call_soon_threadsafe(raftq.node.replica.later, 1)
+        return await read(client, queue)
+
+    monkeypatch.setattr("raftq.cli.redrive._POLL_SECONDS", 0)
+    monkeypatch.setattr(AsyncClient, "redrive_state", advance_and_read)
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_says_why_it_skipped_messages(raftq: Raftq) -> None:
+    await raftq("enqueue", "dead", "plain")
+    await raftq("queues", "delete", "jobs", "--yes")
+    ended = await raftq("queues", "redrive", "dead")
+    assert (ended.code, ended.out) == (0, "done: 0 moved, 5 skipped\n")
+    assert ended.error.splitlines() == [
+        "skipped: 4 from jobs, which does not exist: create it, or name a queue with --to",
+        "skipped: 1 not dead-lettered, so without a queue to return to: name one with --to",
+    ]
+    no_queue = "without a queue to return to (name one with --to)\n"
+    assert (await raftq("queues", "redrive", "dead", "--status")).error == f"skipped: 5 {no_queue}"
+    assert (await raftq("queues", "redrive", "dead", "--reason=no template")).error == f"skipped: 1 {no_queue}"
+    ended = await raftq("messages", "redrive", "dead", "2-0-1", "2-0-99")
+    assert ended.error == f"raftq: 2 of 2 messages were not changed: 1 gone from this queue, 1 {no_queue}"
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_names_the_option_that_skipped_messages(raftq: Raftq) -> None:
+    ended = await raftq("queues", "redrive", "dead", '--filter={"kind": ["mail"]}')
+    assert ended.error == "skipped: 4 not matching --filter\n"
+    await raftq("queues", "redrive", "dead", "--limit=1")
+    [leased] = (await raftq("lease", "jobs", "--json")).json["messages"]
+    await raftq("nack", "jobs", leased["receipt"])
+    ended = await raftq("queues", "redrive", "dead", "--max-redrives=1")
+    assert ended.out == "done: 3 moved, 1 skipped\n"
+    assert ended.error == "skipped: 1 already redriven as often as --max-redrives 1 allows\n"
+
+
+async def test_a_peek_that_finds_nothing_names_the_reason_it_looked_for(raftq: Raftq) -> None:
+    ended = await raftq("messages", "peek", "dead", "--reason=timeout")
+    assert ended.error == "no message of dead is ready and failed with timeout\n"
+
+
+@pytest.mark.usefixtures("redrives_advance")
+async def test_a_redrive_mentions_messages_that_are_not_ready(raftq: Raftq) -> None:
+    await raftq("enqueue", "dead", "later", "--delay=1d")
+    ended = await raftq("queues", "redrive", "dead")
+    assert ended.out == "done: 4 moved, 0 skipped\n"
+    assert ended.error == "1 leased or delayed messages stay in dead: a redrive moves ready ones\n"
+
+
+async def test_a_failure_without_a_reason_is_not_denied(raftq: Raftq) -> None:
+    await raftq("enqueue", "mails", "a")
+    [leased] = (await raftq("lease", "mails", "--json")).json["messages"]
+    await raftq("nack", "mails", leased["receipt"])
+    assert (await raftq("reasons", "mails")).error == "no message of mails has failed with a reason\n"

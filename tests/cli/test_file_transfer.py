@@ -1,0 +1,202 @@
+from __future__ import annotations
+
+import asyncio
+import signal
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from raftq.node.exit_codes import Exit
+from tests.cli.conftest import Raftq
+from tests.client.fake_nodes import without_delays
+
+CONTENT = b"one\n\n" + "zwölf\r\n".encode() + b"\xff\x00\n" + b"x" * 2_000_000 + b"\nthe end"
+
+
+@pytest.fixture
+def source(raftq: Raftq) -> Path:
+    path = raftq.folder / "in"
+    path.write_bytes(CONTENT)
+    return path
+
+
+async def test_a_file_goes_through_a_queue(raftq: Raftq, source: Path) -> None:
+    assert await raftq("write", "jobs", "in") == (0, "wrote 6 lines of in into jobs\n", "")
+    assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
+    assert (raftq.folder / "out").read_bytes() == CONTENT
+    again = await raftq("write", "jobs", "in")
+    assert again == (0, "in is already in jobs, 6 lines: to write it once more, add --again\n", "")
+    assert (await raftq("write", "jobs", "in", "--again", "--json")).json["lines"] == 6
+    ended = await raftq("read", "jobs", "out", "--until-empty", "0", "--json")
+    assert ended.json == {"lines": 12, "bytes": 2 * len(CONTENT) + 1}
+
+
+async def test_a_file_goes_through_a_queue_of_another_namespace(raftq: Raftq, source: Path) -> None:
+    assert (await raftq("write", "jobs", "in")).code == 0
+    assert await raftq("write", "jobs", "in", "--namespace", "billing") == (0, "wrote 6 lines of in into jobs\n", "")
+    raftq.environment["RAFTQ_NAMESPACE"] = "billing"
+    assert await raftq("read", "jobs", "out", "--until-empty", "0") == (0, "out has 6 lines of jobs\n", "")
+    refused = await raftq("read", "jobs", "out", "--namespace", "default")
+    assert (refused.code, "out has lines of billing:jobs" in refused.error) == (Exit.FILE_REFUSED, True)
+
+
+async def test_killed_and_started_again(raftq: Raftq) -> None:
+    """Kill the real processes half-way. `tests/client/files` kills them at every step."""
+    lines = [b"%d " % number + b"z" * (number % 300) for number in range(100)]
+    (raftq.folder / "in").write_bytes(b"\n".join(lines) + b"\n")
+    for command in (("write", "jobs", "in"), ("read", "jobs", "out", "--until-empty", "0")):
+        assert not await _ended(raftq, *command, "--batch", "5", messages=50)
+        assert (await raftq(*command)).code == 0
+    assert (raftq.folder / "out").read_bytes() == (raftq.folder / "in").read_bytes()
+
+
+async def _ended(raftq: Raftq, *arguments: str, messages: int) -> bool:
+    """Return whether the process ended by itself before it was killed, after about `messages` enqueues or acks."""
+
+    def done() -> int:
+        counts = raftq.node.replica.stale().queue("default/jobs")
+        return counts.enqueued + counts.acked if counts else 0
+
+    last = done() + messages
+    process = await raftq.start(*arguments)
+    ending = asyncio.create_task(process.communicate())
+    while done() < last and not ending.done():
+        await asyncio.sleep(0.001)
+    if not ending.done():
+        with suppress(ProcessLookupError):  # it has just ended
+            process.kill()
+    await ending
+    assert process.returncode in (0, -signal.SIGKILL)
+    return process.returncode == 0
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+async def test_a_signal_ends_a_read_cleanly(raftq: Raftq, source: Path, number: signal.Signals) -> None:
+    process = await raftq.start("read", "jobs", "out")
+    await raftq("write", "jobs", "in")
+    while True:
+        counts = raftq.node.replica.stale().queue("default/jobs")
+        if counts is not None and counts.acked == 6:
+            break
+        await asyncio.sleep(0.01)
+    process.send_signal(number)
+    out, error = await process.communicate()
+    assert (process.returncode, out, without_delays(error.decode())) == (0, b"out has 6 lines of jobs\n", "")
+    assert (raftq.folder / "out").read_bytes() == CONTENT
+
+
+async def test_a_signal_ends_a_write_as_unfinished(raftq: Raftq, source: Path) -> None:
+    raftq.node.replica.gate = asyncio.Event()
+    process = await raftq.start("write", "jobs", "in")
+    while not raftq.node.replica.withheld:
+        await asyncio.sleep(0.01)
+    process.send_signal(signal.SIGTERM)
+    raftq.node.replica.gate.set()
+    _, error = await process.communicate()
+    assert (process.returncode, without_delays(error.decode())) == (
+        Exit.UNFINISHED,
+        "raftq: stopped after 4 lines of in: run the same command again, it resumes where it stopped\n",
+    )
+    assert (await raftq("write", "jobs", "in")).code == 0
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "line"),
+    [
+        ("write jobs nowhere", Exit.FILE_REFUSED, "there is no file nowhere"),
+        ("write jobs -", Exit.USAGE, "name a file"),
+        ("read jobs -", Exit.USAGE, "name a file"),
+        ("write ../name in", Exit.USAGE, "is not a valid name"),
+        ("read .. out", Exit.USAGE, "is not a valid name"),
+        ("read jobs in", Exit.FILE_REFUSED, "in already exists"),
+        ("read jobs no/folder", Exit.FILE_REFUSED, "No such file or directory"),
+    ],
+)
+async def test_errors_are_one_line_and_an_exit_code(
+    raftq: Raftq, source: Path, arguments: str, code: Exit, line: str
+) -> None:
+    ended = await raftq(*arguments.split())
+    assert (ended.code, ended.out, ended.error.count("\n")) == (code, "", 1), ended
+    assert line in ended.error
+
+
+async def test_an_unreachable_cluster(raftq: Raftq, source: Path) -> None:
+    raftq.environment["RAFTQ_URL"] = "http://127.0.0.1:1"
+    ended = await raftq("write", "jobs", "in", "--timeout", "1")
+    assert ended.code == Exit.UNAVAILABLE
+    assert ended.error.endswith("run the same command again, it resumes where it stopped\n")
+
+
+async def test_a_number_and_a_text_of_several_lines(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "1234567890.12345678901", '"two\\nlines"', "--body-json")
+    ended = await raftq("read", "jobs", "plain", "--until-empty", "0")
+    assert (ended.code, "with --json-lines" in ended.error) == (Exit.FILE_REFUSED, True)
+    assert (raftq.folder / "plain").read_text() == "1234567890.12345678901\n"
+    assert (await raftq("read", "jobs", "lines", "--until-empty", "0s", "--json-lines")).code == 0
+    assert (raftq.folder / "lines").read_text() == '{"body":"two\\nlines"}\n'
+
+
+async def test_a_warning_comes_before_the_first_line_is_sent(raftq: Raftq) -> None:
+    (raftq.folder / "in").write_bytes(b"a\rb\r")
+    raftq.node.replica.gate = asyncio.Event()
+    process = await raftq.start("write", "jobs", "in")
+    assert process.stderr is not None
+    while b"they become one message" not in await process.stderr.readline():
+        pass
+    assert raftq.node.replica.index == 0
+    raftq.node.replica.gate.set()
+    await process.communicate()
+    assert process.returncode == 0
+    assert (await raftq("write", "jobs", "in")).error == ""
+
+
+async def test_for_a_missing_file_the_probable_command_is_suggested(raftq: Raftq) -> None:
+    (raftq.folder / "in.txt").write_text("a\n")
+    assert (await raftq("write", "in.txt", "jobs")).error.endswith("raftq write jobs in.txt\n")
+    assert (await raftq("write", "jobs", "hello")).error.endswith("raftq enqueue jobs TEXT\n")
+
+
+async def test_exported_messages_are_written_again_as_they_were(raftq: Raftq) -> None:
+    """Texts that look like something else stay texts, and numbers keep their digits."""
+    texts = ("", "null", "007", "=1+1", "@ada", "-5", "two\nlines\r", "\ufeffmark", "\u2028")
+    assert (await raftq("enqueue", "jobs", "--", *texts)).code == 0
+    values = (
+        "null",
+        "1234567890.12345678901",
+        "123456789012345678901234567890",
+        '{"a": {"body": [1.0, "\\u00e9"]}}',
+        '"a"',
+    )
+    others = ("-a", "country=de", "-a", "n=7", "--attribute-json", "size=7", "--group", "g1", "--priority", "3")
+    assert (await raftq("enqueue", "jobs", "--body-json", *others, *values)).code == 0
+    for data in (b"\xff\x00\n", b"x" * 900_000 + b"\xff"):
+        assert (await raftq("enqueue", "jobs", "-", stdin=data)).code == 0
+    export = ("--until-empty", "0", "--json-lines")
+    assert (await raftq("read", "jobs", "first", *export)).code == 0
+    written = await raftq("write", "again", "first", "--json-lines")
+    assert written == (0, "wrote 16 lines of first into again\n", "")
+    assert (await raftq("read", "again", "second", *export)).code == 0
+    assert (raftq.folder / "second").read_bytes() == (raftq.folder / "first").read_bytes()
+
+
+async def test_without_json_lines_an_export_is_written_line_by_line_with_a_warning(raftq: Raftq) -> None:
+    line = '{"body":{"a":1},"group":"g1"}\n'
+    (raftq.folder / "in.jsonl").write_text(line)
+    assert "add --json-lines" in (await raftq("write", "jobs", "in.jsonl")).error
+    assert (await raftq("read", "jobs", "out", "--until-empty", "0")).code == 0
+    assert (raftq.folder / "out").read_text() == line
+
+
+async def test_a_refused_file_sends_nothing_and_leaves_no_trace(raftq: Raftq) -> None:
+    (raftq.folder / "in.jsonl").write_text('{"n": 1}\n' * 1500 + '{"n": NaN}\n')
+    refused = await raftq("write", "jobs", "in.jsonl")
+    assert (refused.code, refused.out) == (Exit.FILE_REFUSED, "")
+    assert "line 1501 of in.jsonl is not JSON: byte 6, at 'NaN}': JSON has no NaN" in refused.error
+    assert [path.name for path in raftq.folder.iterdir()] == ["in.jsonl"]
+    assert raftq.node.replica.index == 0
+    assert (await raftq("write", "jobs", "in.jsonl", "--as-is")).out == "wrote 1,501 lines of in.jsonl into jobs\n"
+
+
+async def test_as_is_and_json_lines_exclude_each_other(raftq: Raftq, source: Path) -> None:
+    assert (await raftq("write", "jobs", "in", "--as-is", "--json-lines")).code == Exit.USAGE

@@ -1,0 +1,109 @@
+"""`raftq why`: why work is stuck, for people and scripts."""
+
+from __future__ import annotations
+
+import re
+
+import click
+import pytest
+
+from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType
+from raftq.cli import commands, why_stuck
+from raftq.node.exit_codes import Exit
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
+from tests.cli.conftest import Raftq
+
+
+async def test_all_is_well_takes_one_line(raftq: Raftq) -> None:
+    assert await raftq("why") == (0, "nothing is stuck\n", "")
+    await raftq("enqueue", "jobs", "a", "b")
+    await raftq("lease", "jobs")
+    assert await raftq("why", "jobs") == (0, "jobs: nothing is stuck. Its messages: 1 ready, 1 leased, 0 delayed\n", "")
+
+
+async def test_stuck_work_has_an_exit_code_of_its_own(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "a", "b")
+    raftq.node.replica.later(300)
+    for arguments in (["why"], ["why", "jobs"]):
+        ended = await raftq(*arguments)
+        assert (ended.code, ended.error) == (Exit.STUCK, "")
+        head, text, help_text = ended.out.splitlines()
+        assert head == "stuck  jobs  (no-consumer)"
+        assert text.strip().startswith("No consumer has asked for messages of `jobs` since ")
+        assert "Start a worker." in help_text
+
+
+async def test_what_deserves_only_a_look_is_no_failure(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "a")
+    await raftq("queues", "pause", "jobs")
+    ended = await raftq("why")
+    assert (ended.code, ended.out.splitlines()[0]) == (0, "look   jobs  (paused)")
+    ended = await raftq("why", "jobs", "--json")
+    assert ([cause["type"] for cause in ended.json["causes"]], ended.json["muted"]) == (["paused"], [])
+
+
+async def test_the_worst_causes_come_first_and_the_rest_is_counted(
+    raftq: Raftq, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(why_stuck, "CAUSES_MAX", 2)
+    for queue in ("a", "b", "c"):
+        await raftq("enqueue", queue, "x")
+    await raftq("queues", "pause", "a")
+    raftq.node.replica.later(300)
+    ended = await raftq("why")
+    heads = [line for line in ended.out.splitlines() if not line.startswith(" ")]
+    assert heads == ["stuck  b  (no-consumer)", "stuck  c  (no-consumer)", "and 1 more: name a QUEUE, or add --json"]
+
+
+async def test_many_queues_with_the_same_cause_are_one(raftq: Raftq) -> None:
+    for at in range(8):
+        await raftq("enqueue", f"jobs-{at}", "x")
+    await raftq("queues", "pause", "jobs-7")
+    raftq.node.replica.later(300)
+    head, text, _, *others = (await raftq("why")).out.splitlines()
+    assert head == "stuck  7 queues  (no-consumer)"
+    assert text.strip().startswith("`jobs-0`, `jobs-1`, `jobs-2` and 4 more. The first: No consumer has asked")
+    assert others[0] == "look   jobs-7  (paused)"
+
+
+async def test_a_type_is_muted_for_one_queue(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(VERSION_MAX))
+    for queue in ("jobs", "other"):
+        await raftq("enqueue", queue, "a")
+        await raftq("queues", "pause", queue)
+    assert (await raftq("why", "jobs", "--mute", "paused", "--mute", "full")).out == "muted for jobs: full, paused\n"
+    raftq.node.api.shared.causes.invalidate()
+    assert [cause["queue"] for cause in (await raftq("why", "--json")).json["causes"]] == ["other"]
+    assert "muted: paused, full. To list one again: raftq why jobs --unmute TYPE\n" in (await raftq("why", "jobs")).out
+    assert (await raftq("why", "jobs", "--unmute", "full", "--json")).json == {"muted": ["paused"]}
+
+
+async def test_a_wrong_mute_says_what_to_write(raftq: Raftq) -> None:
+    await raftq("enqueue", "jobs", "a")
+    ended = await raftq("why", "--mute", "paused")
+    assert (ended.code, "raftq why QUEUE --mute TYPE" in ended.error) == (Exit.USAGE, True)
+    ended = await raftq("why", "jobs", "--mute", "pause")
+    print(ended)
+    assert ended.code == Exit.REFUSED
+    assert (await raftq("why", "none")).code == Exit.REFUSED
+
+
+async def test_an_older_node_is_named(raftq: Raftq, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It has no such route."""
+    monkeypatch.setattr(why_stuck, "queue_name", lambda _: "jobs/none")
+    ended = await raftq("why", "jobs")
+    assert (ended.code, "older than `raftq why`" in ended.error) == (Exit.REFUSED, True)
+
+
+@pytest.mark.parametrize("kind", TEMPLATES)
+def test_the_commands_that_help_exist(kind: CauseType) -> None:
+    for words in re.findall(r"`raftq ([^`]+)`", TEMPLATES[kind].help):
+        command: click.Command | None = commands.raftq
+        for word in words.split():
+            if isinstance(command, click.Group):
+                command = command.get_command(click.Context(command), word)
+                assert command is not None, words
+            elif word.startswith("--"):
+                assert command is not None
+                assert word in {flag for option in command.params for flag in option.opts}, words

@@ -1,0 +1,247 @@
+"""The process that extends leases while the program is blocked."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import mmap
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from time import monotonic
+from unittest.mock import AsyncMock
+
+import pytest
+
+from raftq.client.client import AsyncClient
+from raftq.client.delivery import Delivery
+from raftq.client.lease_guard import guard as guard_module
+from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard, SharedLeases, shared_file
+from raftq.client.lease_guard.process import MEMORY_BYTES, RECORDS, SILENT_SECONDS_MAX, overdue_leases
+from raftq.client.leases import Leases, WorkSpec
+from raftq.client.models import LeasedMessage, NewMessage
+from raftq.client.testing import Server
+from raftq.queues import commands
+from tests.client.fake_nodes import Node
+
+JSON = {"Content-Type": "application/json", "Accept": "application/json", "Raftq-Forward": "proxy"}
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(90):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+@pytest.fixture
+def memory() -> Iterator[tuple[SharedLeases, mmap.mmap]]:
+    """Yield the memory as the program and as its guard see it."""
+    with shared_file() as file:
+        yield SharedLeases(file), mmap.mmap(file.fileno(), MEMORY_BYTES)
+
+
+def test_only_leases_that_the_program_neglects_are_late(memory: tuple[SharedLeases, mmap.mmap]) -> None:
+    leases, seen = memory
+    now = monotonic()
+    leases.add("jobs 1.2.3", 10.0, now + 10, 0.0)
+    settled = leases.add("jobs 1.2.4", 10.0, now + 10, 0.0)
+    limited = leases.add("mails 1.2.5", 10.0, now + 10, now + 7)
+    assert settled is not None
+    assert limited is not None
+    leases.remove(settled)
+
+    def found(seconds: float) -> list[str]:
+        return [f"{one.queue} {one.receipt}" for one in overdue_leases(seen, now + seconds)]
+
+    assert found(4) == []
+    assert found(6) == ["jobs 1.2.3", "mails 1.2.5"]
+    assert found(8) == ["jobs 1.2.3"]
+    assert found(SILENT_SECONDS_MAX + 60) == []
+    leases.extend(limited, now + 100)
+    assert found(6) == ["jobs 1.2.3"]
+
+
+def test_more_deliveries_than_records_are_not_guarded(memory: tuple[SharedLeases, mmap.mmap]) -> None:
+    leases, _ = memory
+    places = [leases.add("jobs 1.2.3", 10.0, 0.0, 0.0) for _ in range(RECORDS)]
+    assert places.count(None) == 1
+    assert places[0] is not None
+    leases.remove(places[0])
+    again = leases.add("jobs 1.2.3", 10.0, 0.0, 0.0)
+    assert again is not None
+    assert (again.offset, again.number) == (places[0].offset, RECORDS)
+
+
+async def test_the_guard_extends_a_late_lease_at_the_node_that_answers(node: Node, client: AsyncClient) -> None:
+    await client.enqueue("jobs", [NewMessage(body=1), NewMessage(body=2)])
+    held, gone = await client.lease("jobs", max=2)
+    await client.ack("jobs", [gone.receipt])
+    guard = LeaseGuard(lambda: ClusterAccess(["http://127.0.0.1:1", node.url], JSON, None))
+    try:
+        assert str(guard._process.args).count("127.0.0.1") == 0  # lists of processes show the arguments
+        places = [guard.add(f"jobs {one.receipt}", 1.0, monotonic() + 1, 0.0) for one in (held, gone)]
+        assert places[0] is not None
+        assert places[1] is not None
+        before = monotonic()
+        await until(lambda: guard.leases.extended_until(places[0]) > before)
+        assert guard.leases.extended_until(places[1]) == 0
+        [extended, *_] = [one for one in node.replica.applied if isinstance(one, commands.Extend)]
+        assert extended.lease_ms == 1000
+    finally:
+        guard.close()
+    assert guard._process.returncode == -signal.SIGKILL
+
+
+async def test_messages_that_the_program_leased_but_could_not_read_go_back(node: Node, client: AsyncClient) -> None:
+    await client.enqueue("jobs", [NewMessage(body=1), NewMessage(body=2), NewMessage(body=3)])
+    request = {"max": 2, "lease_seconds": 1.0, "request_id": "a", "request_seconds": 60.0}
+    unread = await client.lease("jobs", **request)
+    guard = LeaseGuard(lambda: ClusterAccess([node.url], JSON, None))
+    try:
+        guard.add(f"jobs {json.dumps(request)}", 1.0, monotonic() + 1, 0.0)
+        await until(lambda: any(isinstance(one, commands.Release) for one in node.replica.applied))
+    finally:
+        guard.close()
+    stats = await client.stats("jobs")
+    assert (stats["ready"], stats["leased"], stats["totals"]["released"]) == (3, 0, 2)
+    assert {one.status for one in await client.extend("jobs", [one.receipt for one in unread])} == {"gone"}
+
+
+async def test_the_guard_ends_with_a_killed_program_whose_forks_live() -> None:
+    program = """
+import os, signal, time
+from raftq.client.lease_guard.guard import Access, LeaseGuard
+guard = LeaseGuard(lambda: Access([], {}, None))
+guard.add("jobs 1.2.3", 1.0, 0.0, 0.0)
+fork = os.fork()
+if not fork:
+    os.close(1)
+    time.sleep(600)
+print(fork, guard._process.pid, flush=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+    done = await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], stdout=subprocess.PIPE)
+    fork, process = map(int, done.stdout.split())
+    try:
+        await until(lambda: not is_running(process))
+        assert is_running(fork)
+    finally:
+        os.kill(fork, signal.SIGKILL)
+
+
+def is_running(process: int) -> bool:
+    """Return whether the process exists and is not a zombie."""
+    done = subprocess.run(["ps", "-o", "stat=", "-p", str(process)], capture_output=True, text=True)
+    return done.stdout.strip()[:1] not in ("", "Z")
+
+
+async def test_a_guard_that_was_killed_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    guard = LeaseGuard(lambda: ClusterAccess([], JSON, None))
+    guard.heartbeat()
+    guard._process.kill()
+    guard._process.wait()
+    for _ in range(3):
+        guard.heartbeat()
+    [warning] = caplog.messages
+    assert "has ended" in warning
+
+
+def test_a_program_without_an_interpreter_has_no_guard(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    assert guard_module.start(lambda: ClusterAccess([], {}, None)) is None
+
+
+@pytest.mark.long
+async def test_work_that_blocks_the_program_keeps_its_lease(raftq_server: Server) -> None:
+    async with AsyncClient(raftq_server.url) as client:
+        jobs = client.queue("jobs")
+        await jobs.enqueue(1)
+        async with await anext(jobs.consume(lease_seconds=20)) as message:
+            guard = client.leases._guard
+            assert guard is not None
+            assert message.place is not None
+            while not guard.leases.extended_until(message.place):
+                time.sleep(0.1)  # noqa: ASYNC251 - blocks the client
+        totals = (await jobs.stats())["totals"]
+    assert (totals["delivered"], totals["acked"], totals["expired"]) == (1, 1, 0)
+
+
+class Extending:
+    """A guard that has extended each lease."""
+
+    def __init__(self) -> None:
+        self.leases = self
+
+    def add(self, *_: object) -> object:
+        return object()
+
+    def extended_until(self, _: object) -> float:
+        return monotonic() + 1000
+
+    silent_seconds = 45.0
+
+    def extend(self, *_: object) -> None: ...
+    def set_limit(self, *_: object) -> None: ...
+    def remove(self, *_: object) -> None: ...
+    def heartbeat(self) -> None: ...
+
+    is_closed = False
+
+    def close(self) -> None:
+        self.is_closed = True
+
+
+def test_the_guard_ends_with_the_event_loop() -> None:
+    """The process may live on, without anything that works on the messages."""
+    message = LeasedMessage(id="1", body=1, receipt="1.2.3", fence=1, deliveries=1, enqueued_at_ms=0, deadline_ms=0)
+    guard, held = Extending(), []
+
+    async def program() -> None:
+        leases = Leases(AsyncMock(), AsyncMock(), AsyncMock(), lambda: guard)  # type: ignore[arg-type, return-value]
+        for lease_seconds in (30.0, 20.0):  # the shorter one replaces the task that looks after the first
+            until = asyncio.get_running_loop().time() + lease_seconds
+            held.append(Delivery(message, leases, "jobs", lease_seconds, until))
+            leases.hold(held[-1:])
+            await asyncio.sleep(0)
+        assert not guard.is_closed
+
+    asyncio.run(program())
+    assert guard.is_closed
+
+
+async def test_a_message_whose_lease_the_guard_extended_is_kept_and_its_handler_is_logged(
+    client: AsyncClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    await client.enqueue("jobs", [NewMessage(body=1)])
+    client.leases._start_guard = Extending
+    consumer = client.queue("jobs").consume()
+    consumer.serve(WorkSpec("crunch"))
+    async with await anext(consumer) as delivery:
+        delivery.until = 0.0  # as after a long block
+        client.leases._check()
+        assert not delivery.lost
+        assert delivery.until > asyncio.get_running_loop().time()
+    [warning] = caplog.messages
+    assert warning.startswith("crunch blocked this process for 45.0 s")
+    assert (await client.stats("jobs"))["totals"]["acked"] == 1
+
+
+def test_the_guard_starts_in_a_python_made_for_old_versions_of_linux(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    guard = guard_module.start(lambda: ClusterAccess([], JSON, None))
+    assert guard is not None
+    guard.close()
+
+
+def test_programs_without_the_signals_of_unix_have_no_guard() -> None:
+    program = """
+import signal
+del signal.SIGHUP, signal.pthread_sigmask
+import raftq
+from raftq.client.lease_guard import guard
+assert guard.start(lambda: None) is None
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)

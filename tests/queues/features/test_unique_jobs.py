@@ -1,0 +1,199 @@
+"""Dedup ids that a message holds until it is done, or until it is leased."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftq.queues import records
+from raftq.queues.commands import (
+    Ack,
+    AppliedOption,
+    CancelMessage,
+    DefineQueue,
+    DeleteMessage,
+    DeleteQueue,
+    Enqueue,
+    EnqueuePart,
+    EnqueueWithOptions,
+    Expire,
+    Nack,
+    PurgeQueue,
+    PurgeQueueAndIds,
+    QueueSettings,
+    Redrive,
+    Reject,
+    Release,
+    Slots,
+    Transact,
+)
+from raftq.queues.features.unique_jobs import HELD_ID, PREFIXES, HoldsId
+from raftq.replication.commands import SetVersion
+from tests.queues.conftest import QUEUE, Driver, blob
+
+DEAD = "default/dead"
+#: (priority, number, duplicate) of the first message, and of its repetition.
+FIRST, AGAIN = (0, 1, False), (0, 1, True)
+
+each_end = pytest.mark.parametrize("until", ["done", "leased"])
+
+
+@pytest.fixture(params=[0, 300_000])
+def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
+    """With and without a dedup window."""
+    driver.do(SetVersion(EnqueueWithOptions.since))
+    driver.do(DefineQueue(QUEUE, QueueSettings(dead_letter_queue=DEAD, dedup_window_ms=request.param)))
+    return driver
+
+
+def command(until: Any, *ids: str | None, queue: str = QUEUE, **fields: Any) -> EnqueueWithOptions:
+    held = [one and PREFIXES[until] + one for one in ids]
+    part = EnqueuePart(0, fields.pop("delay_ms", None), blob(*[b"1"] * len(ids)), None, held)
+    return EnqueueWithOptions(queue, [part], options=[AppliedOption(msgspec.Raw(records.encode(HoldsId())))], **fields)
+
+
+def enqueue(driver: Driver, until: str, *ids: str | None, **fields: Any) -> list[tuple[int, int, bool]]:
+    reply = driver.do(command(until, *ids, **fields))
+    return [message[1:] for message in reply.messages()]
+
+
+def pass_ms(driver: Driver, ms: int) -> None:
+    driver.lease_ms += ms
+    driver.wall_ms += ms
+    while driver.do(Expire()).more:
+        pass
+    driver.restart()
+
+
+@each_end
+def test_an_id_is_held_while_its_message_waits(driver: Driver, until: str) -> None:
+    assert enqueue(driver, until, "a", "b", "a", None) == [FIRST, (0, 2, False), AGAIN, (0, 3, False)]
+    pass_ms(driver, 10 * 24 * 3_600_000)
+    assert enqueue(driver, until, "a", "c") == [AGAIN, (0, 4, False)]
+    assert driver.info().duplicates == 2
+
+
+@each_end
+def test_an_id_is_held_while_its_message_is_delayed(driver: Driver, until: str) -> None:
+    assert enqueue(driver, until, "a", delay_ms=5_000) == [FIRST]
+    assert enqueue(driver, until, "a") == [AGAIN]
+
+
+def test_until_done_it_is_held_while_the_message_is_leased(driver: Driver) -> None:
+    enqueue(driver, "done", "a")
+    leased = driver.lease()
+    assert enqueue(driver, "done", "a") == [AGAIN]
+    driver.settle(leased, 0, kind=Nack)
+    assert enqueue(driver, "done", "a") == [AGAIN]
+    driver.settle(driver.lease(), 0)
+    assert enqueue(driver, "done", "a") == [(0, 2, False)]
+
+
+def test_until_leased_one_runs_and_one_waits(driver: Driver) -> None:
+    enqueue(driver, "leased", "a")
+    driver.lease()
+    assert enqueue(driver, "leased", "a") == [(0, 2, False)]
+    assert enqueue(driver, "leased", "a") == [(0, 2, True)]
+
+
+def test_a_message_that_returns_holds_its_id_again_unless_another_has_it(driver: Driver) -> None:
+    enqueue(driver, "leased", "a")
+    driver.settle(driver.lease(), 0, kind=Nack, delay_ms=1_000)
+    assert enqueue(driver, "leased", "a") == [AGAIN]
+    pass_ms(driver, 1_000)
+    leased = driver.lease()
+    enqueue(driver, "leased", "a")
+    driver.settle(leased, 0, kind=Nack)
+    assert driver.info().ready == 2
+    assert enqueue(driver, "leased", "a") == [(0, 2, True)]
+
+
+@each_end
+@pytest.mark.parametrize("way", ["ack", "reject", "delete", "cancel", "purge", "purge with ids", "delete queue"])
+def test_the_id_is_free_when_the_message_is_gone(driver: Driver, until: str, way: str) -> None:
+    number = driver.do(command(until, "a")).queue_number
+    commands = {
+        "delete": DeleteMessage(QUEUE, number, 0, 1),
+        "cancel": CancelMessage(QUEUE, number, 0, 1),
+        "purge": PurgeQueue(QUEUE),
+        "purge with ids": PurgeQueueAndIds(QUEUE),
+        "delete queue": DeleteQueue(QUEUE),
+    }
+    if way in commands:
+        driver.do(commands[way])
+    else:
+        driver.settle(driver.lease(), 0, kind=Ack if way == "ack" else Reject)
+    [(_, _, duplicate)] = enqueue(driver, until, "a")
+    assert not duplicate
+
+
+def test_a_cancelled_message_holds_its_id_until_its_work_ends(driver: Driver) -> None:
+    number = driver.do(command("done", "a")).queue_number
+    leased = driver.lease()
+    driver.do(CancelMessage(QUEUE, number, 0, 1))
+    assert enqueue(driver, "done", "a") == [AGAIN]
+    driver.settle(leased, 0, kind=Release)
+    assert enqueue(driver, "done", "a") == [(0, 2, False)]
+
+
+def test_dead_letters_and_redriven_messages_have_no_id(driver: Driver) -> None:
+    enqueue(driver, "done", "a")
+    driver.settle(driver.lease(), 0, kind=Reject)
+    assert enqueue(driver, "done", "a", queue=DEAD) == [(0, 2, False)]
+    driver.do(Redrive(DEAD, QUEUE))
+    pass_ms(driver, 1)
+    assert enqueue(driver, "done", "a") == [(0, 4, False)]
+
+
+def test_ids_with_another_end_or_a_window_are_others(driver: Driver) -> None:
+    plain = EnqueuePart(0, None, blob(b"1"), None, ["a"])
+    assert [duplicate for _, _, duplicate in enqueue(driver, "done", "a") + enqueue(driver, "leased", "a")] == [
+        False
+    ] * 2
+    assert not driver.do(EnqueueWithOptions(QUEUE, [plain])).messages()[0][3]
+
+
+def test_duplicates_need_no_room(driver: Driver) -> None:
+    enqueue(driver, "done", "a")
+    driver.do(DefineQueue(QUEUE, QueueSettings(max_messages=1, dedup_window_ms=0), True, ["max_messages"]))
+    assert enqueue(driver, "done", "a") == [AGAIN]
+    assert driver.do(command("done", "b")).reason == "full"
+
+
+def test_a_transaction_can_enqueue_what_it_acks(driver: Driver) -> None:
+    enqueue(driver, "done", "a")
+    leased = driver.lease()
+    ack = Ack(QUEUE, leased.queue_number, [Slots(leased.lease_id, [0])])
+    reply = driver.do(Transact("default", [ack, command("done", "a")]))
+    assert reply.enqueued[0].messages() == [(leased.queue_number, 0, 2, False)]
+
+
+def test_an_id_stays_within_a_partition(driver: Driver) -> None:
+    name = "default/parted"
+    driver.do(DefineQueue(name, QueueSettings(dedup_window_ms=0), partitions=4))
+    ids = [f"id{at}" for at in range(20)]
+    first = driver.do(command("done", *ids, queue=name)).messages()
+    again = driver.do(command("done", *ids, queue=name)).messages()
+    assert again == [(*message[:3], True) for message in first]
+
+
+def test_the_record_of_an_id_is_removed_some_time_after_its_message(driver: Driver) -> None:
+    enqueue(driver, "done", "a", "b")
+    driver.settle(driver.lease(1), 0)
+    pass_ms(driver, 60_000)
+    assert len(driver.keys(HELD_ID)) == 1
+    driver.settle(driver.lease(), 0)
+    pass_ms(driver, 60_000)
+    assert not driver.keys(HELD_ID)
+    assert driver.machine.next_due()[1] is None
+
+
+def test_older_machine_versions_keep_such_an_id_for_the_window() -> None:
+    """Nodes with older code do the same."""
+    driver = Driver()
+    message = Enqueue(QUEUE, [EnqueuePart(0, None, blob(b"1"), None, [PREFIXES["done"] + "a"])])
+    driver.do(message)
+    driver.settle(driver.lease(), 0)
+    assert driver.do(message).messages() == [(1, *AGAIN)]

@@ -1,0 +1,131 @@
+"""Nodes with empty folders start a new cluster only if no member that they reach already belongs to one."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+import structlog.testing
+
+from raftq.replication.network.wire import Hello, Refusal
+from tests.replication.members.test_members import Rig, rig
+from tests.replication.replicas import drain, enqueue, replicas, steady, until
+
+OTHERS = ("n2", "n3", "n4", "n5")
+#: Longer than `bootstrap_wait` and the election timeout.
+LONG = 10.0
+ANOTHER_FOLDER = Refusal("node n1 has another data folder than before", final=True, config_index=3)
+
+
+def hello(node: Rig, name: str, last_index: int = 1) -> Hello:
+    return msgspec.structs.replace(node.hello(name, f"u{name[1]}", 0), last_index=last_index)
+
+
+@asynccontextmanager
+async def empty_node(folder: Path, *connected: str) -> AsyncIterator[Rig]:
+    """Start n1 of five nodes with an empty folder. The nodes `connected` have empty folders, too."""
+    async with rig(folder, "n1") as node:
+        for name in connected:
+            assert node.peers.connect(hello(node, name)) is None
+        await node.taken_in()
+        yield node
+
+
+async def campaigns(node: Rig, after_seconds: float) -> bool:
+    node.peers.sent.clear()
+    node.now += after_seconds
+    await until(lambda: node.replica._raft.election_at > node.now)
+    await node.taken_in()
+    return bool(node.peers.asked("prevote"))
+
+
+async def grants(node: Rig, kind: str, last_index: int = 1) -> bool:
+    node.peers.sent.clear()
+    log = {"last_index": last_index, "last_term": int(last_index > 1)}
+    node.peers.say("n2", {"type": kind, "term": node.replica._raft.term + 2, "transfer": False, **log})
+    await until(lambda: bool(node.peers.asked(f"{kind}_answer")))
+    return next(message["granted"] for _, message in node.peers.sent if message["type"] == f"{kind}_answer")
+
+
+async def test_empty_nodes_that_all_reach_each_other_do_not_wait(tmp_path: Path) -> None:
+    async with empty_node(tmp_path, *OTHERS) as node:
+        assert await campaigns(node, 1)
+        assert await grants(node, "vote")
+
+
+async def test_empty_nodes_wait_for_an_absent_member_and_then_start_without_it(tmp_path: Path) -> None:
+    """The absent member may have the data, and need longer to start."""
+    async with empty_node(tmp_path, "n2", "n3", "n4") as node:
+        assert not await campaigns(node, 1)
+        assert not await grants(node, "prevote")
+        assert not await grants(node, "vote")
+        assert await campaigns(node, LONG)
+        assert await grants(node, "vote")
+
+
+async def test_a_refused_empty_node_waits_until_that_member_admits_it(tmp_path: Path) -> None:
+    async with empty_node(tmp_path, "n2", "n3", "n4") as node:
+        node.peers.refuse("n5", ANOTHER_FOLDER)
+        assert not await campaigns(node, LONG)
+        assert not await grants(node, "vote")
+        node.peers.connect(hello(node, "n5"))  # the operator has emptied it, too
+        assert await campaigns(node, 1)
+
+
+async def test_a_node_of_another_cluster_does_not_prevent_the_first_election(tmp_path: Path) -> None:
+    async with empty_node(tmp_path, "n2", "n3", "n4") as node:
+        node.peers.refuse("n5", Refusal("it belongs to cluster 'test', this node to 'other'"))
+        assert await campaigns(node, LONG)
+
+
+async def test_empty_nodes_elect_only_a_member_that_has_data(tmp_path: Path) -> None:
+    """That member admits them if it never met their folders, as after a restore on only one node."""
+    async with empty_node(tmp_path, "n3", "n4", "n5") as node:
+        node.peers.connect(hello(node, "n2", last_index=9))
+        assert not await campaigns(node, LONG)
+        assert not await grants(node, "vote")
+        assert await grants(node, "vote", last_index=9)
+
+
+async def test_a_member_with_data_that_keeps_dialing_prevents_the_first_election(tmp_path: Path) -> None:
+    """Its refusals are not final while its configuration is uncommitted."""
+    async with empty_node(tmp_path, "n2", "n3", "n4") as node:
+        for _ in range(5):
+            node.peers._admit(hello(node, "n5", last_index=9))
+            assert not await campaigns(node, 2)
+        assert await campaigns(node, LONG)
+
+
+@pytest.mark.parametrize("order", [("n1", "n2", "n3"), ("n3", "n2", "n1")], ids=["data first", "data last"])
+async def test_two_emptied_nodes_leave_the_cluster_to_the_one_with_the_data(
+    tmp_path: Path, order: tuple[str, ...]
+) -> None:
+    passed = 0.0
+    async with replicas(tmp_path, monotonic=lambda _name: steady() + passed, bootstrap_wait=60.0) as cluster:
+        await (await cluster.leader()).propose(enqueue(b"kept"))
+        holder = cluster.running["n1"]._raft
+        await until(lambda: all(member.uuid for member in holder.memberships.base.members.values()))
+        await cluster.stop("n1")
+        for name in ("n2", "n3"):
+            await cluster.kill(name)
+            (tmp_path / name).rename(tmp_path / f"{name}-unmounted")
+        with structlog.testing.capture_logs() as logs:
+            for name in order:
+                await cluster.start(name, **({} if name == "n1" else {"node_uuid": f"empty-{name}"}))
+            await until(lambda: sum("n1 already belongs to cluster test" in line["event"] for line in logs) == 2)
+        emptied = [cluster.running[name]._raft for name in ("n2", "n3")]
+        for _ in range(3):
+            passed += 100
+            await until(lambda: all(raft.election_at > raft.clock() for raft in emptied))
+        assert [(raft.term, raft._prevotes) for raft in emptied] == [(0, None), (0, None)]
+
+        for name in ("n2", "n3"):
+            await cluster.kill(name)
+            shutil.rmtree(tmp_path / name)
+            (tmp_path / f"{name}-unmounted").rename(tmp_path / name)
+        await cluster.start("n2")
+        assert await drain(await cluster.leader()) == [b"kept"]

@@ -1,0 +1,53 @@
+"""What a person reads when a file cannot be written: which disk, and what to do."""
+
+from __future__ import annotations
+
+import errno
+import os
+from pathlib import Path
+
+import lmdb
+import pytest
+
+from raftq import disk_errors
+from raftq.storage import errors
+from raftq.storage.errors import StorageFailed, StorageFull
+
+
+def error(code: int) -> OSError:
+    return OSError(code, os.strerror(code))
+
+
+@pytest.mark.parametrize(
+    ("code", "said"),
+    [
+        (errno.ENOSPC, "the disk of {} is full: make room there"),
+        (errno.EDQUOT, "the disk quota for {} is used up: make room there"),
+        (errno.EROFS, "the file system of {} is read-only: mount it writable, or use another folder"),
+        (errno.EACCES, "Permission denied"),
+    ],
+)
+def test_a_file_that_cannot_be_written_names_its_disk(tmp_path: Path, code: int, said: str) -> None:
+    file = tmp_path / "out"
+    assert disk_errors.format_write_error(file, error(code)) == f"cannot write {file}: {said.format(tmp_path)}"
+
+
+@pytest.mark.parametrize(
+    ("code", "free_bytes", "kind", "said"),
+    [
+        (errno.ENOSPC, 1 << 30, StorageFull, "the disk of {} is full"),
+        (errno.EIO, 0, StorageFull, "the disk of {} is full"),
+        (errno.EIO, 1 << 30, StorageFailed, "{}: commit failed: input/output error"),
+        (errno.EROFS, 1 << 30, StorageFailed, "the file system of {} is read-only"),
+    ],
+)
+def test_a_commit_that_lmdb_cut_short_is_a_full_disk_when_no_room_is_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int, free_bytes: int, kind: type[StorageFailed], said: str
+) -> None:
+    """LMDB reports it as an input/output error."""
+    monkeypatch.setattr(errors, "_free_bytes", lambda _: free_bytes)
+    cause = lmdb.Error("mdb_txn_commit", code)
+    cause.code = code
+    failure = errors.commit_failure(tmp_path / "n1", cause)
+    assert type(failure) is kind
+    assert said.format(tmp_path / "n1") in str(failure)
