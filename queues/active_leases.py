@@ -1,8 +1,9 @@
-"""The leases of known workers that hold messages.
+"""An index of active leases: leases that name their worker and still hold messages.
 
-Owns the table HOLDING: a bit for each lease, so that a short read finds them among all the settled leases, which stay
-until their deadline. The record of the lease has the worker. Handlers add to `begun` and `ended`. Invariant: at the end
-of each entry, exactly the leases with a worker that hold messages have their bit.
+Owns the table ACTIVE_LEASE, with one bit for each lease. So a short read finds the active leases among all the settled
+leases, whose records stay until their deadline. The worker's name is in the lease's own record. Command handlers append
+to `begun` and `ended`. Invariant: at the end of each log entry, a lease's bit is set exactly if the lease has a worker
+and holds messages.
 """
 
 from __future__ import annotations
@@ -19,30 +20,30 @@ from raftq.replication.state_machine import Tables
 
 
 class ActiveLease(msgspec.Struct, gc=False, frozen=True, kw_only=True):
-    """A lease that holds messages. Times are wall time."""
+    """A lease that still holds messages, as reported to readers. Times are wall time."""
 
-    #: Name of its worker, or else of the client.
+    #: Name of the worker, or of the client if the lease names no worker.
     worker: str
     since_ms: int
     #: When the worker last extended the lease, or `since_ms`.
     seen_ms: int
-    #: Estimated time at which the lease expires, for the first of its messages.
+    #: Estimated time of the earliest deadline among the lease's messages.
     deadline_ms: int
-    #: Number of messages that it still holds.
+    #: Number of messages that the lease still holds.
     messages: int
     queue_number: int
     lease_id: int
-    #: Place of the first message that it holds.
+    #: Priority and sequence number of the first message that the lease holds.
     priority: int
     number: int
-    #: Group key of that message, if the queue limits groups.
+    #: Group key of the lease's first message, if the queue limits groups.
     group: str | None
 
 
 class LeasedMessageInfo(NamedTuple):
-    """A leased message. Times are those of its lease, as in `ActiveLease`."""
+    """A leased message with its worker and receipt. Times are wall times of its lease, as in `ActiveLease`."""
 
-    #: Group key, or an empty text.
+    #: The message's group key, or "".
     group: str
     worker: str
     since_ms: int
@@ -61,17 +62,21 @@ class ActiveLeases:
         self._txn = txn
         self._cluster = cluster
         self._blocks = blocks
-        #: (queue number, lease id) of the leases that began in this entry, and of those that hold no message any more.
+        #: (queue number, lease id) of the leases that began in the current log entry, and of the leases that lost their
+        #: last message in it.
         self.begun: list[tuple[int, int]] = []
         self.ended: list[tuple[int, int]] = []
 
     def reactivate(self, queue: int, lease_id: int) -> None:
-        """A lease that held no message any more holds one."""
+        """Mark a lease as active again, because it has regained a message after it had none left."""
         self.ended = [item for item in self.ended if item != (queue, lease_id)]
         self.begun.append((queue, lease_id))
 
     def flush(self) -> None:
-        """Write the bits of these leases. It is done for all of an entry together, because they share bitmaps."""
+        """Write the bits of the leases in `begun` and `ended`.
+
+        This is done once per log entry, because leases share bitmaps.
+        """
         changed: dict[tuple[int, int], int] = {}
         for queue, lease_id in self.begun:
             bitmap_id = queue, lease_id >> 8
@@ -94,20 +99,23 @@ class ActiveLeases:
         return records.decode_bits(self._txn.get(keys.active_lease(*bitmap_id)) or b"")
 
     def next_queue(self, after: int) -> int | None:
-        """Return the number of the next queue with such leases after that number. It may have been deleted."""
+        """Return the lowest queue number above `after` that has active leases. That queue may have been deleted."""
         found = next(
             iter(self._txn.scan(keys.queue_prefix(keys.ACTIVE_LEASE, after + 1), keys.ACTIVE_LEASE + b"\xff")), None
         )
         return None if found is None else keys.queue_of(found[0])
 
     def leases_of_queue(self, queue: QueueRecord, after: int = 0) -> Iterator[tuple[ActiveLease, int]]:
-        """Yield the leases after that id, the oldest first, and the size of the message that was read for it."""
+        """Yield the queue's active leases with ids above `after`, the oldest first, each with the number of bytes read
+        to describe it.
+        """
         for lease_id in self._ids(queue, after):
             yield self._describe(queue, lease_id)
 
     def messages(self, queue: QueueRecord, lease_id: int, slot: int) -> Iterator[tuple[LeasedMessageInfo, int]]:
-        """Yield the messages that the leases hold, from that slot of that lease on, the oldest lease first, and the
-        size of the batch that was read for each."""
+        """Yield the leased messages from this lease and slot on, the oldest lease first, each with the size of the
+        block that was read for it.
+        """
         for found in self._ids(queue, lease_id - 1):
             lease = self._lease(queue, found)
             for offset, message_range, number in records.unsettled_slots(lease):
@@ -129,7 +137,7 @@ class ActiveLeases:
                 yield message, block.bytes
 
     def _ids(self, queue: QueueRecord, after: int) -> Iterator[int]:
-        """Yield the ids of the leases after that one, the oldest first."""
+        """Yield the ids of the queue's active leases above `after`, the oldest first."""
         low, high = (
             keys.active_lease(queue.number, (after + 1) >> 8),
             keys.queue_prefix(keys.ACTIVE_LEASE, queue.number + 1),
@@ -147,7 +155,7 @@ class ActiveLeases:
         return lease
 
     def _wall_ms(self, lease_ms: int) -> int:
-        """Estimate the wall time at which that lease time comes."""
+        """Estimate the wall time that corresponds to this lease time."""
         return self._cluster.wall_ms + lease_ms - self._cluster.lease_ms
 
     def _describe(self, queue: QueueRecord, lease_id: int) -> tuple[ActiveLease, int]:

@@ -1,16 +1,18 @@
-"""Batches: messages stored many to a record, written once.
+"""Stores messages in blocks: one record holds many messages, and is written once.
 
-Owns the tables BATCH, ASIDE, GONE and SPARSE. When a message is gone, its bit in the batch's bitmap is set. The last
-bit deletes the batch and the bitmap. This module does not know which messages are ready, delayed or leased.
+Owns the tables BLOCK, SIDE_BLOCK, REMOVED and COMPACTION_TIMER. When a message is removed, its bit is set in the
+block's bitmap. Setting the last bit deletes the block and the bitmap. This module does not know which messages are
+ready, delayed or leased.
 
-From version 2 on, a batch with less than a quarter of its messages left is rewritten without the bytes of the others,
-and again at a sixteenth, and so on. So a batch is at most about four times the size of its live messages, and is
-rewritten only a few times. Its key, its count and the positions of its messages stay, so references to it stay valid.
-Most batches are sparse only shortly before they are deleted. So the bit that makes a batch sparse adds a moment to
-SPARSE, and a step of `expiry` rewrites the batch if it still exists then.
+Compaction, from machine version 2 on: a block with less than a quarter of its messages left is rewritten without the
+bytes of the removed messages, and again at a sixteenth, and so on. So a block is at most about four times the size of
+its live messages, and is rewritten only a few times. Its key, its count and the offsets of its messages stay the same,
+so references to it stay valid. Most blocks are sparse only shortly before they are deleted. So the removal that makes a
+block sparse only sets a timer, and an `Expire` step compacts the block if it still exists then.
 
-Small enqueues of one entry wait in memory and become one batch; bitmaps wait in memory too, because they would be
-written repeatedly. Both are written at the end of the entry, or earlier if another command needs the queue.
+Small enqueues of one log entry are buffered in memory and coalesced into one block. Bitmaps are buffered too, because
+they would otherwise be written repeatedly. Both are flushed at the end of the entry, or earlier if another command
+needs the queue.
 """
 
 from __future__ import annotations
@@ -31,19 +33,19 @@ from raftq.queues.records import Cluster, Head, MessageRange, decode_bits
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
-#: From this machine version on, sparse batches are rewritten, and the sums over all queues keep the totals of deleted
+#: From this machine version on, sparse blocks are compacted, and the cluster-wide counters keep the totals of deleted
 #: queues.
 COMPACTION_VERSION = 2
-#: A larger enqueue becomes a batch of its own: joining it would cost more than the record that it saves.
+#: A larger enqueue gets a block of its own: coalescing it with others would cost more than the record that it saves.
 COALESCE_BYTES_MAX = 4096
-#: Time until a sparse batch is rewritten, up to a second less: moments are rounded to seconds, so that those of one
-#: batch coincide.
+#: Delay before a sparse block is compacted. It can be up to a second shorter: timers are rounded down to seconds, so
+#: that repeated timers of one block coincide.
 COMPACTION_DELAY_MS = 10_000
-#: Rewriting this many bytes costs a step as much as removing one record.
+#: Compacting this many bytes uses as much of an `Expire` step's budget as removing one record.
 COMPACTION_BYTES_PER_UNIT = 1024
-#: Maximum size of the decoded batches in the cache. These are the batches being leased.
+#: Maximum total size of the cache of decoded blocks. The cache serves the blocks that are being leased.
 _CACHE_BYTES_MAX = 2 * 1024 * 1024
-#: Size of a batch whose measures are kept in memory, because reading it takes long, and maximum number of these.
+#: Blocks larger than this are slow to read, so their `BlockStats` are cached, for at most `_STATS_CACHE_MAX` blocks.
 _LARGE_BYTES = 64 * 1024
 _STATS_CACHE_MAX = 4096
 
@@ -51,7 +53,7 @@ _STATS_CACHE_MAX = 4096
 _BLOCK_HEADER = struct.Struct("<QI")
 
 
-#: Offset of the blob in a batch's value.
+#: Offset of the packed messages in a stored block, after the enqueue time.
 BLOB_OFFSET = 8
 
 
@@ -63,7 +65,7 @@ def encode_block(enqueued_at_ms: int, blob: bytes) -> bytes:
 
 
 class Block:
-    """The value of a batch, decoded only as far as needed, and never changed."""
+    """An immutable stored block of messages, decoded lazily."""
 
     __slots__ = ("_end_offsets", "_groups", "bytes", "count", "enqueued_at_ms", "value")
 
@@ -77,7 +79,7 @@ class Block:
         self._groups: list[bytes] | None = None
 
     def _decode_end_offsets(self) -> array[int]:
-        """Return the offset of the end of each message."""
+        """Return the byte offset at which each message ends."""
         end_offsets = self._end_offsets = array("I")
         end_offsets.frombytes(self.value[BLOB_OFFSET + 4 : BLOB_OFFSET + 4 + 4 * self.count])
         if sys.byteorder == "big":
@@ -85,24 +87,24 @@ class Block:
         return end_offsets
 
     def size(self, start: int, count: int) -> int:
-        """Return the size of `count` messages, from position `start` on."""
+        """Return the total size of `count` messages, starting at index `start` of the block."""
         if count == self.count:
             return self.bytes
         end_offsets = self._end_offsets or self._decode_end_offsets()
         return end_offsets[start + count - 1] - (end_offsets[start - 1] if start else 0)
 
     def sizes(self, start: int, count: int) -> Iterator[int]:
-        """Yield the size of each of these messages."""
+        """Yield the size of each of `count` messages, starting at index `start` of the block."""
         return (self.size(offset, 1) for offset in range(start, start + count))
 
     def count_fitting(self, start: int, count: int, bytes_max: int) -> int:
-        """Return how many of `count` messages, from position `start` on, fit into `bytes_max`."""
+        """Return how many of `count` messages, starting at index `start`, fit into `bytes_max`."""
         end_offsets = self._end_offsets or self._decode_end_offsets()
         limit = bytes_max + (end_offsets[start - 1] if start else 0)
         return bisect_right(end_offsets, limit, start, start + count) - start
 
     def messages(self, start: int, count: int) -> list[bytes]:
-        """Return `count` packed messages, from position `start` on."""
+        """Return `count` packed messages, starting at index `start` of the block."""
         end_offsets, value, first = (
             self._end_offsets or self._decode_end_offsets(),
             self.value,
@@ -116,7 +118,7 @@ class Block:
         return found
 
     def group(self, offset: int) -> bytes:
-        """Return the group key of the message at position `at`."""
+        """Return the group key of the message at index `offset` of the block."""
         end_offsets = self._end_offsets or self._decode_end_offsets()
         return message_format.group_of(
             self.value, BLOB_OFFSET + 4 + 4 * self.count + (end_offsets[offset - 1] if offset else 0)
@@ -137,7 +139,9 @@ class Block:
 
 
 class _OpenBlock:
-    """A batch that still grows: small enqueues of one entry, queue and priority, with consecutive numbers."""
+    """A block that is still being filled: it buffers small enqueues of one log entry, queue and priority, with
+    consecutive sequence numbers.
+    """
 
     __slots__ = ("blobs", "bytes", "enqueued_at_ms", "first", "next", "priority")
 
@@ -146,12 +150,12 @@ class _OpenBlock:
         self.first = self.next = first
         self.enqueued_at_ms = enqueued_at_ms
         self.blobs: list[bytes] = []
-        #: Size of the joined blob, or slightly more.
+        #: Upper bound for the size of the blobs once they are joined.
         self.bytes = 0
 
 
 class BlockStats(msgspec.Struct, gc=False, frozen=True):
-    """Measures of a batch without its messages."""
+    """The message count, size and enqueue time of a block, without its messages."""
 
     count: int
     bytes: int
@@ -159,12 +163,14 @@ class BlockStats(msgspec.Struct, gc=False, frozen=True):
 
 
 def _first_number(key: bytes) -> int:
-    """Return the first number of the batch at that key."""
+    """Return the sequence number of the first message of the block at this key."""
     return keys.position_of(key)[1]
 
 
 def sparseness(count: int, live: int) -> int:
-    """Return 0 if at least a quarter of the messages is live, 1 for at least a sixteenth, 2 for at least a 64th, ..."""
+    """Return how sparse a block is: 0 if at least a quarter of its messages are live, 1 for at least a sixteenth, 2 for
+    at least a 64th, and so on.
+    """
     return (((count - 1) // live | 1).bit_length() - 1) // 2
 
 
@@ -173,19 +179,22 @@ class BlockStore:
         self._txn = txn
         self._cluster = cluster
         self._compaction_timers = compaction_timers
-        #: Queue number -> the batch of the queue that waits in memory.
+        #: Queue number -> the queue's block that is still buffered in memory.
         self.open: dict[int, _OpenBlock] = {}
-        #: Bitmaps not written yet: key -> (bits, number of messages, bits in the tables).
+        #: Buffered bitmaps of removed messages: key -> (current bits, number of messages in the block, bits as stored).
         self._dirty_bitmaps: dict[bytes, tuple[int, int, int]] = {}
         self._cache: dict[bytes, Block] = {}
         self._cache_bytes = 0
-        #: Size of all batches that were read so far.
+        #: Total size of the blocks read from the tables so far.
         self.read_bytes = 0
-        #: Measures of large batches by key.
+        #: Cached stats of large blocks, by key.
         self._stats_cache: dict[bytes, BlockStats] = {}
 
     def append(self, queue: int, priority: int, first: int, count: int, blob: bytes, enqueued_at_ms: int) -> None:
-        """Add messages to the end of the line. Small enqueues join the messages before them."""
+        """Append messages to the main list of their priority.
+
+        Small enqueues are coalesced with the preceding messages.
+        """
         size = len(blob)
         if size > COALESCE_BYTES_MAX:
             self.store(keys.BLOCK, queue, priority, first, blob, enqueued_at_ms)
@@ -218,14 +227,14 @@ class BlockStore:
         return found
 
     def close(self, queue: int) -> None:
-        """Write the queue's open batch, if it has one."""
+        """Write the queue's buffered block to the tables, if there is one."""
         block = self.open.pop(queue, None)
         if block is not None:
             blob = message_format.join(block.blobs)
             self.store(keys.BLOCK, queue, block.priority, block.first, blob, block.enqueued_at_ms)
 
     def flush(self) -> None:
-        """Write everything that waits in memory."""
+        """Write all buffered blocks and bitmaps to the tables."""
         for queue in list(self.open):
             self.close(queue)
         compaction_enabled = self._cluster.version >= COMPACTION_VERSION
@@ -236,13 +245,16 @@ class BlockStore:
         self._dirty_bitmaps.clear()
 
     def _schedule_compaction(self, key: bytes, bits: int, count: int, before: int) -> None:
-        """Add a moment at which to rewrite the batch, if these bits have just made it sparse, or sparser."""
+        """Set a timer to compact the block, if the newly removed messages have made it sparse, or sparser."""
         if sparseness(count, count - bits.bit_count()) > sparseness(count, count - before.bit_count()):
             self._compaction_timers.add(keys.after(self._cluster.lease_ms, COMPACTION_DELAY_MS) // 1000 * 1000, key)
 
     def sizes_from_head(self, queue: int, head: Head) -> Iterator[tuple[int, int, int]]:
-        """Yield (first number, number of messages, bytes) for the part of each batch that is in line from the head on.
-        A large batch behind another one is read only once for this."""
+        """Yield (first sequence number, message count, bytes) for the undelivered messages of each block, from the head
+        on.
+
+        A large block after the first is read only once, because its stats are cached.
+        """
         low = keys.position_key(keys.BLOCK, queue, head.priority, head.block)
         for key in self._txn.keys(low, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]):
             first, block = keys.position_of(key)[1], self.stats(key)
@@ -251,7 +263,7 @@ class BlockStore:
                 yield first + gone, count, self.get(key).size(gone, count) if gone else block.bytes
 
     def blocks_from_head(self, queue: int, head: Head) -> Iterator[tuple[Block, int]]:
-        """Yield each batch that is in line from the head on, with the position of its first message that is."""
+        """Yield each block of the main list from the head on, with the index of its first undelivered message."""
         number, remaining, end = head.block, head.unread, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]
         while remaining:
             key = keys.position_key(keys.BLOCK, queue, head.priority, number)
@@ -265,11 +277,11 @@ class BlockStore:
             remaining -= block.count - gone
 
     def stats(self, key: bytes) -> BlockStats:
-        """Return the measures of the batch at a key in BATCH or ASIDE. A large one is read only once for this."""
+        """Return the stats of the block at a key in BLOCK or SIDE_BLOCK. Stats of large blocks are cached."""
         return self._stats_cache.get(key) or self._compute_stats(key, self.get(key))
 
     def full_range(self, key: bytes) -> MessageRange:
-        """Return the whole batch at that key as a piece."""
+        """Return a range that covers all messages of the block at this key."""
         (priority, first), block = keys.position_of(key), self.stats(key)
         return MessageRange(
             priority, first, key[:1] == keys.SIDE_BLOCK, block.count, first, block.count, block.bytes, 0, 0
@@ -284,7 +296,7 @@ class BlockStore:
         return block
 
     def key_of(self, queue: int, message_range: MessageRange) -> bytes:
-        """Return the key of the batch that holds the piece."""
+        """Return the key of the block that contains the range."""
         return keys.position_key(
             keys.SIDE_BLOCK if message_range.in_side_table else keys.BLOCK,
             queue,
@@ -293,13 +305,13 @@ class BlockStore:
         )
 
     def get(self, key: bytes) -> Block:
-        """Return the batch at a key in BATCH or ASIDE that exists."""
+        """Return the block at a key in BLOCK or SIDE_BLOCK. The block must exist."""
         block = self.find(key)
         assert block is not None, key
         return block
 
     def find(self, key: bytes) -> Block | None:
-        """Return the batch at a key in BATCH or ASIDE."""
+        """Return the block at a key in BLOCK or SIDE_BLOCK, or None."""
         block = self._cache.get(key)
         if block is not None:
             return block
@@ -315,7 +327,7 @@ class BlockStore:
         return block
 
     def find_live(self, queue: int, priority: int, number: int) -> MessageRange | None:
-        """Return the whole batch that holds the message, as a piece, or None if the message does not exist."""
+        """Return a range for the whole block that contains the message, or None if the message does not exist."""
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
             low, end = (
                 keys.position_key(table, queue, priority, 0),
@@ -332,7 +344,7 @@ class BlockStore:
         return None
 
     def priorities(self, queue: int) -> set[int]:
-        """Return the priorities of all batches."""
+        """Return the priorities for which the queue has blocks."""
         found = set()
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
             low, high = keys.queue_prefix(table, queue), keys.queue_prefix(table, queue + 1)
@@ -343,10 +355,11 @@ class BlockStore:
         return found
 
     def live_from(self, queue: int, priorities: Iterable[int], number: int) -> Iterator[tuple[int, MessageRange]]:
-        """Yield (number, the whole batch that holds it, as a piece) for each live message of these priorities from
-        `number` on, in order of enqueue.
+        """Yield (sequence number, range of its whole block) for each live message of these priorities from `number` on,
+        in enqueue order.
 
-        Batches never overlap, so none is read before its turn."""
+        The sequence numbers of blocks never overlap, so each block is read only when the iteration reaches it.
+        """
         before: list[bytes] = []
         key_iterators: list[Iterator[bytes]] = []
         for table, priority in product((keys.BLOCK, keys.SIDE_BLOCK), priorities):
@@ -361,18 +374,21 @@ class BlockStore:
                 queue, message_range.priority, message_range.first
             )
             alive >>= begin - message_range.first
-            while alive:  # jump to the next live message, however many are gone before it
+            while alive:  # jump to the next live message, skipping any number of removed messages
                 yield begin + (alive & -alive).bit_length() - 1, message_range
                 alive &= alive - 1
 
     def _removed_bitmap(self, queue: int, priority: int, first: int) -> int:
-        """Return the bits of the batch's messages that are gone."""
+        """Return the bitmap of the block's removed messages."""
         key = keys.position_key(keys.REMOVED, queue, priority, first)
         dirty = self._dirty_bitmaps.get(key)
         return decode_bits(self._txn.get(key) or b"") if dirty is None else dirty[0]
 
     def move_to_side_table(self, queue: int, priority: int, first: int) -> None:
-        """Move a batch out of the line, so that the head skips it. References to it stay valid."""
+        """Move a block from BLOCK to SIDE_BLOCK, so that the queue's head skips it.
+
+        References to the block stay valid.
+        """
         key, side_key = (
             keys.position_key(keys.BLOCK, queue, priority, first),
             keys.position_key(keys.SIDE_BLOCK, queue, priority, first),
@@ -384,7 +400,7 @@ class BlockStore:
         self._txn.put(side_key, value)
 
     def subrange(self, queue: int, message_range: MessageRange, start: int, count: int) -> MessageRange:
-        """Return `count` messages of the piece, from position `start` on."""
+        """Return `count` messages of the range, starting at index `start` of the range."""
         if count == message_range.count:
             return message_range
         size = self.block_of(queue, message_range).size(message_range.first + start - message_range.block, count)
@@ -403,7 +419,9 @@ class BlockStore:
     def split(
         self, queue: int, message_range: MessageRange, number: int, count_max: int
     ) -> tuple[MessageRange, list[MessageRange]]:
-        """Return up to `count_max` messages of the piece from `number` on, and the parts before and after them."""
+        """Return up to `count_max` messages of the range from sequence number `number` on, and the remainders before
+        and after them.
+        """
         offset = number - message_range.first
         count = min(count_max, message_range.count - offset)
         remainders = [(0, offset), (offset + count, message_range.count - offset - count)]
@@ -412,7 +430,7 @@ class BlockStore:
         ]
 
     def free(self, queue: int, message_range: MessageRange) -> None:
-        """Remove the messages of the piece."""
+        """Mark the messages of the range as removed, and delete their block once it has no live message."""
         count = message_range.block_count
         if message_range.count == count:
             self._delete(queue, message_range)
@@ -446,12 +464,14 @@ class BlockStore:
             self._cache_bytes -= len(block.value)
 
     def check_all_bitmaps(self) -> None:
-        """Let the next steps check every bitmap: batches that became sparse before version 2 have no moment."""
+        """Make the next `Expire` steps check every block for compaction: blocks that became sparse before machine
+        version 2 have no timer.
+        """
         self.flush()
         self._compaction_timers.add(self._cluster.lease_ms, keys.REMOVED)
 
     def compact_sparse(self, now_ms: int, limit: int) -> None:
-        """Rewrite batches that have been sparse for a while, until `limit` is used up."""
+        """Compact the sparse blocks whose timers are due, until the work budget `limit` is used up."""
         for ms, key in self._compaction_timers.due(now_ms):
             if limit <= 0:
                 return
@@ -466,13 +486,13 @@ class BlockStore:
                 limit -= self._compact(found)
 
     def _compact(self, key: bytes) -> int:
-        """Rewrite the batch of the bitmap at `key` without the bytes of messages that are gone, if it is sparse.
+        """Rewrite the block whose bitmap is at `key` without the bytes of its removed messages, if the block is sparse.
 
-        Return the cost, counted in removed records.
+        Return the cost, where removing one record costs 1.
         """
         bitmap = self._txn.get(key) or b""
         gone = decode_bits(bitmap)
-        count_min = len(bitmap) * 8 - 7  # the last byte of the bitmap has at least one message
+        count_min = len(bitmap) * 8 - 7  # the last byte of the bitmap covers at least one message
         if not gone or gone.bit_count() * 4 <= count_min * 3:
             return 1
         for table in (keys.BLOCK, keys.SIDE_BLOCK):

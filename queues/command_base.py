@@ -1,12 +1,12 @@
-"""The common parts of all commands: how they are declared, applied, refused and answered.
+"""Base classes and helpers for commands: how they are declared, handled, refused and replied to.
 
 A module declares a command as a subclass of `QueueCommand`, its reply as a subclass of `Reply`, and a handler with
-`applies`. `commands` and `replies` collect them.
+`handles`. The modules `commands` and `replies` re-export them all.
 
-Commands are stored in log entries, as msgpack arrays that begin with the command's tag. Once a command was released, a
+Commands are stored in log entries, as msgpack arrays that begin with the command's tag. Once a command is released, a
 change of its meaning or fields needs a new command. A command contains everything that the leader decided, and the API
-has validated its sizes, limits and names. The tables keep replies for repeated requests, so a released reply never gets
-another field either.
+has validated its sizes, limits and names. Replies are stored in the reply cache for retried requests, so a released
+reply never gets another field either.
 """
 
 from __future__ import annotations
@@ -24,48 +24,54 @@ from raftq.queues.state import State
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.state_machine import Meta
 
-#: Why a command is refused that the machine version does not have yet. The API refuses it before it is in the log.
+#: Refusal text for a command that needs a newer machine version. Normally the API refuses such a command before it
+#: reaches the log.
 TOO_EARLY = "every node of the cluster must run this version first"
 
 
 class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The parent of all commands, except those of the engine."""
+    """Base class of all commands, except the control commands of the replication engine."""
 
-    #: The first machine version that has the command. Nodes with older code would stop at it.
+    #: The first machine version that supports the command. Nodes with older code would stop when they apply it.
     since: ClassVar[int] = 1
-    #: Name of the feature that needs that version, in the plural. Empty: until then, the command that this one extends
-    #: is proposed instead.
+    #: Name of the feature that needs version `since`, in the plural, for the error message. If empty, the command's
+    #: base class is proposed instead until the cluster is upgraded.
     feature_name: ClassVar[str] = ""
-    #: The command whose requests this one may repeat: the first attempt was perhaps made before an upgrade.
+    #: The older command with which this command shares request ids: the first attempt of a retry may have been made
+    #: before an upgrade.
     retry_of: ClassVar[type[QueueCommand] | None] = None
 
     def needs_disk_space(self) -> bool:
-        """Return whether the command adds messages or large results. A node without enough disk space refuses these."""
+        """Return whether the command adds messages or large results.
+
+        A node that is low on disk space refuses such commands.
+        """
         return False
 
     @classmethod
     def request_tag(cls) -> int:
-        """Return the tag under which requests of the command are stored."""
+        """Return the tag under which replies to this command are stored in the reply cache."""
         return (cls.retry_of or cls).__struct_config__.tag  # type: ignore[return-value]
 
     def request_scope(self, state: State) -> tuple[int, str] | None:
-        """Return the number under which the command's request is stored, and its id there.
+        """Return (queue number, request id) under which the command's reply is cached.
 
-        None: the command names something that does not exist. Only for commands with a `request`."""
+        Return None if the command's target does not exist. Only for commands with a `request` field.
+        """
         request, key = self.request, self.queue  # type: ignore[attr-defined]
         name = state.partitioned.get(key)
         if name is None:
             queue = state.queues.get(key)
             return None if queue is None else (queue.ids_number, request.id)
-        # A client's request to settle can become several commands, one for each partition.
+        # One settle request of a client can become several commands, one for each partition, so each gets its own id.
         number = getattr(self, "queue_number", None)
         return name.number, request.id if number is None else f"{number}\0{request.id}"
 
 
 class RequestKey(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Identifies a request that clients may retry.
+    """The idempotency key of a request that clients may retry.
 
-    Retries get the first reply, which is kept for `keep_ms` of wall time.
+    Retries get the first reply, which is cached for `keep_ms` of wall time.
     """
 
     id: str
@@ -73,23 +79,26 @@ class RequestKey(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc
 
 
 class Reply(msgspec.Struct, array_like=True, gc=False):
-    """The parent of all replies. They are plain values: a refused command gets `Refused`, not an exception."""
+    """Base class of all replies. Replies are plain values: a refused command returns `Refused` and does not raise."""
 
     def has_effect(self) -> bool:
-        """Return whether the command has changed anything. Otherwise a repeated request tries it again."""
+        """Return whether the command changed anything.
+
+        If not, the reply is not cached, and a retry runs the command again.
+        """
         return True
 
 
 class Refused(Reply, tag=0):
-    """The command had no effect.
+    """The reply to a command that was refused and had no effect.
 
-    `reason` is a stable word, for example unknown_queue, too_many_queues, full, too_large, leased or not_empty.
-    `invalid` stands for input that the API should have rejected.
+    `reason` is a stable error code, for example unknown_queue, too_many_queues, full, too_large, leased or not_empty.
+    `invalid` stands for input that the API should have refused.
     """
 
     reason: str
     detail: str = ""
-    #: The queue concerned, if it is not the command's own.
+    #: The queue that caused the refusal, if it is not the queue named in the command.
     queue: str = ""
 
     def has_effect(self) -> bool:
@@ -97,9 +106,11 @@ class Refused(Reply, tag=0):
 
 
 class QueueReady(msgspec.Struct, gc=False):
-    """Effect: the queue has more ready messages than before, or some that only a `LeaseGroups` can lease.
+    """The effect that wakes long polls: the queue has more ready messages than before, or has messages that only a
+    `LeaseGroups` command can lease.
 
-    Only the leader carries out effects, and an effect may be lost or repeated."""
+    Only the leader acts on effects, and an effect may be lost or repeated.
+    """
 
     queue: str
     ready: int
@@ -111,24 +122,26 @@ Weight = Callable[[State, Any], int]
 
 
 class HandlerSpec(NamedTuple):
-    """How the state machine applies a command."""
+    """The handler of a command type, and what the state machine needs to know to call it."""
 
     handler: Handler
-    #: The estimated work. The leader limits the work of one log entry by it. 1 is a small enqueue or ack: about 20 µs.
+    #: Estimated cost of applying the command. The leader uses it to limit the work in one log entry. A weight of 1 is a
+    #: small enqueue or ack: about 20 µs.
     weight: Weight | int
-    #: Whether the handler also takes names that stand for several queues, see `features.partitions`.
+    #: Whether the handler itself supports the name of a partitioned queue, see `features.partitions`.
     accepts_partitioned: bool
 
 
 HANDLER_SPECS: dict[type[Any], HandlerSpec] = {}
-#: The handlers for queues without partitions. They refuse a command that the machine version does not have.
+#: Command type -> its handler for unpartitioned queues. Each handler refuses its command while the machine version is
+#: too low.
 HANDLERS: dict[type[Any], Handler] = {}
 
 H = TypeVar("H", bound=Callable[..., Any])
 
 
 def handles(*kinds: type[Any], weight: Weight | int = 32, accepts_partitioned: bool = False) -> Callable[[H], H]:
-    """Declare the handler of these commands."""
+    """Decorator that registers a function as the handler of these command types."""
 
     def declare(handler: H) -> H:
         for kind in kinds:
@@ -140,9 +153,9 @@ def handles(*kinds: type[Any], weight: Weight | int = 32, accepts_partitioned: b
 
 
 def _with_version_check(kind: type[Any], handler: Handler) -> Handler:
-    """Return a handler that refuses the command while the machine version does not have it."""
-    # A queue that does not exist is refused first, unless the command may create it. To look for it also writes its
-    # new messages: nodes of released versions do the same, and have the same tables.
+    """Wrap a handler so that it refuses the command until the cluster's machine version supports it."""
+    # The refusal for an unknown queue takes precedence, unless the command may create the queue. The lookup also
+    # flushes the queue's buffered messages. Released versions do the same, so this keeps the tables identical.
     fields = kind.__struct_fields__
     needs_queue = "queue" in fields and not {"create", "auto_create"}.intersection(fields)
 
@@ -157,12 +170,15 @@ def _with_version_check(kind: type[Any], handler: Handler) -> Handler:
 
 
 def union_of_subclasses(parent: type[Any]) -> Any:
-    """Return the union of all structs that extend `parent`. Two equal tags raise TypeError when it is decoded."""
+    """Return the union type of all tagged structs that extend `parent`.
+
+    Decoding it raises TypeError if two tags are equal.
+    """
     return reduce(or_, tagged_subclasses(parent))
 
 
 def tagged_subclasses(parent: type[Any]) -> list[type[Any]]:
-    """Return all structs with a tag that extend `parent`."""
+    """Return all direct and indirect subclasses of `parent` that have a tag."""
     found = [kind for child in parent.__subclasses__() for kind in (child, *tagged_subclasses(child))]
     return [kind for kind in found if kind.__struct_config__.tag is not None]
 
@@ -177,7 +193,9 @@ def decode_reply(data: bytes | msgspec.Raw) -> Reply:
 
 
 def ready_effects(state: State, queue: QueueRecord, before: int) -> list[Effect]:
-    """Return the effect of a command that found `before` leasable messages. A paused queue has no effect."""
+    """Return the effect that wakes long polls, if the queue now has more than `before` leasable messages and is not
+    paused.
+    """
     hooks = state.hooks
     if hooks.pending_flush:
         hooks.flush()

@@ -1,6 +1,7 @@
-"""All commands of the queues by name, and how log entries store them. Each is declared where it is applied.
+"""Re-exports all commands of the queue state machine, and encodes and decodes them for the log.
 
-A node that finds an unknown tag or field stops (`UnknownCommand`) and skips nothing.
+Each command is declared in the module that handles it. A node that finds an unknown tag or field stops
+(`UnknownCommand`); it never skips a command.
 """
 
 from __future__ import annotations
@@ -81,17 +82,17 @@ from raftq.queues.leases import (
 from raftq.queues.records import MAX_FAILURES, Backoff, QueueKey, QueueSettings
 from raftq.replication.commands import Control, UnknownCommand
 
-#: A lease that names its worker.
+#: The lease commands that carry the name of their worker.
 WorkerLease = LeaseBy | LeaseGroupsBy
 Command = QueueCommand | Control
 
-#: The struct of every command.
+#: All command classes.
 COMMANDS: Final[tuple[type[Any], ...]] = (*tagged_subclasses(QueueCommand), *get_args(Control))
 TAGS: Final[dict[type[Any], int]] = {kind: kind.__struct_config__.tag for kind in COMMANDS}
 
-#: The highest machine version that this code knows. The command `SetVersion` switches all nodes to a version at the
-#: same log index. To change a rule, apply the new one only from a new version on: the tables of nodes with the old code
-#: must stay equal until the switch. A node that does not know the version stops.
+#: The highest machine version that this code supports. The command `SetVersion` switches all nodes to a version at the
+#: same log index. To change a rule, apply the new rule only from a new version on: until the switch, nodes with old and
+#: new code must write identical tables. A node that does not support the version stops.
 VERSION_MAX: Final = 11
 
 _decoder = msgspec.msgpack.Decoder[Command](union_of_subclasses(QueueCommand) | Control)
@@ -109,8 +110,9 @@ def decode(data: bytes | memoryview) -> Command:
 
 
 def check_declarations(kinds: tuple[type[Any], ...] = COMMANDS) -> None:
-    """Raise TypeError if a command has no handler, or does not say what older clusters do instead, or if transactions
-    lack it."""
+    """Raise TypeError if a command has no handler, has no fallback or error text for older clusters, or settles
+    messages but is not allowed in transactions.
+    """
     for kind in kinds:
         if kind not in HANDLERS:
             raise TypeError(f"{kind.__name__} has no handler")

@@ -1,8 +1,8 @@
-"""Sums over all queues, and how fast the totals grow, without reading each queue.
+"""Cluster-wide sums of the queue counters, and their recent growth, maintained without scanning the queues.
 
-Owns the sums in the record of the cluster. In memory only, it remembers the totals of the queues that changed in the
+Owns the sums in the cluster record. In memory only, it keeps a history of the totals of the queues that changed in the
 last minute. No command depends on any of this. Invariant: each sum equals the sum over the queues' records. From
-version 2 on, the sums of totals also keep those of deleted queues, so that they never decrease.
+machine version 2 on, the sums of cumulative totals also include deleted queues, so that they never decrease.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from raftq.queues.blocks import COMPACTION_VERSION
 from raftq.queues.records import Cluster, QueueRecord
 from raftq.replication.state_machine import Tables
 
-#: Fields of a queue's record: what it holds now, and what was counted since it was created. The cluster's record has
-#: their sums in this order, so a new one needs a new machine version.
+#: Counter fields of a `QueueRecord`: COUNTS are gauges of what the queue holds now, and TOTALS are cumulative since its
+#: creation. The cluster record stores their sums in this order, so a new counter needs a new machine version.
 COUNTS = ("ready", "leased", "delayed", "bytes")
 TOTALS = (
     "enqueued",
@@ -35,17 +35,18 @@ TOTALS = (
     "removed",
     "redriven",
 )
-#: The history covers `HISTORY_MS` of wall time, in pieces of `BUCKET_MS`.
+#: The history of totals covers `HISTORY_MS` of wall time, in buckets of `BUCKET_MS`.
 BUCKET_MS = 5_000
 HISTORY_MS = 60_000
-#: Maximum number of queues remembered over all pieces, about 200 bytes each. With more, the history is shorter.
+#: Maximum number of per-queue entries across all buckets of the history, about 200 bytes each. Beyond this, the oldest
+#: buckets are dropped early.
 _HISTORY_ENTRIES_MAX = 100_000
 
-#: COUNTS and TOTALS of a queue.
+#: Returns the values of COUNTS and TOTALS of a `QueueRecord`, as a tuple.
 counter_values = attrgetter(*COUNTS, *TOTALS)
 _packed = Struct(f"<{len(TOTALS)}Q")
 _TOTALS_OFFSET = len(COUNTS)
-#: Key for all queues together.
+#: The key in the history that stands for the sum over all queues.
 _ALL = ""
 
 
@@ -55,24 +56,25 @@ class Counters:
         if cluster.queues and not cluster.sums:
             cluster.sums = _compute_sums(txn)
         cluster.sums += [0] * (_TOTALS_OFFSET + len(TOTALS) - len(cluster.sums))
-        #: For each queue whose record is in memory: the values that the sums include.
+        #: For each cached queue record: the counter values that the cluster-wide sums currently include.
         self._in_sums: dict[str, tuple[int, ...]] = {}
-        #: (number of the piece of time, queue key -> totals before its first change in that piece), the oldest first.
+        #: The history, the oldest bucket first: (bucket number, queue key -> the queue's totals before its first change
+        #: in that bucket).
         self._buckets: deque[tuple[int, dict[str, bytes]]] = deque()
         self._history_entries = 0
-        #: Wall time since when all changes are remembered.
+        #: Wall time since which the history is complete.
         self._since_ms = cluster.wall_ms
 
     def on_load(self, queue: QueueRecord) -> None:
-        """Note the values of a record that was read or created, and has not changed since."""
+        """Remember the counter values of a queue record that was just loaded or created, and has not changed since."""
         self._in_sums.setdefault(queue.key, counter_values(queue))
 
     def on_cache_clear(self) -> None:
-        """Forget all queues, because no record is in memory any more."""
+        """Drop the remembered values of all queues, because the cache of queue records was cleared."""
         self._in_sums.clear()
 
     def on_change(self, queue: QueueRecord) -> None:
-        """Update the sums after an entry changed the queue."""
+        """Update the cluster-wide sums after a log entry changed the queue."""
         before, now = self._in_sums[queue.key], counter_values(queue)
         if before == now:
             return
@@ -112,11 +114,10 @@ class Counters:
         self._history_entries += 1
 
     def growth(self, queue: QueueRecord | None, window_ms: int, now_ms: int) -> tuple[list[int], int]:
-        """Return the growth of each of the TOTALS in about the last `window_ms`, and the exact time in ms that it
-        covers.
+        """Return the growth of each of the TOTALS in about the last `window_ms`, and the exact period covered, in ms.
 
-        `queue` None stands for all queues; `now_ms` is wall time. The time covered differs from `window_ms` by up to
-        `BUCKET_MS`. It is at least one second, and shorter than the window if less is remembered.
+        A `queue` of None means all queues, and `now_ms` is wall time. The period differs from `window_ms` by up to
+        `BUCKET_MS`. It is at least one second, and shorter than the window if the history is shorter.
         """
         key = _ALL if queue is None else queue.key
         begun = max(now_ms - window_ms, 0) // BUCKET_MS
@@ -129,38 +130,44 @@ class Counters:
 
 
 def _compute_sums(txn: Tables) -> list[int]:
-    """Compute the sums for tables that were written before there were sums. Takes about 5 µs per queue, once."""
+    """Compute the sums by scanning all queues, for old tables that do not store them.
+
+    Takes about 5 µs per queue, once.
+    """
     sums = [0] * (_TOTALS_OFFSET + len(TOTALS))
     for _, value in txn.scan(keys.QUEUE, keys.QUEUE + b"\xff"):
         sums = list(map(add, sums, counter_values(records.decode_queue(value))))
     return sums
 
 
-#: Maximum number of queues remembered, about 100 bytes each.
+#: Maximum number of queues that `ChangeTracker` remembers, about 100 bytes each.
 _CHANGED_MAX = 10_000
 
 
-#: Numbers of changes, unique in the process: a number of an earlier State is not mistaken for one of a new State.
+#: Source of change numbers. They are unique in the process, so a number from an earlier State is never mistaken for one
+#: of a new State.
 _numbers = count(1)
 
 
 class ChangeTracker:
     def __init__(self) -> None:
-        #: Key of a queue -> number of its last change, the oldest first.
+        #: Queue key -> the number of its latest change, the oldest first.
         self._last: dict[str, int] = {}
-        #: Changes up to this number may be forgotten.
+        #: Changes up to this number may have been evicted from `_last`.
         self._evicted_up_to = next(_numbers)
 
     def record(self, key: str) -> None:
-        """Call it after each change of a queue, and after its deletion."""
+        """Record a change of the queue. Call this after each change, and after the queue's deletion."""
         self._last.pop(key, None)
         self._last[key] = next(_numbers)
         if len(self._last) > _CHANGED_MAX:
             self._evicted_up_to = self._last.pop(next(iter(self._last)))
 
     def since(self, number: int) -> tuple[int, list[str] | None]:
-        """Return the number of the last change, and the keys of the queues that changed after `number`. None instead of
-        the keys: some may be forgotten."""
+        """Return the latest change number, and the keys of the queues that changed after `number`.
+
+        The keys are None if some of these changes may have been evicted.
+        """
         newest = next(reversed(self._last.values()), self._evicted_up_to)
         if number < self._evicted_up_to:
             return newest, None

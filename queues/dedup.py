@@ -1,7 +1,7 @@
-"""Repeated work: dedup ids of messages, and requests whose first reply is returned again.
+"""Deduplication: detects duplicate messages by their dedup id, and retried requests by their request id.
 
-Owns the tables DEDUP and FORGOTTEN. A queue's records are stored under its `ids_number`, which a purge does
-not change. A record has no effect after its expiry, whether or not `expiry` has removed it already.
+Owns the tables DEDUP and DEDUP_FLOOR. A queue's records are stored under its `ids_number`, which a purge does not
+change. An expired record has no effect, whether or not an `Expire` step has removed it yet.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from raftq.queues.reply_cache import CachedReply
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: A command with a `request`.
+#: Any command that has a `request` field.
 IdempotentCommand = Any
-#: First two characters of ids -> the feature that keeps them, instead of the queue for its window. Clients cannot send
-#: them, and older machine versions do not know them.
+#: Two-character prefix of dedup ids -> the feature that manages such ids, instead of the queue's dedup window. Clients
+#: cannot send these prefixes, and older machine versions ignore them.
 ID_OWNERS: Final[dict[str, type[DedupIdOwner]]] = {}
 _ID_OWNERS_VERSION: Final = 10
 
@@ -28,9 +28,9 @@ _ID_OWNERS_VERSION: Final = 10
 class DedupRecord(msgspec.Struct, array_like=True, gc=False):
     priority: int
     number: int
-    #: Wall time.
+    #: Wall time at which the dedup id expires.
     expires_ms: int
-    #: Number of the queue when the message was enqueued. 0: the current one.
+    #: The queue's number when the message was enqueued; a purge changes it. 0 means the queue's current number.
     queue_number: int = 0
 
 
@@ -38,10 +38,10 @@ class DedupIdOwner(Protocol):
     def __init__(self, state: State) -> None: ...
 
     def holder(self, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:
-        """Return the message that has the id."""
+        """Return the record of the message that currently holds the dedup id, or None."""
 
     def hold(self, meta: Meta, queue: QueueRecord, dedup_id: str, priority: int, number: int) -> None:
-        """Give the id, which no message has, to a new one."""
+        """Assign the dedup id, which must be unused, to a new message."""
 
 
 decode_dedup = msgspec.msgpack.Decoder(DedupRecord).decode
@@ -49,7 +49,10 @@ _decode_number = msgspec.msgpack.Decoder(int).decode
 
 
 def effective_ids(state: State, queue: QueueRecord, dedup_ids: list[str | None] | None) -> list[str | None] | None:
-    """Return the ids that count in the queue, or None. Without a dedup window, only those that a feature keeps do."""
+    """Return the dedup ids that take effect in the queue, or None.
+
+    If the queue has no dedup window, only ids managed by a feature take effect.
+    """
     if dedup_ids is None or queue.settings.dedup_window_ms > 0:
         return dedup_ids
     owned = [dedup_id if dedup_id is not None and _id_owner(state, dedup_id) else None for dedup_id in dedup_ids]
@@ -62,7 +65,9 @@ def _id_owner(state: State, dedup_id: str) -> DedupIdOwner | None:
 
 
 def find_original(state: State, meta: Meta, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:
-    """Return the message that has this id: it was enqueued within the dedup window, or a feature says so."""
+    """Return the earlier message with this dedup id, if it was enqueued within the dedup window or a feature reports
+    it.
+    """
     if (owner := _id_owner(state, dedup_id)) is not None:
         return owner.holder(queue, dedup_id)
     value = state.txn.get(keys.dedup(queue.ids_number, dedup_id))
@@ -71,7 +76,7 @@ def find_original(state: State, meta: Meta, queue: QueueRecord, dedup_id: str) -
 
 
 def _is_expired(state: State, meta: Meta, queue: QueueRecord, record: DedupRecord) -> bool:
-    """Return whether the id has no effect any more, because it expired or was forgotten."""
+    """Return whether the dedup id has no effect any more, because it expired or a purge discarded it."""
     if record.expires_ms <= meta.wall_ms:
         return True
     value = state.txn.get(keys.queue_prefix(keys.DEDUP_FLOOR, queue.ids_number))
@@ -79,16 +84,16 @@ def _is_expired(state: State, meta: Meta, queue: QueueRecord, record: DedupRecor
 
 
 def forget(state: State, queue: QueueRecord) -> None:
-    """Forget the dedup ids of all messages so far. Their records stay until they expire."""
+    """Invalidate the dedup ids of all messages enqueued so far. Their records stay until they expire."""
     state.txn.put(keys.queue_prefix(keys.DEDUP_FLOOR, queue.ids_number), records.encode(queue.next_number))
 
 
 def claim(
     state: State, meta: Meta, queue: QueueRecord, dedup_id: str, priority: int, number: int
 ) -> DedupRecord | None:
-    """Return the message that has this id, as `find_original` does.
+    """Return the earlier message with this dedup id, as `find_original` does.
 
-    If there is none, return None and store the id for the new message.
+    If there is none, store the id for the new message and return None.
     """
     if (owner := _id_owner(state, dedup_id)) is not None:
         known = owner.holder(queue, dedup_id)
@@ -109,15 +114,16 @@ def claim(
 
 
 def request_key(state: State, command: IdempotentCommand) -> bytes | None:
-    """Return the key of the command's request, or None if its queue or topic does not exist.
+    """Return the command's key in the reply cache, or None if its queue or topic does not exist.
 
-    A request id is unique for one command and one queue, topic or namespace."""
+    A request id is scoped to one command type and one queue, topic or namespace.
+    """
     scope = command.request_scope(state)
     return None if scope is None else keys.request(scope[0], command.request_tag(), scope[1])
 
 
 def replay_reply(cached: CachedReply) -> Reply:
-    """Return the first reply to a request, marked as repeated if it has a field for that."""
+    """Decode a cached reply for a retried request, and set its `repeated` field if it has one."""
     reply = decode_reply(cached.reply)
     if hasattr(reply, "repeated"):
         reply.repeated = True

@@ -20,15 +20,15 @@ from raftq.replication.state_machine import Meta
 
 
 class DefineQueue(QueueCommand, tag=8):
-    """Create the queue, or change the settings of an existing one. Repeating it has no further effect."""
+    """Create the queue, or change the settings of an existing queue. The command is idempotent."""
 
     queue: QueueKey
     settings: QueueSettings
-    #: False: refuse the command (`unknown_queue`) if the queue does not exist.
+    #: If false, refuse the command (`unknown_queue`) instead of creating a missing queue.
     create: bool = True
-    #: Names of the settings to change in an existing queue. None: all.
+    #: Names of the settings to change in an existing queue. None: replace all settings.
     only: list[str] | None = None
-    #: Number of partitions, 1 to 64. None: a plain queue, or keep the number of an existing one.
+    #: Number of partitions, 1 to 64. None: create an unpartitioned queue, or keep the partitions of an existing queue.
     partitions: int | None = None
 
 
@@ -48,7 +48,10 @@ class QueueDeleted(Reply, tag=6):
 
 
 def weight(state: State, command: DefineQueue) -> int:
-    """A change that affects the groups of a queue is applied to many of them at once."""
+    """Return the estimated cost of the command.
+
+    It is higher with `max_leased_per_group`, because a change then updates many groups at once.
+    """
     queue = state.queues.get(state.first_queue_key(command.queue))
     limits = [command.settings.max_leased_per_group, None if queue is None else queue.settings.max_leased_per_group]
     return 32 if limits == [None, None] else 300
@@ -60,7 +63,7 @@ def define(
 ) -> tuple[QueueDefined | Refused, list[Effect]]:
     """Create the queue or change its settings.
 
-    `per_queue_tables` is the number of queues that the command defines together.
+    `queue_count` is the number of queues (partitions) that the command defines together.
     """
     queue = state.queues.get_flushed(command.queue)
     if queue is None and not command.create:
@@ -88,7 +91,7 @@ def define(
 
 
 def validate(state: State, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue) -> Refused | None:
-    """Return a refusal if the queue, or a new one, cannot have these settings."""
+    """Return a refusal if the queue cannot have these settings. `queue` is None for a new queue."""
     if settings.dead_letter_queue == command.queue:
         return Refused("invalid", "dead_letter_queue: must be another queue")
     for feature in state.hooks.features:
@@ -98,7 +101,9 @@ def validate(state: State, queue: QueueRecord | None, settings: QueueSettings, c
 
 
 def merged(before: QueueSettings, command: DefineQueue) -> QueueSettings:
-    """Change only the given fields, so that concurrent changes of different fields both take effect."""
+    """Return the new settings. With `only`, just the named fields change, so that concurrent changes of different
+    fields both take effect.
+    """
     if command.only is None:
         return command.settings
     changes = {

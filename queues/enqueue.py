@@ -1,7 +1,7 @@
-"""Enqueue: how every command that adds messages checks and stores them.
+"""The enqueue command, and the validation and storage that every command uses to add messages.
 
-Each part of an enqueue is a blob that the API packed. It is stored unchanged, and only unpacked if some of its messages
-need it, for example duplicates. A command is checked completely before it changes anything.
+Each `EnqueuePart` contains a blob of messages that the API packed. The blob is stored unchanged, and unpacked only if
+single messages need attention, for example duplicates. A command is validated completely before it changes anything.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftq.queues.records import MessageRange, QueueKey, QueueRecord, QueueSetti
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: (priority, number, duplicate)
+#: Where a new message was stored: (priority, sequence number, whether it is a duplicate).
 StoredPosition = tuple[int, int, bool]
 Item = TypeVar("Item")
 
@@ -34,19 +34,20 @@ DEFAULTS = QueueSettings()
 
 
 class EnqueuePart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Messages of one enqueue with the same priority and delay, packed by `packing.pack`."""
+    """The messages of one enqueue that have the same priority and delay, packed by `message_format.pack`."""
 
     #: 0 to 9. Higher priorities are delivered first.
     priority: int
-    #: Time until the messages are ready. None: the queue's default.
+    #: Time until the messages are ready. None: use the queue's default delay.
     delay_ms: int | None
-    #: Blob of messages (`packing`): at most 64 KiB, or one larger message.
+    #: The packed messages (see `message_format`): at most 64 KiB, or a single larger message.
     blob: bytes
-    #: Position of each message in the request. Only if the request has several parts.
+    #: Index of each message in the client's request. Set only if the request was split into several parts.
     request_indexes: list[int] | None = None
-    #: A dedup id or None for each message. None if no message has one.
+    #: The dedup id of each message, or None for a message without one. The whole field is None if no message has an id.
     dedup_ids: list[str | None] | None = None
-    #: A replace key or None for each message. None if no message has one.
+    #: The replace key of each message, or None for a message without one. The whole field is None if no message has a
+    #: key.
     replace_keys: list[str | None] | None = None
 
 
@@ -54,7 +55,7 @@ class Enqueue(QueueCommand, tag=1):
     queue: QueueKey
     parts: list[EnqueuePart]
     request: RequestKey | None = None
-    #: False: refuse the command (`unknown_queue`) if the queue does not exist.
+    #: If false, refuse the command (`unknown_queue`) instead of creating a missing queue.
     auto_create: bool = True
 
     def needs_disk_space(self) -> bool:
@@ -63,22 +64,23 @@ class Enqueue(QueueCommand, tag=1):
 
 class Enqueued(Reply, tag=1):
     queue_number: int
-    #: (priority, first number, count) of each part, if no message is a duplicate. None if `places` is given.
+    #: (priority, first sequence number, count) of each part, if no message is a duplicate. None if `positions` is set.
     spans: list[tuple[int, int, int]] | None
-    #: (priority, number, duplicate) in request order, if the request had several parts or a dedup id.
+    #: (priority, sequence number, is duplicate) of each message in request order, if the request had several parts or a
+    #: dedup id.
     positions: list[StoredPosition] | None = None
-    #: The request id was known: nothing was enqueued, and this is the first reply.
+    #: True if the request is a retry: nothing was enqueued, and this is the cached reply to the first attempt.
     repeated: bool = False
-    #: Queue number of each place, if they differ: among partitions, or before and after a purge.
+    #: The queue number of each entry of `positions`, if they differ: across partitions, or before and after a purge.
     queue_numbers: list[int] | None = None
 
     @property
     def count(self) -> int:
-        """Number of messages."""
+        """Number of messages in the request, including duplicates."""
         return sum([span[2] for span in self.spans or ()]) if self.positions is None else len(self.positions)
 
     def messages(self) -> list[tuple[int, int, int, bool]]:
-        """Return (queue number, priority, number, duplicate) of each message, in the order of the request."""
+        """Return (queue number, priority, sequence number, is duplicate) of each message, in request order."""
         if self.positions is None:
             return [
                 (self.queue_number, priority, number, False)
@@ -100,9 +102,10 @@ def weight(state: State, command: Enqueue) -> int:
 
 
 def weight_of_parts(state: State, key: str, parts: list[EnqueuePart]) -> int:
-    """Return the work of adding messages to a queue.
+    """Return the estimated cost of adding these messages to a queue.
 
-    They are stored as one blob, unless the queue needs to know something of each one."""
+    Messages are cheap when stored as one blob, and cost more if a feature of the queue has to process each message.
+    """
     queue = state.queues.get(state.first_queue_key(key))
     minimum, weight_per_message = 1, max(0.0 if queue is None else state.hooks.weight_per_message(queue), 0.02)
     if key in state.partitioned:
@@ -119,7 +122,7 @@ def weight_of_parts(state: State, key: str, parts: list[EnqueuePart]) -> int:
 
 
 def count_packed(part: EnqueuePart) -> int:
-    """Return the number of messages, which is at the start of the blob."""
+    """Return the number of messages in the part, which is stored in the first four bytes of its blob."""
     return int.from_bytes(part.blob[:4], "little")
 
 
@@ -164,7 +167,10 @@ def malformed(counts: list[int]) -> Refused:
 def check_limits(
     state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]
 ) -> Refused | None:
-    """Return a refusal if the new messages would exceed the queue's limits. Duplicates need no room."""
+    """Return a refusal if the new messages would exceed the queue's limits.
+
+    Duplicates do not count towards the limits.
+    """
     settings = queue.settings
     if settings.max_messages is None and settings.max_bytes is None:
         return None
@@ -194,7 +200,7 @@ def check_limits(
 
 
 def store(state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]) -> Enqueued:
-    """Store new messages in a queue. The caller has checked everything before."""
+    """Store new messages in a queue. The caller must have validated them."""
     state.queues.mark_changed(queue)
     if len(counts) == 1 and parts[0].dedup_ids is None:
         first = _put_all(state, meta, queue, parts[0], counts[0])
@@ -203,13 +209,14 @@ def store(state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart]
         positions, queue_numbers = _put_parts(state, meta, queue, parts, counts)
         stored = Enqueued(queue.number, None, positions, queue_numbers=queue_numbers)
     if state.hooks.pending_flush:
-        # A command may store messages several times. While a changed limit is being applied, the tables depend on this.
+        # A command may call `store` several times. Flush after each call: while a changed group limit is being applied,
+        # the content of the tables depends on when features flush.
         state.hooks.flush()
     return stored
 
 
 def _put_all(state: State, meta: Meta, queue: QueueRecord, part: EnqueuePart, count: int) -> int:
-    """Store the new messages of a part, and return the number of the first."""
+    """Store all messages of a part, and return the sequence number of the first."""
     hooks, first = state.hooks, queue.next_number
     features = hooks.by_queue[queue.number] if part.replace_keys is None else hooks.features
     marks_by_feature = features and {
@@ -247,7 +254,10 @@ def _put(
     *,
     in_side_table: bool = False,
 ) -> int:
-    """Store new messages and return the number of the first. They are in line unless they are delayed or `aside`."""
+    """Store new messages as one block, and return the sequence number of the first.
+
+    They are appended to the main list, unless they are delayed or `in_side_table` is set.
+    """
     first = queue.next_number
     size = len(blob) - 4 - 4 * count
     queue.next_number = first + count
@@ -272,9 +282,9 @@ def _put(
 def _put_parts(
     state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]
 ) -> tuple[list[StoredPosition], list[int] | None]:
-    """Store the parts. Return the messages' places in request order, and their queue numbers if these differ.
+    """Store the parts. Return the positions of the messages in request order, and their queue numbers if these differ.
 
-    They differ if the first message with a dedup id was enqueued before a purge.
+    Queue numbers differ if a duplicate refers to a message that was enqueued before a purge.
     """
     positions: list[StoredPosition] = []
     queue_numbers: list[int] = []
@@ -291,7 +301,9 @@ def _put_parts(
 
 
 def in_request_order(parts: list[EnqueuePart], items: list[Item]) -> list[Item]:
-    """Sort items, one for each message, from the order of the parts into the order of the request."""
+    """Reorder `items`, which has one item for each message, from the order of the parts to the order of the client's
+    request.
+    """
     positions = [position for part in parts for position in part.request_indexes or ()]
     if len(positions) != len(items):
         return items
@@ -307,7 +319,7 @@ def _put_deduplicated(
     positions: list[StoredPosition],
     queue_numbers: list[int],
 ) -> None:
-    """Store the messages whose dedup ids are new. For the others, add the place of the first message with that id."""
+    """Store the messages whose dedup ids are new. For each duplicate, report the position of the original message."""
     new: list[int] = []
     for offset, dedup_id in enumerate(dedup_ids):
         number = queue.next_number + len(new)
@@ -325,7 +337,7 @@ def _put_deduplicated(
 
 
 def subset(part: EnqueuePart, indexes: list[int], count: int) -> EnqueuePart:
-    """Return a part with only the messages at the positions `kept`, of `count`."""
+    """Return a part with only the messages at `indexes`. `count` is the number of messages in the original part."""
     if len(indexes) == count:
         return part
     messages = message_format.unpack(part.blob)

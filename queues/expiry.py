@@ -1,16 +1,23 @@
-"""The command expire: one bounded step of everything that is due. And retention: how long ready messages are kept.
+"""The `Expire` command, which processes due timers in bounded steps, and the retention of ready messages.
 
-A step works in this order: expired leases; then by wall time delays, dedup ids, requests, retention, and what features
-have added to `QUEUE_TIMER_HANDLERS` and `GLOBAL_TIMER_HANDLERS`; then what only has to be forgotten; then the remains of deleted queues; then
-sparse batches. Each message and each removed record uses up 1 of the step's limit, long records and rewritten batches
-more. The bytes of dead-lettered and discarded messages are limited too. So a step takes a bounded time, however much is
-due. The next step does the rest, and depends only on the tables.
+A step works in this order:
 
-Retention counts from the end of a message's initial delay (`ages`), and is checked only while the message is ready: a
-leased or nacked message when it is ready again. Each queue with retention has one moment in WALL, at which a step
-searches for old messages. The moment moves forward when an older message becomes ready. Only the search moves it back,
-so a lease does not touch it. Invariant: the moment is not later than the time at which the first ready message passes
-retention, or 1 ms after that message became ready, whichever is later.
+1. Expired leases.
+2. Wall-time timers, the earliest first: delays, dedup ids, cached replies, retention, and the handlers that features
+   have added to `QUEUE_TIMER_HANDLERS` and `GLOBAL_TIMER_HANDLERS`.
+3. Cleanup timers, of records that only have to be deleted.
+4. Leftover records of deleted queues.
+5. Compaction of sparse blocks.
+
+Each message and each removed record uses 1 unit of the step's budget; long records and compacted blocks use more. The
+bytes of dead-lettered and discarded messages are limited too. So a step takes a bounded time, however much is due. The
+next step does the rest, and depends only on the tables.
+
+Retention counts from the end of a message's initial delay (see `message_age`), and is checked only while the message is
+ready: a leased or nacked message is checked when it is ready again. Each queue with retention has one timer in
+WALL_TIMER, at which a step searches for old messages. The timer moves earlier when an older message becomes ready. Only
+the search moves it later, so a lease does not touch it. Invariant: the timer is due no later than the time at which the
+first ready message passes retention, or 1 ms after that message became ready, whichever is later.
 """
 
 from __future__ import annotations
@@ -25,61 +32,67 @@ from raftq.queues.state import State
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Meta
 
-#: Reading this many bytes of a record uses up 1 of the step's limit; and this many for an expired lease.
+#: Reading this many bytes uses 1 unit of a step's budget: the first value is for records in general, the second for
+#: expired leases.
 READ_BYTES_PER_UNIT = 2048
 LEASE_BYTES_PER_UNIT = 1024
-#: Reason of messages past retention. They are read even without a dead-letter queue, to find their age.
+#: Dead-letter reason of messages past retention. Such messages are read even without a dead-letter queue, to find their
+#: age.
 RETENTION = "retention"
-#: A message that has expired during its delay uses up this much of the step's limit: it is dead-lettered on its own.
+#: Units of the step's budget for a message whose TTL ran out during its delay: each such message is dead-lettered
+#: separately.
 OVERDUE_COST = 16
 
 
 class Expire(QueueCommand, tag=7):
-    """The leader proposes it when `Machine.next_due` says so."""
+    """Process one bounded step of due timers.
+
+    The leader proposes this command when `Machine.next_due` reports due work.
+    """
 
     #: Maximum number of messages and records that the step changes.
     limit: int = 1000
 
 
 class Expired(Reply, tag=4):
-    """The work of one step. `more`: something due is left for the next step."""
+    """The reply to `Expire`: what one step did. `more` is true if due work is left for the next step."""
 
-    #: Messages whose lease expired. They are ready again, or dead-lettered.
+    #: Number of messages whose lease expired. They are ready again, or dead-lettered.
     leases: int
-    #: Messages whose delay ended.
+    #: Number of messages whose delay ended.
     delays: int
-    #: Removed records: dedup ids, requests, tokens, and the remains of deleted queues.
+    #: Number of removed records: dedup ids, cached replies, tokens, and leftovers of deleted queues.
     records_removed: int
     more: bool
-    #: Messages that were dead-lettered or discarded.
+    #: Number of messages that were dead-lettered or discarded.
     dead: int = 0
 
 
 class ExpiryStep:
-    """The work of one step so far, and the limits left."""
+    """The progress and the remaining budget of one `Expire` command."""
 
     def __init__(self, state: State, meta: Meta, limit: int) -> None:
         self.state = state
         self.meta = meta
         self.budget = limit
-        #: Bytes left for messages that are dead-lettered or past retention.
+        #: Remaining budget in bytes for messages that are dead-lettered or past retention.
         self.bytes_budget = retries.MOVED_BYTES_MAX
         self.result = Expired(0, 0, 0, more=False)
-        #: The changed queues in order, and how many of their messages could be leased before.
+        #: The queues changed by this step, in order, each with its number of leasable messages before the step.
         self._leasable_before: dict[int, tuple[QueueRecord, int]] = {}
 
     @property
     def is_exhausted(self) -> bool:
-        """Return whether the step's limit is used up."""
+        """Return whether the step's budget is used up."""
         return self.budget <= 0 or self.bytes_budget <= 0
 
     def before_change(self, queue: QueueRecord) -> None:
-        """Call it before each change of a queue."""
+        """Mark the queue as changed, and remember its leasable count. Call this before each change of a queue."""
         self.state.queues.mark_changed(queue)
         self._leasable_before.setdefault(queue.number, (queue, queue.leasable))
 
     def always_notify(self, queue: QueueRecord) -> None:
-        """Announce the queue's ready messages at the end, even if there are no more than before."""
+        """Wake the queue's long polls at the end of the step, even if it has no more ready messages than before."""
         self._leasable_before[queue.number] = queue, 0
 
     def effects(self) -> list[Effect]:
@@ -90,7 +103,7 @@ class ExpiryStep:
         ]
 
     def dead_letter(self, queue: QueueRecord, dead: list[MessageRange], reason: str) -> None:
-        """Dead-letter messages that are no longer leased or waiting."""
+        """Dead-letter messages that the caller has already taken out of the leased, ready or delayed state."""
         target = retries.dead_letter_queue(self.state, self.meta, queue)
         if target is not None:
             self.before_change(target)
@@ -100,26 +113,28 @@ class ExpiryStep:
         self.result.dead += sum(message_range.count for message_range in dead)
 
     def remove(self, timers: TimerIndex, ms: int, key: bytes) -> None:
-        """Remove a record and its moment."""
+        """Delete a record and its timer."""
         timers.remove(ms, key)
         self.state.txn.delete(key)
         self.budget -= 1
         self.result.records_removed += 1
 
 
-#: Does the work of a record that is due. Gets the record's key, and the queue whose number is in it.
+#: Handles the due timer of a record that belongs to a queue. Receives the queue and the record's key.
 QueueTimerHandler = Callable[[ExpiryStep, QueueRecord, bytes], None]
-#: The same for a record whose key has no queue number.
+#: Handles the due timer of a record whose key contains no queue number.
 GlobalTimerHandler = Callable[[ExpiryStep, bytes], None]
-#: Returns when the record is due, or None, and the table that has this moment.
+#: Given a record's value, returns the time of its timer, or None, and the timer index that contains the timer.
 TimerLookup = Callable[[State, bytes], tuple[int | None, TimerIndex]]
 
-#: Work of each table on its records that are due. Others are removed then.
+#: Table -> handler for its due timers. A due record of a table without a handler is simply deleted.
 QUEUE_TIMER_HANDLERS: dict[bytes, QueueTimerHandler] = {}
 GLOBAL_TIMER_HANDLERS: dict[bytes, GlobalTimerHandler] = {}
-#: Called with the key and the value of a record that a purged or deleted queue has left behind, when it is removed.
+#: Table -> callback for each leftover record of a purged or deleted queue. Receives the key and value after the record
+#: was deleted.
 CLEANUP_HANDLERS: dict[bytes, Callable[[ExpiryStep, bytes, bytes], None]] = {}
-#: The moments of records that a deleted queue has left behind. Other tables have none.
+#: Table -> how to find the timer of a record, so that the cleanup of a deleted queue removes the timer too. Records of
+#: other tables have no timers.
 TIMER_LOOKUPS: dict[bytes, TimerLookup] = {
     keys.LEASE: lambda state, value: (records.decode_lease(value).deadlines[0][0], state.deadlines),
     keys.DELAYED: lambda state, value: (records.decode_delayed(value).due_ms, state.wall_timers),
@@ -151,7 +166,7 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
 
 
 def next_due(state: State) -> tuple[int | None, int | None]:
-    """Return the (lease time, wall time) of the next work. 0 means now."""
+    """Return (lease time, wall time) at which the next timers are due. 0 means now."""
     lease_ms, compaction_ms = state.deadlines.earliest(), state.compaction_timers.earliest()
     if compaction_ms is not None and (lease_ms is None or compaction_ms < lease_ms):
         lease_ms = compaction_ms
@@ -180,7 +195,9 @@ def _expire_leases(step: ExpiryStep) -> None:
 
 
 def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: LeaseRecord) -> None:
-    """Return the expired messages, each with one more failure, in slot order and within the step's limit."""
+    """Requeue the expired messages of a lease, each with one more failure, in slot order and within the
+    step's budget.
+    """
     state, meta = step.state, step.meta
     groups = records.deadlines(lease)
     expired_slots = 0
@@ -201,7 +218,8 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
         return
     future_deadlines = [(ms, bits) for ms, bits in groups if ms > meta.lease_ms]
     if future_deadlines:
-        # Expired slots join the next deadline, as settled slots do.
+        # Add the expired slots to the bitmap of the next deadline, like settled slots: every slot must belong to a
+        # deadline.
         future_deadlines[0] = (future_deadlines[0][0], future_deadlines[0][1] | expired_slots)
         leases.put_deadlines(state, key, lease, future_deadlines)
     else:
@@ -227,7 +245,7 @@ def _requeue_expired(step: ExpiryStep, queue: QueueRecord, ranges: list[MessageR
 
 
 def _lowest_bits(bits: int, count: int) -> int:
-    """Return the lowest `count` set bits."""
+    """Return a bitmap with only the lowest `count` set bits of `bits`."""
     if bits.bit_count() <= count:
         return bits
     result = 0
@@ -272,9 +290,9 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
 
 
 def _discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-    """Dead-letter or discard messages past retention.
+    """Dead-letter or discard the queue's messages that are past retention.
 
-    A search always costs at least 1: its message may be leased or gone by now.
+    A search always uses at least 1 unit of the budget: the message that set the timer may be leased or removed by now.
     """
     state, retention_ms = step.state, queue.settings.retention_ms
     assert retention_ms is not None, queue
@@ -295,9 +313,9 @@ QUEUE_TIMER_HANDLERS[keys.QUEUE] = _discard_old
 
 
 def _clean_up_deleted_queues(step: ExpiryStep) -> None:
-    """Remove the remains of deleted queues, and then the record that says that there are any."""
+    """Delete the leftover records of deleted queues, and then each queue's marker in the table DELETED."""
     state = step.state
-    state.active_leases.flush()  # else the end of the entry would write to a table that was emptied here
+    state.active_leases.flush()  # flush now, or the end of the entry would write to a table that was just emptied
     while step.budget > 0 and (deleted := state.queues.pending_cleanup.get()) is not None:
         for key, value in _leftover_records(state, deleted):
             timer_lookup = TIMER_LOOKUPS.get(key[:1])

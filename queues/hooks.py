@@ -1,10 +1,11 @@
-"""The moments at which features take part in the life of a message or a queue.
+"""The hooks through which features take part in the life cycle of messages and queues.
 
-The core stores, leases and ends messages, and knows no feature. A feature is a class with the tables that it owns, and
-overrides the moments that matter to it. `State` has one object of each, and at each moment they act in the order of
-`machine.FEATURES`.
+The core stores, leases and removes messages, and knows no feature. A feature is a subclass of `Feature` that owns its
+tables and overrides the hooks that it needs. `State` has one instance of each feature, and each hook runs on them in
+the order of `machine.FEATURES`.
 
-The moments of messages come only for the queues that a feature concerns. So a queue without features pays nothing.
+Most message hooks are called only for the queues that a feature applies to (`Feature.applies_to`). So a queue without
+features pays nothing for them.
 """
 
 from __future__ import annotations
@@ -16,114 +17,141 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, QueueSettings
 from raftq.replication.state_machine import Meta
 
-#: Maximum number of queues whose features are remembered.
+#: Maximum number of queues for which the list of applicable features is cached.
 _CACHE_MAX: Final = 10_000
 
-#: How a lease ends without an ack.
+#: The ways in which a lease can end without an ack.
 AttemptOutcome = Literal["failed", "expired", "released", "rejected"]
 
 
 class Feature:
-    #: Work on each message of its queues, next to that of enqueuing one.
+    #: Extra cost per message in the queues that this feature applies to, relative to enqueuing one message.
     weight_per_message: ClassVar[float] = 0.0
 
     def applies_to(self, queue: QueueRecord) -> bool:
-        """Return whether the feature needs the moments of the queue's messages.
+        """Return whether the feature's message hooks must be called for this queue.
 
-        Remove the queue from `Moments.of` when the answer changes. A moment that comes without need must do nothing."""
+        The result is cached: remove the queue from `Hooks.by_queue` when it changes. A hook that is called without need
+        must do nothing.
+        """
         return False
 
-    # Stored
+    # Hooks for storing new messages
 
     def mark_new_messages(self, queue: QueueRecord, part: Any) -> Sequence[Any] | None:
-        """Return a mark or None for each message of a part that is about to be stored, or None for a part without any.
+        """Return a mark or None for each message of a part that is about to be stored. Return None if no message is
+        marked.
 
-        Messages with a mark are stored aside, and share a batch only with equal ones. This comes for each queue if the
-        part has replace keys."""
+        Marked messages are stored in side blocks, and share a block only with messages that have an equal mark. If the
+        part has replace keys, this hook is called even for queues that the feature does not apply to.
+        """
 
     def before_store(self, meta: Meta, queue: QueueRecord, mark: Any) -> None:
-        """Messages with this mark are about to be stored."""
+        """Called before messages with this mark, from `mark_new_messages`, are stored."""
 
     def after_store(self, queue: QueueRecord, mark: Any, priority: int, number: int) -> None:
-        """They were stored, from that number on."""
+        """Called after messages with this mark were stored. `number` is the sequence number of the first."""
 
-    # Leasable
+    # Hooks for ready messages
 
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
-        """Keep messages that are ready now, and return True, or return False to leave them to the core.
+        """Called when messages become ready. Return True to take ownership of them, or False to leave them to the core.
 
-        The feature that keeps them offers them with `first`."""
+        A feature that owns ready messages offers them to leases through `next_ready_key`.
+        """
         return False
 
     def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
-        """Yield the ready messages that the feature keeps, from that number on."""
+        """Yield the ready messages that the feature owns, from sequence number `number` on."""
         return iter(())
 
     def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
-        """Return a piece with this ready message if the feature keeps it. Its cost must not grow with the queue."""
+        """Return a range that contains this ready message, if the feature owns it.
+
+        The cost must not grow with the size of the queue.
+        """
 
     def before_take(self, queue: QueueRecord, selection: Any = None) -> None:
-        """Messages are about to be taken out of the queue: by `take` with a basket, else by `pull`. Keep those that are
-        in line if the feature has another order."""
+        """Called before ready messages are taken out of the queue: into `selection`, or individually if `selection` is
+        None.
+
+        A feature with its own delivery order takes ownership of the messages in the queue's main list here.
+        """
 
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: Any) -> bytes | None:
-        """Return the key of the first message that the feature keeps, and that the basket may take. See `keys.place`.
+        """Return the key (see `keys.position_key`) of the first ready message that the feature owns and that the
+        selection may take.
 
-        If the basket has `enqueued_ms_max`, the record at the key is a `Piece`."""
+        If the selection has `enqueued_ms_max`, the record at this key must be a `MessageRange`.
+        """
 
     def take_ready(self, queue: QueueRecord, key: bytes, selection: Any) -> None:
-        """Move the message that `first` returned into the basket if it fits."""
+        """Move the message at `key`, which `next_ready_key` returned, into the selection if it fits."""
 
     def take_from_groups(self, queue: QueueRecord, groups: list[str], selection: Any) -> None:
-        """Move only messages with one of these group keys into the basket."""
+        """Fill the selection with messages that have one of these group keys."""
 
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
-        """Take out a ready message that the feature keeps, or return None."""
+        """Remove and return one ready message that the feature owns, or return None if it does not own the message."""
 
     def leasable_count(self, queue: QueueRecord, count: int, kind: type[Any] | None = None) -> int:
-        """Return how many messages can be leased now, from the number without this feature. kind: of the lease."""
+        """Return how many messages can be leased now, given that `count` could be leased without this feature.
+
+        `kind` is the type of the lease command.
+        """
         return count
 
-    # Leased
+    # Hooks for leased messages
 
     def on_lease(self, queue: QueueRecord, count: int) -> None:
-        """`count` messages of the queue were leased."""
+        """Called after `count` messages of the queue were leased."""
 
     def before_delivery(self, leased: Any, deliveries: list[Any]) -> None:
-        """Replace the messages of a `Leased`, by slot, of which the feature tells the worker something."""
+        """Called before the messages of a lease are sent to the worker.
+
+        The feature may replace items of `deliveries`, which is indexed by slot, to add information.
+        """
 
     def on_lease_end(self, queue: QueueRecord, ranges: list[MessageRange]) -> None:
-        """The lease of these messages has ended. They are not freed yet."""
+        """Called when the lease of these messages has ended, in any way. The messages are not freed yet."""
 
     def before_requeue(
         self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
     ) -> list[MessageRange]:
-        """Return the messages that become ready again after their lease, and remove the others.
+        """Called before messages are requeued after their lease. Return the messages to requeue, and remove the others.
 
-        failure: why the work on them failed, or "". None: it did not fail."""
+        `failure` is the reason for the failure, "" for a failure without a reason, or None if the job did not fail.
+        """
         return ranges
 
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
-        """Return the numbers of the piece's first consecutive messages that have expired while they were leased or
-        delayed. They must not become ready."""
+        """Return the sequence numbers of the range's first run of messages that expired while they were leased or
+        delayed. These messages must not become ready.
+        """
 
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
-        """Messages are delayed now (`change` is 1), or no longer (-1)."""
+        """Called when messages become delayed (`change` is 1), or stop being delayed (`change` is -1)."""
 
-    # Ended
+    # Hooks for finished messages
 
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
-        """These messages were acked, which had these slots (a bitmap) of the lease. They are not freed yet."""
+        """Called when messages are acked.
+
+        `slots` is the bitmap of their slots in the lease. The messages are not freed yet.
+        """
 
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
-        """These messages were removed, or if `is_letter`, become dead letters. They are not freed yet."""
+        """Called when messages leave the queue without an ack: they are removed, or dead-lettered if `is_dead_letter`.
+
+        They are not freed yet.
+        """
 
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Remove what the feature has stored for these messages."""
+        """Called when the storage of messages is freed. Delete whatever the feature has stored for them."""
 
-    # Messages that were not acked at their first attempt, in every queue
+    # Hooks for unsuccessful attempts and moves, called for every queue
 
     def on_attempt_end(
         self,
@@ -134,77 +162,95 @@ class Feature:
         outcome: AttemptOutcome,
         reason: str,
     ) -> None:
-        """The lease of these messages has ended without an ack. It is still in the tables, as it was.
+        """Called when the lease of these messages has ended without an ack. The stored lease record is still unchanged.
 
-        reason: why the work failed or was rejected, or ""."""
+        `reason` is why the job failed or was rejected, or "".
+        """
 
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:
-        """A message moves to another queue. Return what to call with its new place, or None.
+        """Called before a message moves to another queue. Return a callback that receives its new position, or None.
 
-        left: the place that it leaves, and why."""
+        `origin` describes the position that the message leaves, and why.
+        """
 
-    # Moments of queues, for every queue
+    # Hooks for the life cycle of queues, called for every queue
 
     def before_define(self, queue: QueueRecord, settings: QueueSettings, command: Any) -> QueueSettings:
-        """Return the settings that an existing queue gets from a definition that asks for `settings`."""
+        """Return the settings that an existing queue actually gets when a command requests `settings`."""
         return settings
 
     def validate_settings(
         self, queue: QueueRecord | None, settings: QueueSettings, command: Any
     ) -> tuple[str, str] | None:
-        """Return reason and detail of a refusal if the queue, or a new one, cannot have these settings."""
+        """Return (reason, detail) of a refusal if the queue cannot have these settings, else None.
+
+        `queue` is None for a new queue.
+        """
 
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
-        """The queue has new settings, with `per_queue_tables` others. Return whether to announce all of its ready messages."""
+        """Called after the queue got new settings. `queue_count` is the number of queues that the command changes
+        together.
+
+        Return True to wake long polls for all ready messages of the queue.
+        """
         return False
 
     def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
-        """The answer of `leasable` may have changed for all messages of the queue."""
+        """Called when the result of `leasable_count` may have changed for all messages of the queue, for example after
+        a new rate limit.
+        """
 
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
-        """The groups of the queue take turns from now on, or no longer."""
+        """Called when the queue becomes fair (serves its groups round robin), or stops being fair."""
 
     def before_clear(self, queue: QueueRecord) -> None:
-        """The queue is about to lose all messages, and its number."""
+        """Called before a purge or a deletion removes all messages of the queue and retires its number."""
 
     def on_queue_delete(self, key: str) -> None:
-        """The queue, or the name that stood for several ones, is deleted."""
+        """Called when a queue, or a partitioned name, is deleted."""
 
-    # Moments of commands
+    # Hooks for commands, called only on request
 
     def on_flush(self) -> None:
-        """Finish what a command has begun, before it is known which messages can be leased. See `Moments.unsettled`."""
+        """Write the changes that the feature has buffered during a command, before the leasable messages are counted.
+
+        Called only for features in `Hooks.pending_flush`.
+        """
 
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
-        """The command has ended. Yield the queues with other messages that can be leased now. See `unannounced`."""
+        """Called at the end of a command, only for features in `Hooks.pending_after_command`.
+
+        Yield the queues whose long polls should be woken.
+        """
         return iter(())
 
 
-#: Gets the new place of a message, and whether it lives again, after a redrive. Otherwise it is a dead letter.
+#: Callback for a moved message. Receives its new position, and True if it was redriven or False if it was
+#: dead-lettered.
 MoveCallback = Callable[[MessagePosition, bool], None]
 
 
 class Hooks:
-    """The features of one state machine, and which of them have something to finish."""
+    """The features of one state machine, and which of them have pending work in the current command."""
 
     __slots__ = ("by_queue", "features", "move_listeners", "pending_after_command", "pending_flush")
 
     def __init__(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
-        """queue_of: returns the queue with a number."""
-        #: All features, in the order in which they act.
+        """`queue_of` looks up a queue by its number."""
+        #: All features, in the order in which their hooks run.
         self.features: tuple[Feature, ...] = ()
-        #: Those that follow messages to other queues.
+        #: The features that override `on_move`.
         self.move_listeners: tuple[Feature, ...] = ()
-        #: The features that concern a queue, by its number.
+        #: Queue number -> the features that apply to the queue. Filled on demand.
         self.by_queue = _FeaturesByQueue(self, queue_of)
-        #: Features whose `settle`, or `announce`, must be called.
+        #: Features that have requested a call of their `on_flush` hook, and of their `after_command` hook.
         self.pending_flush: list[Feature] = []
         self.pending_after_command: list[Feature] = []
 
     def weight_per_message(self, queue: QueueRecord) -> float:
-        """Return how much features work on each message of the queue."""
+        """Return the extra cost per message of the most expensive feature that applies to the queue."""
         return max((feature.weight_per_message for feature in self.by_queue[queue.number]), default=0.0)
 
     def flush(self) -> None:
@@ -214,7 +260,10 @@ class Hooks:
 
 
 class _FeaturesByQueue(dict[int, tuple[Feature, ...]]):
-    """Delete an entry when the answer of `Feature.concerns` changes. A lookup asks again."""
+    """A cache of the features that apply to each queue.
+
+    Delete an entry when the result of `Feature.applies_to` changes; the next lookup recomputes it.
+    """
 
     def __init__(self, hooks: Hooks, queue_of: Callable[[int], QueueRecord | None]) -> None:
         super().__init__()

@@ -1,7 +1,7 @@
-"""Errors for broken invariants of the state machine.
+"""The exception for broken invariants of the state machine.
 
 A node whose tables contradict each other must not continue, because it would return wrong data. So a broken invariant
-is an exception that ends the node, not a reply.
+raises an exception that makes the node exit, instead of returning a reply.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import NoReturn
 
 
 class InvariantBroken(Exception):
-    """The tables of the state machine contradict each other. The node must end; its data is kept for inspection."""
+    """The tables of the state machine contradict each other. The node must exit; its data is kept for inspection."""
 
 
 def raise_invariant_broken(what: str) -> NoReturn:

@@ -1,10 +1,10 @@
-"""The keys of the tables: one letter for the table, then the parts in scan order.
+"""The key layout of the state machine's tables: one byte that names the table, then the key's components in scan order.
 
-Integers are big-endian, so that keys sort as numbers. A priority is stored as `9 - priority`, so that the next message
-to deliver comes first. The tables of a queue use its number, which is new for each created queue. So the remains of a
-deleted queue never mix with a new queue of the same name.
+Integers are big-endian, so that keys sort numerically. A priority is stored as `9 - priority`, so that the next message
+to deliver comes first. Per-queue tables use the queue's number, which is new for each created queue. So the leftover
+records of a deleted queue never mix with a new queue of the same name.
 
-The comment on each table has its parts and its values. Features declare their own tables.
+The comment on each table lists its key components and its value. Features declare their own tables.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from functools import partial
 from typing import NamedTuple
 
 PRIORITY_MAX = 9
-#: Queue numbers are lower.
+#: Exclusive upper bound of queue numbers.
 QUEUE_MAX = (1 << 32) - 1
-#: Message numbers are lower.
+#: Exclusive upper bound of the sequence numbers of messages.
 NUMBER_MAX = (1 << 64) - 1
 
 
@@ -32,9 +32,10 @@ _TABLES: dict[bytes, _Table] = {}
 def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bool = False) -> bytes:
     """Declare a table, and return the first byte of its keys.
 
-    removed: the keys begin with the number of a queue. Steps of `expiry` remove what a deleted queue leaves behind in
-    the order of these positions, which must be the same on all nodes. of_ids: it is the queue's first number, which a
-    purge does not change."""
+    Set `cleanup_order` if the keys begin with a queue number. `Expire` steps remove the leftover records of a deleted
+    queue table by table in this order, which must be the same on all nodes. Set `survives_purge` if the keys use the
+    queue's original number (`ids_number`), which a purge does not change.
+    """
     if prefix in _TABLES or (
         cleanup_order is not None and cleanup_order in {other.cleanup_order for other in _TABLES.values()}
     ):
@@ -44,7 +45,7 @@ def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bo
 
 
 def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
-    """Return the tables whose keys begin with the number of a queue."""
+    """Return the tables whose keys begin with a queue number, in cleanup order."""
     found = [
         (item.cleanup_order, prefix)
         for prefix, item in _TABLES.items()
@@ -53,57 +54,62 @@ def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
     return [prefix for _, prefix in sorted(found)]
 
 
-#: (empty) -> Cluster: counters and clocks of the whole state machine
+#: Table with a single record, `Cluster`: the counters and clocks of the whole state machine.
 CLUSTER = table(b"a")
-#: key -> Name: queue key -> queue number
+#: Table: queue key (namespace/name) -> queue number.
 NAME = table(b"n")
-#: queue -> QueueRecord: settings, heads, counters
+#: Table: queue number -> QueueRecord, with the queue's settings, heads and counters.
 QUEUE = table(b"q")
-#: queue -> (empty): a deleted or purged queue, whose remains are being removed
+#: Table: queue number -> cleanup mode, for a deleted or purged queue whose leftover records are being removed.
 DELETED = table(b"z")
-#: queue priority first -> batch: messages in line, which the head reads
+#: Table: (queue, priority, first sequence number) -> block of messages. These blocks are the main list, which leases
+#: read in order from the queue's head.
 BLOCK = table(b"b", cleanup_order=1)
-#: queue priority first -> batch: messages aside, which the head never reads, such as delayed ones
+#: Table: (queue, priority, first sequence number) -> block of messages that the queue's head skips, such as delayed
+#: messages.
 SIDE_BLOCK = table(b"c", cleanup_order=2)
-#: queue priority first -> bitmap: messages of the batch that are gone
+#: Table: (queue, priority, first sequence number) -> bitmap of the block's removed messages.
 REMOVED = table(b"g", cleanup_order=3)
 REMOVED_END = b"h"
-#: queue priority first -> Piece: ready messages that were leased before
+#: Table: (queue, priority, first sequence number) -> MessageRange of messages that are ready again after a lease or a
+#: delay.
 RETURNED = table(b"r", cleanup_order=4)
-#: queue priority first -> Due: delayed messages
+#: Table: (queue, priority, first sequence number) -> DelayedRange of delayed messages.
 DELAYED = table(b"u", cleanup_order=5)
-#: queue priority number -> text: why a message failed last, if its nack said so
+#: Table: (queue, priority, sequence number) -> the reason given with the message's last nack.
 REASON = table(b"R", cleanup_order=19)
-#: wall_ms record key -> (empty): wall time at which to forget how messages ended, or several requests
+#: Timer table: (wall time, record key) -> empty. At that time, a message outcome or a shared record of cached replies
+#: is deleted.
 CLEANUP_TIMER = table(b"K")
-#: queue lease -> LeaseRecord, or WorkerLeaseRecord
+#: Table: (queue, lease id) -> LeaseRecord or WorkerLeaseRecord.
 LEASE = table(b"l", cleanup_order=6)
-#: queue lease // 256 -> bitmap: leases of known workers that hold messages
+#: Table: (queue, lease id // 256) -> bitmap of the leases that name a worker and still hold messages.
 ACTIVE_LEASE = table(b"L", cleanup_order=7)
-#: queue dedup id -> DedupRecord
+#: Table: (queue, dedup id) -> DedupRecord.
 DEDUP = table(b"i", cleanup_order=8, survives_purge=True)
-#: queue -> number: dedup ids of messages with lower numbers are forgotten
+#: Table: queue -> sequence number. The dedup ids of messages with lower numbers were invalidated by a purge.
 DEDUP_FLOOR = table(b"I", cleanup_order=9, survives_purge=True)
-#: queue command request id -> RequestRecord; or QUEUE_MAX index number -> SharedRecord
+#: The reply cache: (queue, command tag, request id) -> CachedReply, or (QUEUE_MAX, log index, counter) ->
+#: SharedReplies.
 REQUEST = table(b"x", cleanup_order=10, survives_purge=True)
-#: lease_ms record key -> (empty): lease time at which a lease expires, or no longer counts for a rate limit
+#: Timer table: (lease time, record key) -> empty. At that time, a lease expires or leaves the window of a rate limit.
 DEADLINE = table(b"d")
-#: wall_ms record key -> (empty): wall time at which a delay, dedup id or request expires, a token is removed, a redrive
-#: continues, a queue (key in q) is searched for messages past retention, or a changed group limit (key j queue) is
-#: applied to more groups
+#: Timer table: (wall time, record key) -> empty. At that time, for example, a delay, dedup id or cached reply expires,
+#: a token is removed, a redrive continues, a queue (key in QUEUE) is searched for messages past retention, or a changed
+#: group limit (key in GROUP) is applied to more groups.
 WALL_TIMER = table(b"w")
-#: lease_ms key in g -> (empty): lease time at which to rewrite a sparse batch; or a key in g from which on to check all
-#: bitmaps
+#: Timer table: (lease time, key in REMOVED) -> empty. At that time, a sparse block is compacted. A key that is not a
+#: complete REMOVED key is a cursor from which all bitmaps are checked.
 COMPACTION_TIMER = table(b"s")
 
-#: The latest moment that a key can hold. One bit less than 64, so that the moment after it fits too.
+#: The latest time that a timer key can hold. It has 63 bits, so that the next value still fits into 64 bits.
 MS_MAX = (1 << 63) - 1
 
 _QUEUE_PREFIX = struct.Struct(">cI")
-#: Length of a key made by `of_queue`.
+#: Length of a key made by `queue_prefix`.
 QUEUE_PREFIX_BYTES = _QUEUE_PREFIX.size
 _POSITION = struct.Struct(">cIBQ")
-#: Length of a key made by `place`.
+#: Length of a key made by `position_key`.
 POSITION_KEY_BYTES = _POSITION.size
 _LEASE = struct.Struct(">cIQ")
 _TIMER = struct.Struct(">cQ")
@@ -116,13 +122,13 @@ def name(key: str) -> bytes:
     return NAME + key.encode()
 
 
-#: Returns the key of a queue's record, from the table and the queue number; or the start of its records, which end at
-#: queue number + 1.
+#: Returns the key for (table, queue number). It is also the prefix of all of the queue's records in that table, which
+#: end before the prefix of queue number + 1.
 queue_prefix: Callable[[bytes, int], bytes] = _QUEUE_PREFIX.pack
 
 
 def queue_of(key: bytes) -> int:
-    """Return the queue number in a key that begins with one."""
+    """Return the queue number of a key in a per-queue table."""
     return int(_U32.unpack_from(key, 1)[0])
 
 
@@ -131,13 +137,13 @@ def position_key(table: bytes, queue: int, priority: int, number: int) -> bytes:
 
 
 def position_of(key: bytes) -> tuple[int, int]:
-    """Return (priority, number) of a key made by `place`."""
+    """Return (priority, sequence number) of a key made by `position_key`."""
     _, _, inverted, number = _POSITION.unpack(key)
     return PRIORITY_MAX - inverted, number
 
 
 def priority_bounds(table: bytes, queue: int, priority: int) -> tuple[bytes, bytes]:
-    """Return the bounds of all places of one priority. The upper bound is exclusive."""
+    """Return the (inclusive, exclusive) bounds of all position keys of one priority."""
     low = position_key(table, queue, priority, 0)
     return low, low[:-8] + b"\xff" * 9
 
@@ -147,12 +153,12 @@ lease: Callable[[int, int], bytes] = partial(_LEASE.pack, LEASE)
 
 
 def active_lease(queue: int, part: int) -> bytes:
-    """Return the key of the bitmap for the lease ids from `part * 256` on."""
+    """Return the key of the active-lease bitmap for the 256 lease ids from `part * 256` on."""
     return _LEASE.pack(ACTIVE_LEASE, queue, part)
 
 
 def lease_of(key: bytes) -> int:
-    """Return the lease id in a key made by `lease`, or the part in one made by `holding`."""
+    """Return the lease id in a key made by `lease`, or the bitmap index in a key made by `active_lease`."""
     return int(_LEASE.unpack(key)[2])
 
 
@@ -165,31 +171,37 @@ def request(queue: int, command: int, request_id: str) -> bytes:
 
 
 def shared_replies(index: int, number: int) -> bytes:
-    """Return the key of a record that requests of the entry `index` share. number: of the record in this entry."""
+    """Return the key of a record of cached replies that requests of the log entry `index` share.
+
+    `number` counts such records within the entry.
+    """
     return _REQUESTS.pack(REQUEST, QUEUE_MAX, index, number)
 
 
 def queue_and_priority_of(key: bytes) -> tuple[int, int]:
-    """Return (queue, priority) of a key made by `place`."""
+    """Return (queue number, priority) of a key made by `position_key`."""
     _, queue, inverted, _ = _POSITION.unpack(key)
     return queue, PRIORITY_MAX - inverted
 
 
 def timer_key(table: bytes, ms: int, record: bytes = b"") -> bytes:
-    """Return the key in DEADLINE, WALL, KEPT, SPARSE or TICK for the record at key `record`, due at `ms`."""
+    """Return the key in a timer table for the record at key `record`, due at `ms`."""
     return _TIMER.pack(table, ms) + record
 
 
 def parse_timer_key(key: bytes) -> tuple[int, bytes]:
-    """Return (ms, record key) of a key made by `moment`."""
+    """Return (due time, record key) of a key made by `timer_key`."""
     return int(_TIMER.unpack_from(key)[1]), key[_TIMER.size :]
 
 
 def after(now_ms: int, ms: int) -> int:
-    """Return the moment `ms` after now: never before now, and never later than a key can hold."""
+    """Return the time `ms` after `now_ms`, clamped so that it is not in the past and fits into a timer key."""
     return min(now_ms + max(ms, 0), MS_MAX)
 
 
 def earlier(first: bytes | None, second: bytes | None) -> bytes | None:
-    """Return the key with the earlier place. Both are made by `place`, in any tables of one queue, or None."""
+    """Return the key with the earlier position.
+
+    Each key is None, or was made by `position_key` in any table of the same queue.
+    """
     return second if first is None or (second is not None and second[1:] < first[1:]) else first

@@ -1,9 +1,9 @@
-"""Leases, and everything that ends or extends them: ack, nack, release, reject and extend.
+"""The commands that lease messages, and that settle or extend leases: ack, nack, release, reject and extend.
 
-Owns the table LEASE, and the table of deadlines. A receipt is (queue number, lease id, slot). Only the lease that holds
-a message can settle it: a late worker gets GONE. A lease's record stays until its deadline even when all its slots are
-settled, so that a repeated ack returns DONE. A lease expires by a command in the log (`expiry`), not by a clock: until
-then its worker can still settle it.
+Owns the tables LEASE and DEADLINE. A receipt is (queue number, lease id, slot), where the slot is the index of a
+message in its lease. Only the lease that holds a message can settle it: a late worker gets GONE. A lease's record stays
+until its deadline even when all its slots are settled, so that a repeated ack returns DONE. A lease expires through a
+command in the log (see `expiry`), not by a clock: until that command is applied, its worker can still settle it.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ from raftq.replication.state_machine import Meta
 WORKER_BYTES_MAX = 512
 #: Maximum size of the reason of a nack or a rejection.
 REASON_BYTES_MAX = 1024
-#: Reason to refuse `groups` of a lease.
+#: Refusal text for a lease that selects `groups` in a queue that does not limit groups.
 WITHOUT_GROUPS = "the queue has no max_leased_per_group: set it while the queue is empty"
 
-#: Values in `Settled.results`. GONE: the lease has expired, or the message was settled differently.
+#: Result codes in `Settled.results`. GONE means that the lease has expired, or the message was settled in another way.
 DONE = 0
 GONE = 1
 
@@ -58,37 +58,37 @@ class Lease(QueueCommand, tag=2):
     queue: QueueKey
     #: Maximum number of messages, 1 to 1,000.
     max: int
-    #: None: the queue's default.
+    #: Duration of the lease. None: use the queue's default.
     lease_ms: int | None = None
     request: RequestKey | None = None
     #: Maximum size of the bodies. The first message is leased even if it is larger.
     max_bytes: int = 8 * 1024 * 1024
-    #: Ack the messages at once: they are delivered at most once.
+    #: Auto-ack: ack the messages as they are leased, so that they are delivered at most once.
     settle: bool = False
     #: Lease only messages with one of these group keys. Refused (`invalid`) if the queue has no `max_leased_per_group`.
     groups: list[str] | None = None
-    #: Lease nothing new: only return the first reply to this request, if there is one.
+    #: If true, lease nothing new: only return the cached reply to an earlier attempt of this request, if there is one.
     replay_only: bool = False
 
 
 class LeaseBy(Lease, tag=35):
-    """A lease that keeps the name of its worker, and when it began, as long as it holds messages."""
+    """A lease that records the name of its worker and its start time, for as long as it holds messages."""
 
     since = 8
     retry_of = Lease
-    #: At most `WORKER_BYTES_MAX`.
+    #: Name of the worker, at most `WORKER_BYTES_MAX` bytes.
     worker: str = ""
 
 
 class Slots(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Receipts of one lease. Each slot is the position of a message in the lease, and is named at most once."""
+    """Receipts of one lease. Each slot is the index of a message in the lease, and is named at most once."""
 
     lease_id: int
     slots: list[int]
 
 
 class Settle(QueueCommand):
-    """The parent of the commands that end the lease of messages, or extend it."""
+    """Base class of the commands that settle leased messages or extend their lease."""
 
     queue: QueueKey
     queue_number: int
@@ -102,17 +102,17 @@ class Ack(Settle, tag=3):
 class Nack(Settle, tag=4):
     """Count a failure, and make the messages ready after `delay_ms`."""
 
-    #: None: the queue's backoff, or 0 if it has none.
+    #: Delay before the retry. None: use the queue's backoff, or 0 if it has none.
     delay_ms: int | None = None
     request: RequestKey | None = None
 
 
 class NackWithReason(Nack, tag=37):
-    """A nack that says why the work failed. The messages keep the text until they fail again."""
+    """A nack that says why the job failed. The messages keep this reason until they fail again."""
 
     since = 8
     retry_of = Nack
-    #: Not empty, and at most `REASON_BYTES_MAX`.
+    #: Why the job failed: not empty, and at most `REASON_BYTES_MAX` bytes.
     reason: str = ""
 
 
@@ -133,7 +133,7 @@ class ReleaseLater(Release, tag=43):
 class Reject(Settle, tag=13):
     """Dead-letter the messages at once, without counting a failure."""
 
-    #: Reason for the readers of the dead letter, may be empty. At most `REASON_BYTES_MAX`.
+    #: Why the messages are rejected, stored in their dead letters. May be empty; at most `REASON_BYTES_MAX` bytes.
     reason: str = ""
     request: RequestKey | None = None
 
@@ -146,26 +146,28 @@ class Extend(Settle, tag=6):
 
 
 class LeasedRange(msgspec.Struct, array_like=True, gc=False):
-    """Messages `first` to `first + count - 1` of one queue and priority, with equal counters."""
+    """Leased messages with the sequence numbers `first` to `first + count - 1` in one queue and priority, with equal
+    delivery and failure counts.
+    """
 
     priority: int
     first: int
     count: int
-    #: Deliveries so far, including this one.
+    #: Number of deliveries so far, including this delivery.
     deliveries: int
     failures: int
 
 
 class Leased(Reply, tag=2):
-    """The leased messages in order of delivery: slot i is the i-th message of all ranges.
+    """The reply to a lease: the leased messages in delivery order. Slot i is the i-th message across all ranges.
 
-    No ranges: no message was ready.
+    `ranges` is empty if no message was ready.
     """
 
     queue_number: int
     lease_id: int
     ranges: list[LeasedRange]
-    #: Wall time at which the lease expires. An estimate, because leases expire by lease time.
+    #: Wall time at which the lease expires. This is an estimate, because leases expire by the monotonic lease time.
     deadline_ms: int
     repeated: bool = False
 
@@ -174,7 +176,10 @@ class Leased(Reply, tag=2):
 
 
 class Settled(Reply, tag=3):
-    """The reply to ack, nack, release, reject and extend. For each `Slots` of the command: one byte for each slot."""
+    """The reply to ack, nack, release, reject and extend.
+
+    For each `Slots` of the command, `results` has one byte per slot: DONE or GONE.
+    """
 
     results: list[bytes]
     #: The new deadline after an extend, in wall time.
@@ -185,7 +190,7 @@ class Settled(Reply, tag=3):
 
 
 def weight(state: State, command: Lease) -> int:
-    if command.max == 1:  # in any queue
+    if command.max == 1:  # fast path: one message is cheap in every kind of queue
         return 1
     name = state.partitioned.get(command.queue)
     queues = [state.queues.peek(key) for key in ([command.queue] if name is None else name.queues)]
@@ -195,13 +200,16 @@ def weight(state: State, command: Lease) -> int:
 
 
 def _weight_per_message(state: State, key: str) -> float:
-    """In a queue that limits groups, each message may change which other ones can be leased."""
+    """Return the extra cost per message that the queue's features cause.
+
+    With group limits, for example, each message may change which others can be leased.
+    """
     queue = state.queues.get(state.first_queue_key(key))
     return 0.0 if queue is None else state.hooks.weight_per_message(queue)
 
 
 def leasable(state: State, queue: QueueRecord, kind: type[Lease] = Lease) -> int:
-    """Return how many messages such a lease could begin with now."""
+    """Return how many messages a lease command of type `kind` could start with now."""
     if queue.settings.paused:
         return 0
     count = queue.leasable
@@ -273,8 +281,10 @@ def _store_lease(
 
 
 def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection, count: int) -> None:
-    """Ack the messages without a lease. Their batches and reasons are kept until the deliveries of this command are
-    read."""
+    """Ack the selected messages at once, without storing a lease.
+
+    Their blocks and nack reasons are kept in memory until the deliveries of this command are read.
+    """
     ranges = selection.ranges
     blocks: list[Block | None] = [state.blocks.block_of(queue.number, message_range) for message_range in ranges]
     reasons = [
@@ -290,7 +300,7 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
 
 
 def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
-    """Return the pieces as ranges for the client, without the borders between batches."""
+    """Convert stored ranges to the ranges of a reply, and merge adjacent ranges across block boundaries."""
     merged: list[LeasedRange] = []
     for message_range in ranges:
         last = merged[-1] if merged else None
@@ -317,12 +327,14 @@ def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
 
 # Ack, nack, release and reject
 
-#: Applies the command to messages whose lease has ended, given its id and their slots (a bitmap).
+#: The command-specific part of settling. Called with (queue, messages whose lease ended, lease id, bitmap of their
+#: slots).
 SettleAction = Callable[[QueueRecord, list[MessageRange], int, int], None]
 
 
 def settle_weight(state: State, command: Settle) -> int:
-    if len(command.leases) == 1 and len(command.leases[0].slots) == 1:  # in any queue
+    # fast path: one receipt is cheap in every kind of queue
+    if len(command.leases) == 1 and len(command.leases[0].slots) == 1:
         return 2
     slots = _count_slots(command.leases)
     slot_weight = slots // 4 if isinstance(command, Ack) else slots // 2 if isinstance(command, Release) else slots
@@ -401,7 +413,7 @@ def release(state: State, meta: Meta, command: Release) -> tuple[Settled | Refus
 
 
 def _requeue(state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, delay_ms: int) -> None:
-    """Make messages ready whose lease has ended, after the delay."""
+    """Requeue messages whose lease has ended: make them ready now, or delay them by `delay_ms`."""
     due_ms = keys.after(meta.wall_ms, delay_ms)
     if due_ms > meta.wall_ms:
         state.waiting.delay(queue, message_range, due_ms)
@@ -418,9 +430,11 @@ def run_requeue_hooks(
     outcome: AttemptOutcome,
     reason: str = "",
 ) -> list[MessageRange]:
-    """Return the messages that become ready again after their lease. Features may have removed others.
+    """Run the hooks for messages whose lease ended without an ack. Return the messages that remain: features may have
+    removed the others.
 
-    reason: why the work on them failed or was rejected, or ""."""
+    `reason` is why the job failed or was rejected, or "".
+    """
     for feature in state.hooks.features:
         feature.on_attempt_end(meta, queue, ranges, lease_id, outcome, reason)
     failure = reason if outcome in ("failed", "expired") else None
@@ -430,7 +444,7 @@ def run_requeue_hooks(
 
 
 def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[MessageRange], reason: str) -> list[Effect]:
-    """Dead-letter the messages that the command has ended the lease of."""
+    """Dead-letter the messages `dead`, whose lease the command has ended."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None or not dead:
         return []
@@ -441,7 +455,10 @@ def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[MessageRa
 
 
 def _refuse_if_too_large(state: State, command: Nack | Reject) -> Refused | None:
-    """Return a refusal if the command would dead-letter too many bytes. Rarely needs to read leases."""
+    """Return a refusal if the command would dead-letter too many bytes.
+
+    The leases are read only if the queue is large enough for that.
+    """
     queue = state.queues.get_flushed(command.queue)
     if queue is None or queue.bytes <= retries.MOVED_BYTES_MAX:
         return None
@@ -484,9 +501,11 @@ def _settle(
 def _settle_slots(
     state: State, queue: QueueRecord, queue_number: int, receipts: Slots, action: SettleAction, acks: bool
 ) -> bytes:
-    """Return one result byte for each slot. A slot that is named twice gets the same result twice.
+    """Settle slots of one lease, and return one result byte per slot. A slot that is named twice gets the same result
+    twice.
 
-    acks: a slot that this lease has acked before gets DONE."""
+    `acks` says that the command is an ack, which is idempotent: a slot that was acked before gets DONE again.
+    """
     lease = find(state, queue, queue_number, receipts.lease_id)
     if lease is None:
         return _GONE * len(receipts.slots)
@@ -514,7 +533,7 @@ def find(state: State, queue: QueueRecord, queue_number: int, lease_id: int) -> 
 
 
 def bits_of(slots: list[int], count: int) -> int:
-    """Return the bitmap of those slots that the lease has."""
+    """Return `slots` as a bitmap, ignoring slots outside a lease of `count` messages."""
     if slots == _SLOTS[:count]:
         return (1 << count) - 1
     bits = 0
@@ -531,8 +550,8 @@ def _results(slots: list[int], count: int, known: int, done: int) -> bytes:
 
 
 def ranges_of_slots(state: State, queue_number: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
-    """Return the messages of these slots, which the lease must hold. Consecutive slots share a piece."""
-    if lease.count > 1 and len(lease.ranges) == lease.count:  # each slot has a piece of its own
+    """Return the messages in these slots, which the lease must hold. Consecutive slots are returned as one range."""
+    if lease.count > 1 and len(lease.ranges) == lease.count:  # fast path: each slot has its own range
         return [
             message_range
             for start, count in records.bit_runs(slots)
@@ -554,7 +573,7 @@ def ranges_of_slots(state: State, queue_number: int, lease: LeaseRecord, slots: 
 
 
 def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
-    """End the lease of these slots, and return their messages. The caller must free them or make them wait."""
+    """End the lease of these slots, and return their messages. The caller must then free or requeue the messages."""
     all_slots = (1 << lease.count) - 1
     ranges = lease.ranges if slots == all_slots else ranges_of_slots(state, queue.number, lease, slots)
     for feature in state.hooks.by_queue[queue.number]:
@@ -569,7 +588,7 @@ def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecor
 
 
 def deactivate(state: State, queue_number: int, lease_id: int, lease: LeaseRecord) -> None:
-    """Forget the worker of a lease that holds no message any more."""
+    """Clear the worker of a lease that holds no more messages, and remove the lease from the index of active leases."""
     if type(lease) is WorkerLeaseRecord:
         lease.worker = ""
         state.active_leases.ended.append((queue_number, lease_id))
@@ -605,7 +624,8 @@ def _extend_slots(
     settled = decode_bits(lease.settled)
     held = slots & ~settled
     if held:
-        # Settled slots need no deadline. They move along, so that no deadline has only settled slots.
+        # Settled slots need no deadline. They move to the new deadline too, so that no deadline is left with only
+        # settled slots.
         groups = [(ms, bits & ~(held | settled)) for ms, bits in records.deadlines(lease) if ms != deadline_ms]
         moved = (1 << lease.count) - 1
         for _, bits in groups:
@@ -617,7 +637,7 @@ def _extend_slots(
 
 
 def put_deadlines(state: State, key: bytes, lease: LeaseRecord, groups: list[tuple[int, int]]) -> None:
-    """Store the lease with these deadlines."""
+    """Store the lease with these (deadline, bitmap of slots) pairs, and move its timer to the earliest deadline."""
     deadlines = sorted((ms, encode_bits(bits)) for ms, bits in groups if bits)
     if len(deadlines) == 1:
         deadlines = [(deadlines[0][0], b"")]

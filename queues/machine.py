@@ -1,10 +1,10 @@
 """The queue state machine. It applies the commands of the log in order and returns a reply to each.
 
 The state machine is deterministic: it reads no clock and no random source, and changes only its tables. An invalid
-command gets the reply `Refused`. A broken invariant raises InvariantBroken; then the process must end.
+command gets the reply `Refused`. A broken invariant raises InvariantBroken, and the process must then exit.
 
-Invariant: at the end of each entry, the tables depend only on the entries so far. It does not matter how entries were
-grouped into commits, or whether the process restarted in between.
+Invariant: at the end of each log entry, the tables depend only on the entries so far. It does not matter how entries
+were grouped into checkpoints, or whether the process restarted in between.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ from raftq.replication.state_machine import Meta, Tables
 
 __all__ = ["InvariantBroken", "Machine"]
 
-#: All features, in the order in which they act. Groups say what can be leased before rates limit it.
+#: All features, in the order in which their hooks run. Group limits decide what can be leased before rate limits reduce
+#: it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
     FairQueues,
@@ -60,18 +61,18 @@ class Machine:
         self._schedules, self._results = self._state.component(Schedules), self._state.component(Results)
         self._id_skips = self._state.component(IdSkips)
         self._view = View(self._state)
-        #: Index of the entry being applied.
+        #: Index of the log entry that is being applied, or None between entries.
         self._entry: int | None = None
 
     @property
     def version(self) -> int:
-        """Version of the rules that apply now."""
+        """The cluster's current machine version, which selects the rules that apply."""
         return self._state.cluster.version
 
     def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:
         """Apply one command. Raises InvariantBroken, or UnknownCommand if the command switches to an unknown version.
 
-        The machine must not be used after either.
+        The machine must not be used after either exception.
         """
         state = self._state
         if meta.index != self._entry:
@@ -86,15 +87,18 @@ class Machine:
         if self._hooks.pending_flush:
             self._hooks.flush()
         if request is not None and reply.has_effect():
-            key = key or dedup.request_key(state, command)  # the command may have created the queue
+            # try again, because the command may have just created the queue
+            key = key or dedup.request_key(state, command)
             if key is not None:
                 state.reply_cache.put(key, request.keep_ms, reply)
         return reply, self._run_after_command_hooks(meta, effects) if self._hooks.pending_after_command else effects
 
     def _run_after_command_hooks(self, meta: Meta, effects: list[Effect]) -> list[Effect]:
-        """Add the effects of what features have made ready."""
+        """Run the pending `after_command` hooks, and add effects that wake long polls for the queues
+        that they report.
+        """
         queues: list[QueueRecord] = []
-        while self._hooks.pending_after_command:  # one feature may give work to another
+        while self._hooks.pending_after_command:  # a hook may add another feature to the list
             queues += self._hooks.pending_after_command.pop().after_command(meta)
         found = {effect.queue: effect for effect in effects}
         for queue in queues:
@@ -119,7 +123,7 @@ class Machine:
             self._id_skips.skip(meta)
 
     def end_entry(self, meta: Meta) -> None:
-        """End the entry after its last command: write everything that waits in memory to the tables."""
+        """Finish the log entry after its last command: flush all buffered changes to the tables."""
         if self._entry is None:
             return
         if self._entry != meta.index:
@@ -129,14 +133,14 @@ class Machine:
         self._view.refresh()
 
     def take_completed(self) -> list[CompletedRange]:
-        """Return the messages that have ended since the last call, and whose end is kept."""
+        """Return the messages that finished since the last call, and whose outcome is retained."""
         completed, self._results.completed = self._results.completed, []
         return completed
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when `Expire` has work: the earliest deadline in lease time, and the earliest moment in wall time.
+        """Return when `Expire` next has work: the earliest timer in lease time, and the earliest timer in wall time.
 
-        0 means now, None never.
+        0 means now, and None means never.
         """
         return expiry.next_due(self._state)
 
@@ -149,9 +153,9 @@ class Machine:
         return self._schedules.due(wall_ms, limit)
 
     def deliveries(self, leased: Leased) -> list[Delivery | None]:
-        """Return the messages of a lease, by slot. Call it directly after the lease was applied.
+        """Return the messages of a lease, by slot. Call this directly after the lease was applied.
 
-        None stands for a slot that the lease no longer holds, which happens only in a repeated reply.
+        None stands for a slot that the lease no longer holds, which happens only in the reply to a retried request.
         """
         found = self._read_deliveries(leased)
         for feature in self._hooks.by_queue[leased.queue_number]:
@@ -177,10 +181,13 @@ class Machine:
         return found
 
     def weight_of(self, command: Command) -> int:
-        """Return the estimated work of applying the command after the entries so far."""
+        """Return the estimated cost of applying the command to the current state."""
         weight = HANDLER_SPECS[type(command)].weight
         return weight if isinstance(weight, int) else weight(self._state, command)
 
     def view(self) -> View:
-        """Return a view of the applied state. Read it between entries, and before the next one."""
+        """Return a read-only view of the applied state.
+
+        Use it only between log entries, and finish before the next entry is applied.
+        """
         return self._view

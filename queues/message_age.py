@@ -1,14 +1,15 @@
-"""The age of messages, for retention and for the oldest ready message of a queue.
+"""Tracks the age of messages, for retention and for reporting the oldest ready message of a queue.
 
-A message starts to age when the delay that it was enqueued with ends, or at its enqueue if it had none. The delay after
-a nack or a release does not change its start.
+A message starts to age when the delay that it was enqueued with ends, or at its enqueue if it had no delay. The delay
+after a nack or a release does not change this start time.
 
 Without delays, the first ready message of a priority is its oldest. A delayed message returns to its original position,
-so it can be ahead of older messages. While a queue has such messages, its ready messages that are not in line are
-therefore indexed by their start. The line itself contains no delayed messages and needs no index.
+so it can be ahead of older messages. While a queue has such messages, its ready messages outside the main list (see
+`ready_messages`) are therefore indexed by start time. The main list contains no delayed messages and needs no index.
 
 Owns the tables DELAY_END and AGE. Invariants: each record in DELAY_END has a live message. AGE contains only ready
-messages. The oldest ready message of a priority is its first ready message, the first one in line, or the first in AGE.
+messages. The oldest ready message of a priority is its first ready message, the first message of the main list, or the
+first message in AGE.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from raftq.queues.records import Cluster, MessageRange, QueueRecord
 from raftq.queues.timer_index import FirstKeyCaches
 from raftq.replication.state_machine import Tables
 
-#: queue priority first -> DelayEnd: live messages whose initial delay has ended
+#: Table: (queue, priority, first sequence number) -> DelayEnd, for live messages whose initial delay has ended.
 DELAY_END = keys.table(b"\x90", cleanup_order=75)
-#: queue priority start_ms batch -> bitmap: the ready messages of the batch that have this start
+#: Table: (queue, priority, start_ms, block) -> bitmap of the block's ready messages that started to age at start_ms.
 AGE = keys.table(b"\x91", cleanup_order=76)
 
 #: From this machine version on, the initial delay does not count towards the age of a message.
@@ -34,10 +35,12 @@ AGES_VERSION = 11
 
 
 class DelayEnd(msgspec.Struct, array_like=True, gc=False):
-    """Consecutive messages of one batch whose initial delay ended together. Pieces are only ever split, so a piece lies
-    within one record."""
+    """Records when the initial delay of consecutive messages of one block ended.
 
-    #: Wall time.
+    Message ranges are split but never merged, so a range always lies within one record.
+    """
+
+    #: Wall time at which the delay ended.
     ended_ms: int
     count: int
     #: Number of these messages that are still live.
@@ -48,12 +51,12 @@ decode_delay_end = msgspec.msgpack.Decoder(DelayEnd).decode
 
 
 class OldestRange(NamedTuple):
-    """Consecutive ready messages of one batch with the same start."""
+    """Consecutive ready messages of one block that started to age at the same time."""
 
     start_ms: int
     first: int
     length: int
-    #: First number of their batch.
+    #: First sequence number of the block that contains the messages.
     block: int
 
 
@@ -87,14 +90,17 @@ class AgeIndex:
         return (key, record) if message_range.first < keys.position_of(key)[1] + record.count else None
 
     def on_delay_end(self, queue: int, message_range: MessageRange, ended_ms: int) -> None:
-        """Record the start of messages that were never delivered. Call it before they become ready."""
+        """Record the time at which never-delivered messages start to age.
+
+        Call this before the messages become ready.
+        """
         if not message_range.deliveries and self._cluster.version >= AGES_VERSION:
             key = keys.position_key(DELAY_END, queue, message_range.priority, message_range.first)
             self._txn.put(key, records.encode(DelayEnd(ended_ms, message_range.count, message_range.count)))
             self._first_end.of(queue, message_range.priority).on_add(key)
 
     def on_free(self, queue: int, message_range: MessageRange) -> None:
-        """Forget the start of messages that are removed."""
+        """Delete the recorded start time of messages that are being removed."""
         found = self._find_delay_end(queue, message_range)
         if found is None:
             return
@@ -106,10 +112,12 @@ class AgeIndex:
             self._txn.delete(key)
             self._first_end.of(queue, message_range.priority).on_remove(key)
 
-    # The index of ready messages
+    # The index of ready messages by age
 
     def add(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Index ready messages that are not in line, if a delayed message is or may get ahead of them."""
+        """Add ready messages outside the main list to the age index, if a delayed message is or may get
+        ahead of them.
+        """
         if self._cluster.version < AGES_VERSION:
             return
         if queue.delayed or self._first_end.of(queue.number, message_range.priority).get() is not None:
@@ -119,7 +127,7 @@ class AgeIndex:
             self._first_age.of(queue.number, message_range.priority).on_add(key)
 
     def remove(self, queue: int, ranges: Iterable[MessageRange]) -> None:
-        """Remove messages that are no longer ready from the index. They need not be in it."""
+        """Remove messages that are no longer ready from the age index. Messages that are not indexed are ignored."""
         removed: dict[bytes, int] = {}
         for message_range in ranges:
             if self._first_age.of(queue, message_range.priority).get() is not None:
@@ -149,7 +157,7 @@ class AgeIndex:
 
 
 def parse_age_key(key: bytes) -> tuple[int, int, int]:
-    """Return (priority, start_ms, first number of the batch) of a key in AGE."""
+    """Return (priority, start_ms, first sequence number of the block) of a key in the table AGE."""
     return *keys.position_of(key[: keys.POSITION_KEY_BYTES]), int.from_bytes(key[keys.POSITION_KEY_BYTES :], "big")
 
 

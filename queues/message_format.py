@@ -1,12 +1,13 @@
-"""How messages are stored: many in one blob, which the API packs once and which then stays unchanged.
+"""The binary format of messages: many messages in one blob, which the API packs once and the state machine stores
+unchanged.
 
 A blob is `u32 count`, then `count` times `u32 end` (offset after message i, from the start of the data), then the data.
 A message is `u8 kind, u8 group_bytes, u16 attributes_bytes, group, attributes, body`. Attributes are the text of a JSON
-object, or empty. A body of kind JSON is JSON text, one of kind BINARY is raw bytes. Integers are little-endian. With
-bit 7 of `kind` an `Extension` precedes the body: `u16 bytes`, then a msgpack array of its fields.
+object, or empty. A body of kind JSON is JSON text, and a body of kind BINARY is raw bytes. Integers are little-endian.
+If bit 7 of `kind` is set, an `Extension` precedes the body: `u16 bytes`, then a msgpack array of its fields.
 
-A message is changed only in this module. All parts that are not changed stay byte for byte, also fields that a newer
-version added.
+Only this module changes packed messages. Everything that a function does not change is preserved byte for byte,
+including fields that a newer version added.
 """
 
 from __future__ import annotations
@@ -21,16 +22,17 @@ from typing import NamedTuple
 
 import msgspec
 
-#: Kinds of body.
+#: Values of a message's `kind` byte: the body is JSON text, or raw bytes.
 JSON = 0
 BINARY = 1
-#: Bit of `kind`: the message has an extension.
+#: Flag in the `kind` byte: the message has an `Extension` before its body.
 EXTENDED = 0x80
 
 #: Maximum size of a blob of several messages. A single message may be larger.
 BLOB_BYTES_MAX = 64 * 1024
 
-#: First bytes of a message with a JSON body and nothing else: nearly every message.
+#: Header of a message that has a JSON body and no group, attributes or extension. Nearly every message starts like
+#: this.
 PLAIN_JSON = b"\0\0\0\0"
 _PLAIN_BYTES = len(PLAIN_JSON)
 
@@ -38,48 +40,57 @@ _HEADER = struct.Struct("<BBH")
 _COUNT = struct.Struct("<I")
 _SINGLE = struct.Struct("<II")
 _U16 = struct.Struct("<H")
-#: First bytes of a blob of one message.
+#: The first bytes of a blob that contains exactly one message.
 _ONE = _COUNT.pack(1)
 _LITTLE = sys.byteorder == "little"
 
 
 class DeadLetter(msgspec.Struct, array_like=True, gc=False, frozen=True):
-    """Where a dead letter came from, and why. The state machine writes it, so it never gets another field."""
+    """Where a dead letter came from, and why.
 
-    #: Key of the message's previous queue, and its place there.
+    The state machine stores this struct, so it can never get another field.
+    """
+
+    #: Key and number of the message's previous queue, and its priority and sequence number there.
     queue: str
     queue_number: int
     priority: int
     number: int
-    #: "max_failures", "rejected", "rejected: <why>" or "retention".
+    #: Why the message was dead-lettered: "max_failures", "rejected", "rejected: <why>" or "retention".
     reason: str
-    #: Counted in that queue.
+    #: The message's failure and delivery counts in its previous queue.
     failures: int
     deliveries: int
-    #: Wall time.
+    #: Wall times at which the message was enqueued in its previous queue, and at which it was dead-lettered.
     enqueued_at_ms: int
     dead_at_ms: int
 
 
 class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
-    """Fields that few messages have: at most 65,535 bytes when packed. A new one goes to the end and has a default."""
+    """Optional fields of a message, at most 65,535 bytes when packed.
+
+    A new field must be added at the end, with a default.
+    """
 
     dead: DeadLetter | None = None
     #: How often the message was redriven from a dead-letter queue.
     redriven: int = 0
-    #: Never set. It keeps its position, since stored extensions have it.
+    #: Unused. The field must stay, because stored extensions are arrays that include it.
     replace_key: str | None = None
-    #: Why the message failed last in the queue that it came from. Stored only if there is one, so that other messages
-    #: keep their bytes.
+    #: The last nack reason from the message's previous queue. It is stored only if set, so that the encoding of other
+    #: messages does not change.
     nack_reason: str | None = None
-    #: Name of the token that sent the message. From machine version 10 on; it stays when the message moves.
+    #: Name of the token that sent the message, recorded from machine version 10 on. It is preserved when the message
+    #: moves to another queue.
     sender: str | None = None
 
     def last_reason(self, failures: int, reason: str | None) -> str | None:
         """Return why the message failed last.
 
-        failures, reason: those of its present queue. A dead letter keeps the reason from before until a nack gives
-        another, so that it can be leased to look at it. For a redriven message, any failure ends it."""
+        `failures` and `reason` are the values in the message's current queue. A dead letter keeps the reason from its
+        previous queue until a nack gives a new reason, so that it can be leased for inspection. A redriven message
+        loses the old reason at its next failure.
+        """
         keeps = self.dead is not None or not failures
         return self.nack_reason if reason is None and keeps else reason
 
@@ -87,7 +98,7 @@ class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
 class UnpackedMessage(NamedTuple):
     kind: int
     group: str
-    #: Text of a JSON object, or b"".
+    #: The attributes as the text of a JSON object, or b"".
     attributes: bytes
     body: bytes
     extension: Extension = Extension()
@@ -114,7 +125,8 @@ def pack_message(
 
 
 _NO_EXTENSION = Extension()
-#: What a plain message with a sender begins with, then the size of its extension, and what that begins with.
+#: For recognizing a message with only a JSON body and a sender: its header, the offset of its extension fields, and the
+#: bytes of these fields before the sender's name.
 _SENDER_HEADER = bytes((EXTENDED | JSON, 0, 0, 0))
 _SENDER_FIELDS_OFFSET = len(_SENDER_HEADER) + _U16.size
 _SENDER_FIELDS = _encode([None, 0, None, None, ""])[:-1]
@@ -122,13 +134,15 @@ _SENDER_FIELDS = _encode([None, 0, None, None, ""])[:-1]
 
 @lru_cache(1024)
 def _sender_extension(sender: str) -> tuple[bytes, bytes]:
-    """Return the extension with the name of a sender, and what comes before the body of a plain message with it."""
+    """Return the encoded extension that names this sender, and all bytes that precede the body in a plain JSON message
+    with that extension.
+    """
     extension = _encode([None, 0, None, None, sender])
     return extension, _join_fields(JSON, b"", b"", extension, b"")
 
 
 def with_sender(messages: Sequence[bytes], sender: str) -> list[bytes]:
-    """Return new packed messages with the name of their sender. They must have no extension."""
+    """Return the packed messages with the name of their sender added. They must not have an extension yet."""
     extension, head = _sender_extension(sender)
     return [
         head + message[_PLAIN_BYTES:]
@@ -139,7 +153,7 @@ def with_sender(messages: Sequence[bytes], sender: str) -> list[bytes]:
 
 
 def plain_prefix(data: bytes) -> bytes | None:
-    """Return what comes before the body if a message has nothing but a JSON body, and perhaps a sender."""
+    """Return the bytes before the body if the message has only a JSON body and perhaps a sender, else None."""
     if data.startswith(PLAIN_JSON):
         return PLAIN_JSON
     if data.startswith(_SENDER_HEADER) and data.startswith(_SENDER_FIELDS, _SENDER_FIELDS_OFFSET):
@@ -162,7 +176,7 @@ def _join_fields(kind: int, group: bytes, attributes: bytes, extension: bytes, b
 
 
 def _split_fields(data: bytes) -> tuple[int, bytes, bytes, bytes, bytes]:
-    """Return the arguments of `_joined` for a packed message."""
+    """Split a packed message into (kind, group, attributes, extension, body), the inverse of `_join_fields`."""
     kind, group_bytes, attributes_bytes = _HEADER.unpack_from(data)
     group_end = 4 + group_bytes
     end = group_end + attributes_bytes
@@ -189,7 +203,7 @@ def extension_of(data: bytes) -> Extension:
 
 
 def for_move(data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: str | None) -> bytes:
-    """Return the packed message as it enters another queue. Only these three fields change."""
+    """Repack a message that moves to another queue. Only these three fields of its extension change."""
     kind, group, attributes, extension, body = _split_fields(data)
     replace_key, *others = _decode_fields(extension)[2:] if extension else [None]
     fields: list[object] = [dead, redriven, replace_key]
@@ -199,13 +213,16 @@ def for_move(data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: s
 
 
 def with_attributes(data: bytes, attributes: bytes) -> bytes:
-    """Return the packed message with these attributes instead of its own."""
+    """Return the packed message with its attributes replaced."""
     kind, group, _, extension, body = _split_fields(data)
     return _join_fields(kind, group, attributes, extension, body)
 
 
 def with_more_attributes(blob: bytes, more: bytes) -> bytes:
-    """Return a blob of one message, with more attributes: the members of a JSON object, without its braces."""
+    """Add attributes to the only message of a blob, and return the new blob.
+
+    `more` is the text of a JSON object without its braces.
+    """
     kind, group_bytes, attributes_bytes = _HEADER.unpack_from(blob, _SINGLE.size)
     begin = _SINGLE.size + _HEADER.size + group_bytes
     end = begin + attributes_bytes
@@ -215,13 +232,13 @@ def with_more_attributes(blob: bytes, more: bytes) -> bytes:
 
 
 def with_json_body(blob: bytes, body: bytes) -> bytes:
-    """Return a blob of one message, with this JSON text as its body."""
+    """Replace the body of the only message of a blob with this JSON text, and return the new blob."""
     _, group, attributes, extension, _ = _split_fields(unpack(blob)[0])
     return pack([_join_fields(JSON, group, attributes, extension, body)])
 
 
 def pack(messages: Sequence[bytes]) -> bytes:
-    """Return a blob of packed messages."""
+    """Combine packed messages into a blob."""
     if len(messages) == 1:
         return _SINGLE.pack(1, len(messages[0])) + messages[0]
     end_offsets = array("I", accumulate(map(len, messages)))
@@ -246,9 +263,9 @@ def unpack(blob: bytes, offset: int = 0) -> list[bytes]:
 
 
 def without_removed(blob: bytes, removed: int, offset: int = 0) -> bytes:
-    """Return the blob at `offset` without the messages whose bits are set in `gone`.
+    """Return the blob at `offset` without the messages whose bits are set in `removed`.
 
-    An empty message stands for each of these, so the others keep their positions.
+    Each removed message is replaced by an empty one, so that the other messages keep their indexes.
     """
     messages = unpack(blob, offset)
     bits = f"{removed:0{len(messages)}b}"[::-1]

@@ -1,7 +1,7 @@
-"""The records of queues. They stay decoded in memory, and are written once at the end of an entry.
+"""Stores the record of each queue. Records are cached in memory, and written once at the end of a log entry.
 
-Owns the tables NAME, QUEUE and DELETED. A deleted queue disappears at once; `expiry` removes what it leaves behind in
-steps. Invariant: at the end of every entry, a record in memory equals the one in the tables.
+Owns the tables NAME, QUEUE and DELETED. A deleted queue disappears at once, and `Expire` steps remove its leftover
+records later. Invariant: at the end of every entry, a cached record equals the stored record.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from raftq.queues.records import Cluster, QueueRecord, QueueSettings
 from raftq.queues.timer_index import FirstKeyCache
 from raftq.replication.state_machine import Tables
 
-#: A client that makes up queue names must not fill every node.
+#: Maximum number of queues, so that a client that keeps inventing queue names cannot fill every node.
 QUEUES_MAX = 100_000
-#: Maximum number of records kept decoded.
+#: Maximum number of decoded queue records in the cache.
 _CACHE_MAX = 10_000
 
 
@@ -30,17 +30,20 @@ class QueueStore:
         self._changed: dict[int, QueueRecord] = {}
         self.counters = Counters(txn, cluster)
         self.changes = ChangeTracker()
-        #: Number of the first message of a new queue. It is higher in a restored cluster.
+        #: Sequence number of the first message of a new queue. It is higher in a restored cluster.
         self.first_number = 1
-        #: The first queue number whose remains are still to be removed.
+        #: Finds the first deleted queue whose leftover records still have to be removed.
         self.pending_cleanup = FirstKeyCache(txn, keys.DELETED, keys.queue_prefix(keys.DELETED, keys.QUEUE_MAX))
 
     def get(self, key: str) -> QueueRecord | None:
-        """Return the queue. Only enqueue uses this: small enqueues may still wait in memory (`Batches`)."""
+        """Return the queue without flushing it.
+
+        This is meant for enqueues: recent small enqueues may still be buffered in `BlockStore`.
+        """
         return self._by_key.get(key) or self._load(key)
 
     def get_flushed(self, key: str) -> QueueRecord | None:
-        """Return the queue after writing all its batches to the tables."""
+        """Return the queue, after writing its buffered messages to the tables."""
         queue = self._by_key.get(key) or self._load(key)
         if queue is not None and queue.number in self._blocks.open:
             self._blocks.close(queue.number)
@@ -59,7 +62,7 @@ class QueueStore:
         return None if value is None else self._cache(records.decode_queue(value))
 
     def peek(self, key: str) -> QueueRecord | None:
-        """Return the queue for reading only. It does not enter the cache."""
+        """Return the queue for reading only, without adding it to the cache."""
         queue = self._by_key.get(key)
         if queue is not None:
             return queue
@@ -67,7 +70,7 @@ class QueueStore:
         return None if number is None else self.peek_number(records.decode_int(number))
 
     def peek_number(self, number: int) -> QueueRecord | None:
-        """Return the queue with that number for reading only. It does not enter the cache."""
+        """Return the queue with that number for reading only, without adding it to the cache."""
         queue = self._by_number.get(number)
         if queue is not None:
             return queue
@@ -81,15 +84,15 @@ class QueueStore:
         return queue
 
     def mark_changed(self, queue: QueueRecord) -> None:
-        """Write the record at the end of the entry."""
+        """Mark the queue's record as dirty, so that it is written at the end of the log entry."""
         self._changed[queue.number] = queue
 
     def has_room(self, more: int = 1) -> bool:
-        """Return whether so many more queues can be created."""
+        """Return whether `more` additional queues can be created."""
         return self._cluster.queues + more <= QUEUES_MAX
 
     def create(self, key: str, settings: QueueSettings, index: int, *, limited: bool = True) -> QueueRecord | None:
-        """Return None if there are too many queues."""
+        """Create a queue. Return None if `limited` is set and there are too many queues."""
         cluster = self._cluster
         if limited and not self.has_room():
             return None
@@ -111,7 +114,10 @@ class QueueStore:
             self.schedule_cleanup(queue.ids_number, records.EMPTY)
 
     def renumber(self, queue: QueueRecord) -> None:
-        """Give the queue a new number. Only its dedup ids and requests stay under the old one."""
+        """Give the queue a new number, as a purge does.
+
+        Only its dedup ids and cached replies stay under the old number.
+        """
         self._drop(queue, records.KEEP_IDS if queue.ids_number == queue.number else records.EMPTY)
         self._cluster.last_queue += 1
         queue.number = self._cluster.last_queue
@@ -120,7 +126,10 @@ class QueueStore:
         self.mark_changed(queue)
 
     def _drop(self, queue: QueueRecord, cleanup_mode: bytes) -> None:
-        """Remove the queue's record. `remains` says what stays under its number."""
+        """Delete the queue's record, and schedule the cleanup of its number.
+
+        `cleanup_mode` is `KEEP_IDS` to keep dedup ids and cached replies.
+        """
         self._blocks.flush()
         self._changed.pop(queue.number, None)
         del self._by_key[queue.key], self._by_number[queue.number]
@@ -128,13 +137,13 @@ class QueueStore:
         self.schedule_cleanup(queue.number, cleanup_mode)
 
     def schedule_cleanup(self, number: int, cleanup_mode: bytes) -> None:
-        """Let steps of `expiry` remove everything stored under this number."""
+        """Let later `Expire` steps remove the records stored under this queue number."""
         key = keys.queue_prefix(keys.DELETED, number)
         self._txn.put(key, cleanup_mode)
         self.pending_cleanup.on_add(key)
 
     def flush(self) -> None:
-        """Write the changed records."""
+        """Write the changed queue records to the tables."""
         for number, queue in self._changed.items():
             if min(queue.leasable, queue.blocked, queue.leased, queue.delayed, queue.bytes) < 0:
                 raise_invariant_broken(f"a counter is below zero in {queue}")

@@ -1,7 +1,7 @@
-"""Reads without a command: queues, their counts, and their messages without leasing them.
+"""Read-only queries about queues, their counters, and their messages, which are read without leasing them.
 
 Counts come from the queue records. A page of messages reads little more than it returns. Invariant: a view shows the
-state after an entry, never within one.
+state after a log entry, never within one.
 """
 
 from __future__ import annotations
@@ -33,20 +33,22 @@ from raftq.queues.records import (
 )
 from raftq.queues.state import State
 
-#: Maximum number of leases that one call reads, and of their bytes. Most of them may be settled.
+#: Maximum number of lease records that one call scans, and their maximum total size. Most of these leases may already
+#: be settled.
 LEASES_SCANNED_MAX = 500
 LEASES_BYTES_MAX = 128 * 1024
-#: A page ends early when its messages have this size.
+#: A page of results ends early once its messages reach this total size.
 PAGE_BYTES_MAX = 256 * 1024
-#: A page of queues ends early when it has read this much to learn the age of messages.
+#: A page of queues ends early once it has read this many bytes of blocks to find the age of their oldest messages.
 _AGES_BYTES_MAX = 8 * 1024 * 1024
-#: Up to this many consecutive messages are looked up one by one: a scan may have to read a whole batch to start.
+#: Up to this many consecutive messages are looked up one by one, because a scan may have to read a whole block to
+#: start.
 _POINT_LOOKUPS_MAX = 32
 
 MessageState = Literal["ready", "delayed", "leased"]
-#: Cursor after the newest message, for pages of messages in any state.
+#: Special cursor for pages of messages in any state: start after the newest message.
 END = "end"
-#: (priority, number)
+#: A message's position in its queue: (priority, sequence number).
 Position = tuple[int, int]
 
 _COUNTER_NAMES = COUNTS + TOTALS
@@ -55,26 +57,27 @@ _COUNTER_NAMES = COUNTS + TOTALS
 class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
     priority: int
     number: int
-    #: Deliveries so far, including this one.
+    #: Number of deliveries so far, including this delivery.
     deliveries: int
     failures: int
     enqueued_at_ms: int
-    #: A packed message (`packing.unpack_message`).
+    #: The packed message. Decode it with `message_format.unpack_message`.
     data: bytes
-    #: Why the message failed last in this queue, if its nack said so. See `packing.Extension.last_reason`.
+    #: The reason given with the message's last nack in this queue, if any. See `message_format.Extension.last_reason`.
     nack_reason: str | None = None
-    #: JSON text that an earlier attempt has reported last, or b"".
+    #: The progress that an earlier attempt reported last, as JSON text, or b"".
     progress: bytes = b""
-    #: Key of the batch that the message is a part of, or "" if only other messages follow it. None: neither.
+    #: Key of the batch that the message is a part of. "" if it is in no batch but has follow-up messages, and None if
+    #: it has neither.
     batch: str | None = None
-    #: Its batch keeps no results, and no message takes its result.
+    #: True if the job's result is not needed: its batch retains no results, and no follow-up takes the result.
     drops_result: bool = False
 
 
 class PeekedMessage(NamedTuple):
     priority: int
     number: int
-    #: 0 for a leased message whose lease was not found.
+    #: Number of deliveries so far. It is 0 for a leased message whose lease was not found.
     deliveries: int
     failures: int
     enqueued_at_ms: int
@@ -84,15 +87,15 @@ class PeekedMessage(NamedTuple):
     due_ms: int | None = None
     #: Estimated wall time at which the lease expires.
     deadline_ms: int | None = None
-    #: Why the message failed last, in this queue or in the one that it came from, if its nack said so.
+    #: The reason given with the message's last nack, in this queue or in the queue that it came from.
     nack_reason: str | None = None
-    #: Worker that has leased the message, and wall time at which it did. None if they are unknown.
+    #: The worker that leased the message, and the wall time of that lease. None if unknown.
     worker: str | None = None
     leased_at_ms: int | None = None
 
 
 class LeasedMessage(NamedTuple):
-    """A leased message, with the lease that holds it and its slot there."""
+    """A leased message, with the id of its lease and its slot in that lease."""
 
     lease_id: int
     slot: int
@@ -104,11 +107,11 @@ class QueueInfo(msgspec.Struct):
     number: int
     settings: QueueSettings
     created_index: int
-    #: Includes messages that wait because their group key has reached its limit.
+    #: Number of ready messages, including messages that are blocked because their group has reached its limit.
     ready: int
     leased: int
     delayed: int
-    #: Size of the live messages as packed, with attributes and group keys.
+    #: Total packed size of the live messages, including attributes and group keys.
     bytes: int
     enqueued: int
     delivered: int
@@ -124,28 +127,28 @@ class QueueInfo(msgspec.Struct):
     redriven: int
     #: Wall time at which the oldest ready message was enqueued, or at which its initial delay ended.
     oldest_ready_ms: int | None
-    #: Number of partitions, if the name is partitioned. All of them are counted here.
+    #: Number of partitions, if the queue is partitioned. The counts above are then sums over all partitions.
     partitions: int | None = None
-    #: Whole numbers that few queues have, by name.
+    #: The queue's options by name, such as rate limits. See `features.queue_options`.
     options: Mapping[str, int] = {}
 
 
 class QueueCounters(NamedTuple):
-    """The counts of one queue."""
+    """The counters of one queue."""
 
     key: str
-    #: COUNTS and TOTALS of `tallies`.
+    #: The values of `counters.COUNTS` and `counters.TOTALS`, in that order.
     values: tuple[int, ...]
-    #: As in `QueueInfo`.
+    #: Wall time at which the oldest ready message started to age, as in `QueueInfo`.
     oldest_ready_ms: int | None
     created_index: int
 
 
 def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | None]:
-    """Return the messages of an earlier lease by slot, None for those that it no longer holds."""
+    """Return the messages of an earlier lease by slot, with None for each slot that the lease no longer holds."""
     found: list[Delivery | None] = [None] * sum(leased_range.count for leased_range in leased.ranges)
     value = state.txn.get(keys.lease(leased.queue_number, leased.lease_id))
-    # The lease of a queue that was purged since may still be among the remains.
+    # Check the queue too: after a purge, the lease record may still exist until the cleanup removes it.
     if value is not None and state.queues.by_number(leased.queue_number) is not None:
         for slot, message_range, number in records.unsettled_slots(records.decode_lease(value)):
             found[slot] = _delivery(state, leased.queue_number, message_range, number)
@@ -153,7 +156,7 @@ def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | Non
 
 
 def _find_slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, MessageRange] | None:
-    """Return the slot that holds the message, and its piece."""
+    """Return the slot in which the lease holds this message, and the range that contains it, or None."""
     first = 0
     for message_range in lease.ranges:
         if (
@@ -167,9 +170,10 @@ def _find_slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, Mes
 
 
 def deliveries_of_range(message_range: MessageRange, block: Block, reasons: Mapping[int, str]) -> list[Delivery]:
-    """Return the messages of a leased piece.
+    """Return a `Delivery` for each message of a leased range.
 
-    reasons: number of a message -> why it failed last."""
+    `reasons` maps the sequence number of a message to the reason of its last nack.
+    """
     data = block.messages(message_range.first - message_range.block, message_range.count)
     numbers = range(message_range.first, message_range.first + message_range.count)
     shared_fields = repeat(message_range.deliveries), repeat(message_range.failures), repeat(block.enqueued_at_ms)
@@ -202,7 +206,7 @@ def _to_peeked(delivery: Delivery, state: MessageState, due_ms: int | None = Non
 
 
 class WaitingRange:
-    """A piece of waiting messages. Its batch is read with the first message that is wanted."""
+    """A range of ready or delayed messages, whose block is loaded only when the first message is read."""
 
     __slots__ = ("_block", "_due_ms", "_queue", "_tables", "message_range", "state")
 
@@ -221,7 +225,7 @@ class WaitingRange:
 
 
 class WaitingMessage(NamedTuple):
-    """A ready or delayed message that is not read yet."""
+    """A ready or delayed message whose content has not been read yet."""
 
     number: int
     source: WaitingRange
@@ -232,7 +236,7 @@ class WaitingMessage(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Its size as packed."""
+        """The packed size of the message."""
         message_range = self.source.message_range
         return (
             message_range.bytes
@@ -247,7 +251,7 @@ class WaitingMessage(NamedTuple):
 
 
 class Reads:
-    """Reads of queues and messages. Features extend this class, and `views.View` joins them."""
+    """Queries about queues and messages. Features extend this class, and `views.view.View` combines the subclasses."""
 
     __slots__ = ("_state",)
 
@@ -272,13 +276,13 @@ class Reads:
         )
 
     def _queue_records(self, key: str) -> list[QueueRecord]:
-        """Return the queue, or all partitions of the name. Empty if there is neither."""
+        """Return the record of the queue, or the records of all its partitions. Empty if the queue does not exist."""
         name = self._state.partitioned.get(key)
         found = [self._state.queues.peek(item) for item in ([key] if name is None else name.queues)]
         return [queue for queue in found if queue is not None]
 
     def options(self, _key: str) -> Mapping[str, int]:
-        """Return the options of a queue. A feature has them."""
+        """Return the options of a queue. The feature `queue_options` overrides this default."""
         return {}
 
     def settings(self, key: str) -> QueueSettings | None:
@@ -287,29 +291,34 @@ class Reads:
         return found[0].settings if found else None
 
     def partitions(self, key: str) -> int | None:
-        """Return the number of partitions, or None for a plain or unknown queue."""
+        """Return the number of partitions, or None for an unpartitioned or unknown queue."""
         name = self._state.partitioned.get(key)
         return None if name is None else len(name.queues)
 
     def names(self, key: str) -> list[str]:
-        """Return the keys under which clients use a queue: its own, and for a partition that of the shared name."""
+        """Return the keys under which clients can address a queue: its own key and, for a partition, the key of the
+        partitioned queue.
+        """
         whole, _, number = key.rpartition(".")
         return [key, whole] if number.isdecimal() and self.partitions(whole) is not None else [key]
 
     def key_of(self, number: int) -> str | None:
-        """Return the key of the plain queue with that number, or None."""
+        """Return the key of the queue or partition with this number, or None."""
         queue = self._state.queues.by_number(number)
         return None if queue is None else queue.key
 
     def number_of(self, key: str) -> int:
-        """Return the number of the plain queue with that key. Raises KeyError."""
+        """Return the number of the queue or partition with this key. Raises KeyError."""
         queue = self._state.queues.peek(key)
         if queue is None:
             raise KeyError(key)
         return queue.number
 
     def partition(self, key: str, number: int) -> str:
-        """Return the partition with that queue number, or else its first partition. For a plain queue, return `key`."""
+        """Return the key of the partition of `key` that has this queue number, or else of its first partition.
+
+        For an unpartitioned queue, return `key`.
+        """
         name, queue = self._state.partitioned.get(key), self._state.queues.by_number(number)
         if name is None:
             return key
@@ -326,8 +335,9 @@ class Reads:
     ) -> tuple[list[QueueInfo], str | None]:
         """Return a page of queues whose names begin with `prefix`, sorted by name, and the cursor of the next page.
 
-        Without a namespace, the page has queues of all namespaces, sorted by key. `oldest` takes most of the time:
-        without it, no message is read. With it, a page ends early if it had to read large ones.
+        Without a namespace, the page has queues of all namespaces, sorted by key. `oldest` also finds the age of each
+        queue's oldest message, which takes most of the time: without it, no message is read. With it, a page ends early
+        if it had to read large messages.
         """
         found, cursor = self._queues_page(namespace, prefix, limit, cursor, oldest)
         return [self._info(queue, oldest_ms) for queue, oldest_ms in found], cursor
@@ -341,20 +351,22 @@ class Reads:
         *,
         oldest: bool = True,
     ) -> tuple[list[QueueCounters], str | None]:
-        """Return the same page with only the counts."""
+        """Return a page of queues like `queues`, but with only their counters."""
         found, cursor = self._queues_page(namespace, prefix, limit, cursor, oldest)
         return [
             QueueCounters(queue.key, counter_values(queue), age, queue.created_index) for queue, age in found
         ], cursor
 
     def queue_counters(self, key: str) -> QueueCounters | None:
-        """Return the counts of one queue, without its oldest message. None for an unknown queue."""
+        """Return the counters of one queue, without the age of its oldest message. Return None for an unknown queue."""
         queue = self._state.queues.peek(key)
         return None if queue is None else QueueCounters(key, counter_values(queue), None, queue.created_index)
 
     def changes(self, since: int = 0) -> tuple[int, list[str] | None]:
-        """Return the number of the last change of a queue, and the keys of the queues that changed after the change
-        `since`. None instead of the keys: read all queues."""
+        """Return the latest change number, and the keys of the queues that changed after the change number `since`.
+
+        The keys are None if they are no longer known: the caller must then read all queues.
+        """
         return self._state.queues.changes.since(since)
 
     def _queues_page(
@@ -378,24 +390,28 @@ class Reads:
         return found, None
 
     def counter_values(self, key: str) -> dict[str, int]:
-        """Return COUNTS and TOTALS of `tallies`. Raises KeyError for an unknown queue."""
+        """Return the queue's values of `counters.COUNTS` and `counters.TOTALS` by name.
+
+        Raises KeyError for an unknown queue.
+        """
         found = self._queue_records(key)
         if not found:
             raise KeyError(key)
         return dict(zip(_COUNTER_NAMES, map(sum, zip(*map(counter_values, found), strict=True)), strict=True))
 
     def sums(self) -> dict[str, int]:
-        """Return the number of `queues`, and COUNTS and TOTALS over all of them.
+        """Return the number of `queues`, and each counter summed over all queues.
 
-        From version 2 on, the totals include deleted queues.
+        From machine version 2 on, the cumulative totals include deleted queues.
         """
         cluster = self._state.cluster
         return {"queues": cluster.queues} | dict(zip(_COUNTER_NAMES, cluster.sums, strict=True))
 
     def growth(self, key: str | None, window_ms: int, now_ms: int) -> tuple[dict[str, int], int]:
-        """Return how much the TOTALS have grown in about the last `window_ms`, and the exact time in ms.
+        """Return how much each cumulative total grew in about the last `window_ms`, and the exact period covered, in
+        ms.
 
-        `key` None stands for all queues. Raises KeyError for an unknown queue.
+        A `key` of None means all queues. Raises KeyError for an unknown queue.
         """
         queues: list[QueueRecord] | list[None] = [None] if key is None else self._queue_records(key)
         if not queues:
@@ -407,10 +423,11 @@ class Reads:
         return dict(zip(TOTALS, grown, strict=True)), elapsed_ms
 
     def active_leases(self, key: str, limit: int, after: int = 0) -> list[ActiveLease]:
-        """Return the leases of known workers that hold messages of the queue, the oldest first.
+        """Return a page of the queue's active leases (leases that name a worker and hold messages), the oldest first.
 
-        A page is shorter if it had to read large messages. The next one begins `after` the last lease id, and the one
-        after the last page is empty."""
+        A page is shorter if it had to read large messages. For the next page, pass the last lease id as `after`. An
+        empty page is the end.
+        """
         found: list[ActiveLease] = []
         size = 0
         per_queue = [self._state.active_leases.leases_of_queue(queue, after) for queue in self._queue_records(key)]
@@ -422,9 +439,10 @@ class Reads:
         return found
 
     def all_active_leases(self, limit: int, after: tuple[int, int] = (0, 0)) -> list[tuple[str, ActiveLease]]:
-        """Return the same leases of all queues in all namespaces, with the key of each queue.
+        """Return a page of the active leases of all queues in all namespaces, each with the key of its queue.
 
-        They are sorted by queue number and lease id. The next page begins `after` those of the last lease."""
+        They are sorted by (queue number, lease id). For the next page, pass that pair of the last lease as `after`.
+        """
         found: list[tuple[str, ActiveLease]] = []
         size, (number, lease_id) = 0, after
         while True:
@@ -440,9 +458,10 @@ class Reads:
             number, lease_id = following, 0
 
     def leased_message_infos(self, key: str, limit: int, after: tuple[int, int] = (0, -1)) -> list[LeasedMessageInfo]:
-        """Return the messages that these leases of a queue hold, the oldest lease first.
+        """Return a page of the messages that the queue's active leases hold, the oldest lease first.
 
-        The next page begins `after` the lease id and the slot of the last message. It is empty after the last page."""
+        For the next page, pass (lease id, slot) of the last message as `after`. An empty page is the end.
+        """
         found: list[LeasedMessageInfo] = []
         queue, size = self._state.queues.peek(key), 0
         if queue is not None:
@@ -463,10 +482,10 @@ class Reads:
     ) -> tuple[list[PeekedMessage], str | None]:
         """Return a page of messages in that state, without leasing them, and the cursor of the next page.
 
-        Ready and delayed messages are sorted by place, leased ones by lease. A page ends once it has `bytes_max`, and a
-        page of leased messages may be empty although there are more. Messages in "any" state are in order of enqueue;
-        their cursor is never None, so that later messages can be read from it. Raises KeyError for an unknown queue,
-        ValueError for an invalid cursor.
+        Ready and delayed messages are sorted by position, and leased messages by lease. A page ends once it reaches
+        `bytes_max`, and a page of leased messages may be empty although more follow. Messages in "any" state are in
+        enqueue order; their cursor is never None, so that later messages can be read from it. Raises KeyError for an
+        unknown queue, and ValueError for an invalid cursor.
         """
         queue = self._state.queues.get(key)
         if queue is None:
@@ -483,7 +502,10 @@ class Reads:
         return _page(messages(queue, priority, number), limit, bytes_max)
 
     def leased(self, key: str, limit: int, cursor: str | None = None) -> tuple[list[LeasedMessage], str | None]:
-        """Return the same page of leased messages as `peek`, each with its lease. Raises like `peek`."""
+        """Return a page of leased messages like `peek`, each with its lease id and slot.
+
+        Raises the same errors as `peek`.
+        """
         queue = self._state.queues.get(key)
         if queue is None:
             raise KeyError(key)
@@ -495,22 +517,23 @@ class Reads:
         return self._state.cluster.last_lease
 
     def _ids_number(self, key: str) -> int | None:
-        """Return the number under which the requests of the queue are stored."""
+        """Return the queue number under which the queue's dedup ids and cached replies are stored."""
         queues, name = self._queue_records(key), self._state.partitioned.get(key)
         if not queues:
             return None
         return queues[0].ids_number if name is None else name.number
 
     def has_cached_reply(self, command: QueueCommand) -> bool:
-        """Return whether the first reply to the request of the command is kept. It may have expired."""
+        """Return whether the reply cache has a reply for the command's request id. That reply may have expired."""
         key = dedup.request_key(self._state, command)
         return key is not None and self._state.reply_cache.find(key) is not None
 
     def enqueued_before_ms(self, command: Enqueue, position: tuple[int, int, int], dedup_id: str | None) -> int | None:
-        """Return the wall time at which an earlier command enqueued a message that this one would enqueue again.
+        """Return the wall time at which an earlier command enqueued the message that `command` would enqueue again.
 
-        A message that is gone has its time in the record of its dedup id, or of the request. None if that is gone too.
-        place: the number of the message's queue, its priority and its number."""
+        If the message is gone, the time is derived from the record of its dedup id or its cached reply. Return None if
+        that record is gone too. `position` is the message's (queue number, priority, sequence number).
+        """
         queue = self._state.queues.peek_number(position[0])
         found = None if queue is None else self.message(queue.key, *position[1:])
         if found is not None:
@@ -533,10 +556,10 @@ class Reads:
     def search(
         self, key: str, priority: int, number: int, below: int = keys.NUMBER_MAX
     ) -> tuple[PeekedMessage | None, int | None]:
-        """Return one live message, or None.
+        """Search for one live message, and return (message or None, continuation).
 
-        If it may be held by an older lease than one call reads, also return the id of the last lease read: then search
-        again `below` it.
+        One call scans a limited number of leases. If an older lease may hold the message, the continuation is the id of
+        the last lease scanned: pass it as `below` to search on.
         """
         queue = self._state.queues.get(key)
         if queue is None or not 0 <= priority <= keys.PRIORITY_MAX or not 0 < number < keys.NUMBER_MAX:
@@ -545,11 +568,11 @@ class Reads:
         return (found.read(), None) if found is not None else self._leased_message(queue, priority, number, below)
 
     def is_live(self, position: MessagePosition) -> bool:
-        """Return whether the message is in its queue."""
+        """Return whether the message is still in its queue, in any state."""
         return self.key_of(position[0]) is not None and self._state.blocks.find_live(*position) is not None
 
     def state_of(self, position: MessagePosition) -> MessageState | None:
-        """Return the state of a message without reading it. None: it is not in its queue."""
+        """Return the state of a message without reading its content, or None if it is not in its queue."""
         queue = self._state.queues.by_number(position[0])
         if queue is None or not self.is_live(position):
             return None
@@ -557,7 +580,7 @@ class Reads:
         return "leased" if found is None else found.source.state
 
     def record_bytes(self, position: MessagePosition) -> int:
-        """Return the size of the record that holds the message, or 0 if there is none."""
+        """Return the size of the block that contains the message, or 0 if the message does not exist."""
         message_range = None if self.key_of(position[0]) is None else self._state.blocks.find_live(*position)
         return 0 if message_range is None else message_range.bytes
 
@@ -568,7 +591,7 @@ class Reads:
         return found if found is not None and found.number == number else None
 
     def _ready_message(self, queue: QueueRecord, priority: int, number: int) -> WaitingMessage | None:
-        """Return one ready message, or None. The cost does not depend on the messages around it."""
+        """Return one ready message, or None. The cost does not depend on the number of other messages."""
         head = next((head for head in queue.heads if head.priority == priority), None)
         if head is None:
             return None
@@ -607,10 +630,10 @@ class Reads:
         )
 
     def _oldest_ready_ms(self, queue: QueueRecord) -> int | None:
-        """Return when the oldest ready message started to age, see `ages`.
+        """Return when the oldest ready message started to age, see `message_age`.
 
-        It is in the index of ages, or has the lowest number among the first messages that had no delay. No other batch
-        is read.
+        That message is either in the age index, or has the lowest sequence number among the first undelayed messages of
+        each source of ready messages. No other block is read.
         """
         if not queue.ready:
             return None
@@ -621,7 +644,9 @@ class Reads:
         return min(starts)
 
     def _first_undelayed(self, queue: QueueRecord, head: Head) -> Iterator[tuple[int, bytes]]:
-        """Yield (number, key of its batch) of the first ready message in each place, unless it had a delay."""
+        """Yield (sequence number, block key) of the first message of each source of ready messages, unless that message
+        had an initial delay.
+        """
         waiting = self._state.waiting
         for message_range in [next(source, None) for source in waiting.ready.outside_main_list(queue, head)]:
             if message_range is not None and not waiting.ages.was_delayed(queue.number, message_range):
@@ -632,13 +657,15 @@ class Reads:
             yield max(keys.position_of(key)[1], head.number), key
 
     def _ready(self, queue: QueueRecord, priority: int, number: int) -> Iterator[WaitingMessage]:
-        """Yield ready messages from that place on, in order of delivery."""
+        """Yield the ready messages from this position on, in delivery order."""
         for head in queue.heads:
             if head.priority <= priority:
                 yield from self._ready_of_priority(queue, head, number if head.priority == priority else 0)
 
     def ready_below(self, queue: QueueRecord, priority: int, number: int, number_max: int) -> Iterator[PeekedMessage]:
-        """Yield ready messages with numbers below `number_max`, from that place on, in order of delivery."""
+        """Yield the ready messages with sequence numbers below `number_max`, from this position on, in
+        delivery order.
+        """
         for item in [head.priority for head in queue.heads if head.priority <= priority]:
             for message in self.ready_between(queue, item, number if item == priority else 0, number_max):
                 yield message.read()
@@ -646,7 +673,9 @@ class Reads:
     def ready_between(
         self, queue: QueueRecord, priority: int, number: int, number_max: int
     ) -> Iterator[WaitingMessage]:
-        """Yield the ready messages of one priority with numbers from `number` on, and below `number_max`."""
+        """Yield the ready messages of one priority with sequence numbers from `number` up to, but not including,
+        `number_max`.
+        """
         if number_max - number <= _POINT_LOOKUPS_MAX:
             yield from filter(None, (self._ready_message(queue, priority, item) for item in range(number, number_max)))
             return
@@ -662,7 +691,9 @@ class Reads:
         )
 
     def _outside_main_list(self, queue: QueueRecord, head: Head, number: int) -> list[Iterator[WaitingMessage]]:
-        """Return the ready messages that are not in line from the head on."""
+        """Return iterators over the ready messages outside the queue's main list: returned messages, and messages that
+        features own.
+        """
         owned = [
             feature.ready_ranges(queue, head.priority, number) for feature in self._state.hooks.by_queue[queue.number]
         ]
@@ -691,7 +722,7 @@ class Reads:
     def _delayed(
         self, queue: QueueRecord, priority: int, number: int, last_priority: int = 0
     ) -> Iterator[WaitingMessage]:
-        """Yield delayed messages from that place on, sorted by place."""
+        """Yield the delayed messages from this position on, sorted by position."""
         (low, _), (_, high) = (
             keys.priority_bounds(keys.DELAYED, queue.number, item) for item in (priority, last_priority)
         )
@@ -701,7 +732,9 @@ class Reads:
             yield from self._messages(queue, due.message_range, low_number, "delayed", due.due_ms)
 
     def _scan_start(self, low: bytes, number: int) -> bytes:
-        """Return where to start a scan, so that it includes the piece or batch that contains `number`."""
+        """Return the key at which to start a scan, so that it includes the range or block that contains the message
+        `number`.
+        """
         position = low[:-8] + number.to_bytes(8, "big")
         return next(iter(self._state.txn.keys(low, position, reverse=True)), position)
 
@@ -713,7 +746,7 @@ class Reads:
         state: MessageState,
         due_ms: int | None = None,
     ) -> Iterator[WaitingMessage]:
-        """Yield the messages of the piece with numbers from `low_number` on."""
+        """Yield the messages of the range with sequence numbers from `low_number` on."""
         source = WaitingRange(self._state, queue, message_range, state, due_ms)
         return map(
             WaitingMessage,
@@ -726,7 +759,7 @@ class Reads:
     ) -> tuple[list[PeekedMessage], str]:
         """Return a page of messages in any state.
 
-        The cursor is the queue's number, which a purge changes, and a message's.
+        The cursor consists of the queue's number, which a purge changes, and the sequence number of the next message.
         """
         found: list[PeekedMessage] = []
         size = 0
@@ -735,14 +768,15 @@ class Reads:
             for message in self._live_messages(queue, number if queue_number == queue.number else 0):
                 found.append(message)
                 size += len(message.data)
-                if len(found) >= limit or size >= bytes_max:  # without reading the next one: it may be large
+                # stop without reading the next message, which may be large
+                if len(found) >= limit or size >= bytes_max:
                     return found, f"{queue.number}-{message.number + 1}"
         return found, f"{queue.number}-{queue.next_number}"
 
     def _live_messages(self, queue: QueueRecord, number: int) -> Iterator[PeekedMessage]:
-        """Yield all live messages from that number on.
+        """Yield all live messages from sequence number `number` on.
 
-        A message is leased if it is neither ready nor delayed.
+        A message that is neither ready nor delayed is reported as leased.
         """
         priorities = sorted(self._state.blocks.priorities(queue.number))
         heads = {head.priority: head.number for head in queue.heads}
@@ -783,13 +817,16 @@ class Reads:
     def _leased_message(
         self, queue: QueueRecord, priority: int, number: int, below: int
     ) -> tuple[PeekedMessage | None, int | None]:
-        """Find a message that is neither ready nor delayed: it is leased, or gone."""
+        """Find a message that is neither ready nor delayed, and so must be leased or gone.
+
+        Returns the same pair as `search`.
+        """
         message_range = self._state.blocks.find_live(queue.number, priority, number)
         if message_range is None:
             return None, None
         unknown = self._leased_without_lease(queue, message_range, number)
         low, high = keys.queue_prefix(keys.LEASE, queue.number), keys.lease(queue.number, below)
-        # The newest lease first, because one of the last leases probably holds the message.
+        # Scan the newest lease first, because a recent lease probably holds the message.
         size = 0
         for seen, (key, value) in enumerate(self._state.txn.scan(low, high, reverse=True), 1):
             lease = records.decode_lease(value)
@@ -814,14 +851,17 @@ class Reads:
         return found
 
     def _leased_without_lease(self, queue: QueueRecord, message_range: MessageRange, number: int) -> PeekedMessage:
-        """Return a leased message without its lease, which knows how often the message failed."""
+        """Return a leased message without looking up its lease.
+
+        Its delivery and failure counts are then unknown, because only the lease stores them.
+        """
         found = _to_peeked(_delivery(self._state, queue.number, message_range, number), "leased")
         reason = self._state.waiting.reasons.find(queue.number, message_range.priority, number)
         return found if reason is None else found._replace(nack_reason=reason)
 
 
 def _page(messages: Iterator[WaitingMessage], limit: int, bytes_max: int) -> tuple[list[PeekedMessage], str | None]:
-    """Return up to `limit` messages, fewer if they are large, and the place of the message after them."""
+    """Return up to `limit` messages, fewer if they are large, and the cursor of the next message."""
     found: list[PeekedMessage] = []
     size = 0
     for message in messages:
@@ -833,7 +873,7 @@ def _page(messages: Iterator[WaitingMessage], limit: int, bytes_max: int) -> tup
 
 
 def _parse_cursor(cursor: str | None, start: tuple[int, int]) -> tuple[int, int]:
-    """Return the two numbers of a cursor, or `start`. Raises ValueError."""
+    """Return the two numbers of a cursor, or `start` if the cursor is None. Raises ValueError for an invalid cursor."""
     if cursor is None:
         return start
     first, dash, second = cursor.partition("-")

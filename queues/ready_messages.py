@@ -1,8 +1,15 @@
-"""The ready messages of each queue, in the order in which they are delivered.
+"""The ready messages of each queue, and the order in which they are delivered.
 
-Owns the table RETURNED, and the heads in the queue records. A ready message is in line from the head of its priority
-on, in RETURNED, or kept by a feature. It keeps its place (priority, number) forever, so a returned message comes before
-all later ones. Only `_next` knows how these sources are merged.
+A ready message is in one of three sources:
+
+- The main list: the blocks in the table BLOCK, from the head of their priority on. These messages were never delivered.
+- The table RETURNED, for messages that are ready again after a lease or a delay.
+- A feature that has taken ownership of the message, such as group limits.
+
+A message keeps its position (priority, sequence number) forever, so a returned message is delivered before all later
+messages. Only `_next` knows how the sources are merged.
+
+Owns the table RETURNED, and the heads in the queue records.
 """
 
 from __future__ import annotations
@@ -19,15 +26,18 @@ from raftq.queues.records import Head, MessageRange, QueueRecord
 from raftq.queues.timer_index import FirstKeyCaches
 from raftq.replication.state_machine import Tables
 
-#: Messages that a lease may skip. After that it ends with the messages that it has.
+#: Maximum number of messages that one lease may skip. After that, the lease returns the messages that it has found so
+#: far.
 SKIPS_MAX = 1_000
 
 
 class LeaseSelection:
-    """The messages that a command takes out of a queue, up to a number of messages and of bytes. The first always fits.
+    """Collects the messages that a command takes out of a queue, up to a count and a size in bytes. The first message
+    always fits.
 
-    kind: of the lease that they are for. enqueued_ms_max: take all that had started to age by then (see `ages`),
-    whether or not they can be leased."""
+    `kind` is the type of the lease command. Retention sets `enqueued_ms_max` to take all messages that had started to
+    age by then (see `message_age`), whether or not they can be leased.
+    """
 
     __slots__ = ("blocks", "bytes_left", "count_left", "enqueued_ms_max", "full", "kind", "ranges", "skips_left")
 
@@ -35,19 +45,21 @@ class LeaseSelection:
         self, count_max: int, bytes_max: int, kind: type[Any] | None = None, enqueued_ms_max: int | None = None
     ) -> None:
         self.ranges: list[MessageRange] = []
-        #: The batch of each piece, or None if it was not read.
+        #: The block of each range in `ranges`, or None if the block was not read.
         self.blocks: list[Block | None] = []
         self.count_left = count_max
         self.bytes_left = bytes_max
-        #: Messages that may still be skipped.
+        #: Number of messages that may still be skipped before the selection gives up.
         self.skips_left = SKIPS_MAX
         self.full = count_max <= 0
         self.kind = kind
         self.enqueued_ms_max = enqueued_ms_max
 
     def count_fitting(self, block: Block, start: int, count: int) -> int:
-        """Return how many of the `count` messages of the batch, from position `start` on, still fit. If none does, the
-        basket is full."""
+        """Return how many of `count` messages of the block, starting at index `start`, still fit.
+
+        If none fits, mark the selection as full.
+        """
         count = min(count, self.count_left)
         if block.bytes <= self.bytes_left:
             return count
@@ -58,7 +70,9 @@ class LeaseSelection:
         return fitting
 
     def add(self, message_range: MessageRange, available: int, block: Block | None = None) -> None:
-        """Add a piece. `available` is the number of messages that could have been taken instead."""
+        """Add a range of messages. `available` is how many were on offer: if the range has fewer, the selection is
+        full.
+        """
         self.ranges.append(message_range)
         self.blocks.append(block)
         self.count_left -= message_range.count
@@ -66,7 +80,7 @@ class LeaseSelection:
         self.full = message_range.count < available or self.count_left == 0
 
     def extend(self, count: int, size: int, available: int) -> None:
-        """Add messages that follow those of the last piece to it."""
+        """Grow the last range by the `count` messages that follow it."""
         last = self.ranges[-1]
         last.count += count
         last.bytes += size
@@ -75,7 +89,7 @@ class LeaseSelection:
         self.full = count < available or self.count_left == 0
 
     def record_skips(self, count: int) -> None:
-        """Count messages that were skipped."""
+        """Count skipped messages, and mark the selection as full after too many."""
         self.skips_left -= count
         self.full = self.skips_left <= 0
 
@@ -86,18 +100,19 @@ class ReadyMessages:
         self._txn = txn
         self._blocks = blocks
         self._hooks = hooks
-        #: First key in RETURNED, by queue and priority.
+        #: Cache of the first key in the table RETURNED, by queue and priority.
         self._first_returned = FirstKeyCaches(txn, keys.RETURNED)
 
     def add_new(self, queue: QueueRecord, priority: int, first: int, count: int) -> None:
-        """Count new messages at the end of the line."""
+        """Count new ready messages that were appended to the main list of their priority."""
         head = _head(queue, priority) or _new_head(queue, priority, first)
         head.unread += count
         queue.ready += count
 
     def add(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Add messages that the caller has held, at their old place."""
-        # Without a head, all earlier messages of this priority were delayed: it starts before any later one.
+        """Make messages ready at their original position, for example after a lease or a delay."""
+        # If the priority has no head yet, all its earlier messages were delayed. The new head then starts before any
+        # future message.
         head = _head(queue, message_range.priority) or _new_head(queue, message_range.priority, queue.next_number)
         queue.ready += message_range.count
         self._ages.add(queue, message_range)
@@ -116,15 +131,16 @@ class ReadyMessages:
         self._txn.delete(key)
         self._first_returned.of(*keys.queue_and_priority_of(key)).on_remove(key)
 
-    # In order of delivery
+    # Taking messages in delivery order
 
     def _next(
         self, queue: QueueRecord, head: Head, selection: LeaseSelection, features: Sequence[Feature]
     ) -> tuple[bytes, Feature | None] | None:
-        """Return the key of the next message of a priority, with the feature that keeps it. The key is in RETURNED, or
-        only BATCH for the message at the head.
+        """Return the key of the next message of a priority, and the feature that owns the message, if any. For a
+        message of the core, the key is in RETURNED, or is just `keys.BLOCK` for the message at the head.
 
-        Pieces and batches never overlap, so it is enough to compare their first numbers."""
+        Ranges and blocks never overlap, so it is enough to compare their first sequence numbers.
+        """
         key, owner = self._first_returned.of(queue.number, head.priority).get() if head.returned else None, None
         for feature in features:
             feature_key = feature.next_ready_key(queue, head.priority, selection)
@@ -139,13 +155,16 @@ class ReadyMessages:
         return None if key is None else (key, owner)
 
     def take(self, queue: QueueRecord, selection: LeaseSelection, *, core_only: bool = False) -> None:
-        """Move the first messages into the basket. The caller must lease them. from_line: only those that no feature
-        keeps."""
+        """Move the next ready messages into the selection.
+
+        The caller must lease them. With `core_only`, take only messages that no feature owns.
+        """
         enqueued_ms_max, features = selection.enqueued_ms_max, () if core_only else self._hooks.by_queue[queue.number]
         for feature in features:
             feature.before_take(queue, selection)
         for head in queue.heads:
-            # Messages from the line are not in the index of ages, so a plain lease does not touch it.
+            # Collects the ranges to remove from the age index. Messages of the main list are never indexed, so a plain
+            # lease does not touch the index.
             indexed: list[MessageRange] = []
             while not selection.full and (found := self._next(queue, head, selection, features)) is not None:
                 key, owner = found
@@ -175,7 +194,9 @@ class ReadyMessages:
         self._ages.remove(queue.number, selection.ranges)
 
     def _take_overtaken(self, queue: QueueRecord, head: Head, selection: LeaseSelection, start_ms_max: int) -> None:
-        """Take the old messages behind a younger one whose delay has ended, the oldest first."""
+        """For retention: take the old messages that are queued behind a younger, formerly delayed message, the oldest
+        first.
+        """
         while not selection.full:
             oldest = self._ages.oldest(queue.number, head.priority)
             head_ms = self._block_at_head(queue, head).enqueued_at_ms if head.unread else keys.MS_MAX
@@ -193,7 +214,8 @@ class ReadyMessages:
             if count := selection.count_fitting(block, oldest.first - oldest.block, oldest.length):
                 message_range = self.remove(queue, head.priority, oldest.first, count)
                 assert message_range is not None, (queue, oldest)
-                queue.ready += message_range.count  # the caller of `take` subtracts the whole basket
+                # undo the decrement by `remove`: the caller of `take` subtracts the whole selection
+                queue.ready += message_range.count
                 selection.add(message_range, message_range.count)
 
     def oldest_start_ms(self, queue: QueueRecord) -> int | None:
@@ -210,13 +232,15 @@ class ReadyMessages:
         return min(starts, default=None)
 
     def _start_ms(self, queue: QueueRecord, head: Head, key: bytes) -> int:
-        """Return when the message that `_next` has found started to age."""
+        """Return when the message at `key`, as returned by `_next`, started to age."""
         if key == keys.BLOCK:
             return self._block_at_head(queue, head).enqueued_at_ms
         return self._ages.start_ms(queue.number, self._range_at(key))
 
     def outside_main_list(self, queue: QueueRecord, head: Head) -> list[Iterator[MessageRange]]:
-        """Return the ready messages of a priority that are not in line: one ordered iterator for each source."""
+        """Return the ready messages of a priority that are returned or owned by features, as one ordered iterator for
+        each source.
+        """
         sources = [feature.ready_ranges(queue, head.priority, 0) for feature in self._hooks.by_queue[queue.number]]
         if head.returned:
             returned = self._txn.scan(*keys.priority_bounds(keys.RETURNED, queue.number, head.priority))
@@ -226,7 +250,7 @@ class ReadyMessages:
     def _range_at(self, key: bytes) -> MessageRange:
         return records.decode_range(self._txn.get(key) or b"")
 
-    # From each place, as much of its first piece as fits into the basket
+    # For each source of ready messages: take as much of its first range as fits into the selection
 
     def _take_from_main_list(self, queue: QueueRecord, head: Head, selection: LeaseSelection) -> None:
         block, first, number = self._block_at_head(queue, head), head.block, head.number
@@ -244,10 +268,11 @@ class ReadyMessages:
         )
 
     def _block_at_head(self, queue: QueueRecord, head: Head) -> Block:
-        """Return the batch at the head. If the head is not within a batch, move it to the next one."""
+        """Return the block at the queue's head. If the head is between blocks, first advance it to the next block."""
         block = self._blocks.find(keys.position_key(keys.BLOCK, queue.number, head.priority, head.block))
         if block is None:
-            # All priorities share the numbers, so the batches of one priority have gaps between them.
+            # All priorities share one counter of sequence numbers, so there are gaps between the blocks of one
+            # priority.
             low = keys.position_key(keys.BLOCK, queue.number, head.priority, head.number)
             high = keys.priority_bounds(keys.BLOCK, queue.number, head.priority)[1]
             for key in self._txn.keys(low, high):
@@ -271,7 +296,7 @@ class ReadyMessages:
         head.returned -= count
 
     def count_fitting(self, queue: QueueRecord, message_range: MessageRange, selection: LeaseSelection) -> int:
-        """See `Basket.fit`. A piece that fits as a whole needs no batch."""
+        """Like `LeaseSelection.count_fitting`, but without reading the block if the whole range fits."""
         if message_range.count <= selection.count_left and message_range.bytes <= selection.bytes_left:
             return message_range.count
         return selection.count_fitting(
@@ -280,11 +305,12 @@ class ReadyMessages:
             message_range.count,
         )
 
-    # Chosen messages
+    # Removing specific messages
 
     def remove(self, queue: QueueRecord, priority: int, number: int, count_max: int) -> MessageRange | None:
-        """Take out up to `count_max` messages from `number` on that are in the same place, or None if `number` is not
-        ready."""
+        """Take out up to `count_max` consecutive ready messages from sequence number `number` on, all from the same
+        source. Return None if the message `number` is not ready.
+        """
         features = self._hooks.by_queue[queue.number]
         for feature in features:
             feature.before_take(queue)
@@ -316,8 +342,11 @@ class ReadyMessages:
     def _remove_from_main_list(
         self, queue: QueueRecord, head: Head, number: int, count_max: int
     ) -> MessageRange | None:
-        """The other messages of the batch become returned ones. A batch that the head has not reached is moved
-        aside."""
+        """Take messages out of a block of the main list.
+
+        The block's other undelivered messages move to RETURNED, and a block that the head has not reached yet moves to
+        SIDE_BLOCK.
+        """
         key = floor_key(self._txn, keys.BLOCK, queue.number, head.priority, number)
         block = None if key is None else self._blocks.full_range(key)
         if block is None or number >= block.first + block.count:
@@ -341,7 +370,7 @@ class ReadyMessages:
 
 
 def floor_key(txn: Tables, table: bytes, queue: int, priority: int, number: int) -> bytes | None:
-    """Return the last key of the priority whose number is at most `number`."""
+    """Return the table's last key of this priority whose sequence number is at most `number`."""
     end = keys.position_key(table, queue, priority, number) + b"\0"
     return next(iter(txn.keys(keys.position_key(table, queue, priority, 0), end, reverse=True)), None)
 

@@ -1,8 +1,8 @@
-"""The values of the tables. Every byte that is written to a table is encoded here.
+"""The record types that the core stores in its tables, and their encoders and decoders.
 
-A value is a msgpack array of all fields of its struct. So a released record never gets another field: nodes with older
-code would have other tables. A batch is its time and its blob, a bitmap its bytes. Reading returns a new record each
-time: after a change, put it back.
+A record is a msgpack array of all fields of its struct. So a released record never gets another field: nodes with older
+code would write different bytes. A block is stored as its enqueue time and its blob, and a bitmap as its bytes. Each
+read decodes a new object, so write a record back after changing it.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ import msgspec
 
 #: The queue `jobs` in the namespace `default` is `default/jobs` in commands and tables. Neither part contains a slash.
 QueueKey = str
-#: A key of the tables, or the end of one. For structs with a field named `bytes`.
+#: A table key, or a suffix of one. This alias is needed in structs where a field named `bytes` shadows the type.
 Key = bytes
 
 
 class Backoff(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
-    """Delay after a nack that gives none.
+    """Exponential backoff: the retry delay after a nack that specifies no delay.
 
-    It is `initial_ms` after the first failure. Each further failure multiplies it by `factor_milli / 1000`, up to
-    `max_ms`.
+    The delay is `initial_ms` after the first failure. Each further failure multiplies it by `factor_milli / 1000`, up
+    to `max_ms`.
     """
 
     initial_ms: int
@@ -35,23 +35,26 @@ MAX_FAILURES = 20
 
 
 class QueueSettings(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
-    """Settings of a queue. None means no limit. Commands and records contain it, so it never gets another field."""
+    """Settings of a queue. None means no limit.
+
+    Released commands and records contain this struct, so it can never get another field.
+    """
 
     lease_ms: int = 30_000
     delay_ms: int = 0
     dedup_window_ms: int = 300_000
     paused: bool = False
-    #: Time from its enqueue for which a ready message is kept. After that it is dead-lettered.
+    #: Maximum age of a ready message (see `message_age`). An older message is dead-lettered.
     retention_ms: int | None = None
-    #: Queue of the same namespace that gets dead letters. None: they are discarded.
+    #: Queue of the same namespace that receives dead letters. None: dead letters are discarded.
     dead_letter_queue: QueueKey | None = None
-    #: See `failures_max`. At least 1.
+    #: Number of failures at which a message is dead-lettered, at least 1. See `failures_max` for the default.
     max_failures: int | None = None
     backoff: Backoff | None = None
-    #: Maximum number of live messages, and of their bytes as packed. Enqueues beyond it are refused.
+    #: Maximum number of live messages, and their maximum packed size. Enqueues beyond these limits are refused.
     max_messages: int | None = None
     max_bytes: int | None = None
-    #: Maximum number of leased messages for each group key, at least 1. None: group keys have no effect. It can be
+    #: Maximum number of leased messages for each group key, at least 1. None: groups are not limited. The limit can be
     #: added or removed only while the queue is empty.
     max_leased_per_group: int | None = None
 
@@ -66,33 +69,36 @@ class Cluster(msgspec.Struct, array_like=True, gc=False):
     """Counters, clocks and version of the whole state machine. There is one such record."""
 
     last_queue: int = 0
-    #: The last lease id, which is also the fence.
+    #: The highest lease id issued so far. Lease ids also serve as fencing tokens.
     last_lease: int = 0
     queues: int = 0
-    #: Index of the last entry that contained a command.
+    #: Index of the last log entry that contained a command.
     index: int = 0
     lease_ms: int = 0
     wall_ms: int = 0
-    #: Version of the rules, see `commands.VERSION_MAX`.
+    #: The machine version, which selects the rules that apply. See `commands.VERSION_MAX`.
     version: int = 1
     #: Number of `Incarnate` commands applied.
     incarnation: int = 0
-    #: COUNTS and TOTALS of `tallies`, summed over all queues.
+    #: The values of `counters.COUNTS` and `counters.TOTALS`, summed over all queues.
     sums: list[int] = []
     topics: int = 0
     schedules: int = 0
 
 
 class Head(msgspec.Struct, array_like=True, gc=False):
-    """The read position in one priority of a queue. Messages in line at `number` or after it were never leased."""
+    """The read cursor in one priority of a queue.
+
+    Messages of the main list from sequence number `number` on were never leased.
+    """
 
     priority: int
     number: int
-    #: First number of the batch that contains `number`. Equal to `number` if the head is not within a batch.
+    #: First sequence number of the block that contains `number`. Equal to `number` if the head is not within a block.
     block: int
-    #: Messages in line from the head on.
+    #: Number of never-delivered messages in the main list, from the head on.
     unread: int = 0
-    #: Messages in the table RETURNED.
+    #: Number of ready messages of this priority in the table RETURNED.
     returned: int = 0
 
 
@@ -101,14 +107,14 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
     number: int
     settings: QueueSettings
     created_index: int
-    #: Number of the next message, whatever its priority.
+    #: Sequence number of the next message to be enqueued. All priorities share this counter.
     next_number: int = 1
-    #: Highest priority first. Only priorities that were ever used.
+    #: The read cursor of each priority that was ever used, the highest priority first.
     heads: list[Head] = []
     ready: int = 0
     leased: int = 0
     delayed: int = 0
-    #: Size of the live messages as packed, with attributes and group keys.
+    #: Total packed size of the live messages, including attributes and group keys.
     bytes: int = 0
     enqueued: int = 0
     delivered: int = 0
@@ -117,29 +123,30 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
     released: int = 0
     expired: int = 0
     duplicates: int = 0
-    #: Messages moved to the dead-letter queue, and those discarded because there was none.
+    #: Number of messages moved to the dead-letter queue, and number discarded because the queue has no dead-letter
+    #: queue.
     dead_lettered: int = 0
     discarded: int = 0
     rejected: int = 0
-    #: Wall time at which to look for messages past retention; also a moment in WALL.
+    #: Wall time of the next search for messages past retention. The queue has a timer in WALL_TIMER at this time.
     retention_due_ms: int | None = None
-    #: The queue's first number. Dedup ids and requests are stored under it; a purge does not change it.
+    #: The queue's original number, which a purge does not change. Dedup ids and cached replies are stored under it.
     ids_number: int = 0
-    #: Messages that were purged, deleted or replaced.
+    #: Number of messages that were purged, deleted or replaced.
     removed: int = 0
-    #: Messages that a redrive moved to another queue.
+    #: Number of messages that a redrive moved to another queue.
     redriven: int = 0
-    #: Live messages with a replace key.
+    #: Number of live messages that have a replace key.
     with_replace_key: int = 0
-    #: Ready messages that cannot be leased now, because their group key has reached its limit.
+    #: Number of ready messages that cannot be leased now, because their group has reached its limit.
     blocked: int = 0
-    #: Wall time of the next step that applies a changed `max_leased_per_group`, or None. Group keys from `regrouped` on
-    #: are still to be done.
+    #: Wall time of the next step that applies a changed `max_leased_per_group`, or None. The groups from
+    #: `regroup_cursor` on still have to be updated.
     regroup_due_ms: int | None = None
     regroup_cursor: Key = b""
 
     def __post_init__(self) -> None:
-        """Records from before there were purges do not have `ids_number`."""
+        """Default `ids_number` to the queue's number: records written before purges existed lack the field."""
         self.ids_number = self.ids_number or self.number
 
     @property
@@ -149,58 +156,64 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class MessageRange(msgspec.Struct, array_like=True, gc=False):
-    """Live messages `first` to `first + count - 1` of ONE batch, which are in the same state and have equal counters.
+    """Live messages `first` to `first + count - 1` within ONE block, which are in the same state and have equal
+    delivery and failure counts.
 
-    A piece knows the key and count of its batch and its own size. So a whole batch can be leased again, acked or nacked
-    without reading it.
+    A range stores the key and message count of its block, and its own size. So a whole block can be leased again, acked
+    or nacked without reading it.
     """
 
     priority: int
-    #: First number of the batch. The batch is in the table ASIDE or BATCH.
+    #: First sequence number of the block that contains the range. The block is in SIDE_BLOCK if `in_side_table` is set,
+    #: else in BLOCK.
     block: int
     in_side_table: bool
     block_count: int
     first: int
     count: int
     bytes: int
-    #: Deliveries so far. For a leased piece, the current one is included.
+    #: Number of deliveries so far. For a leased range, this includes the current delivery.
     deliveries: int
     failures: int
 
 
 class DelayedRange(msgspec.Struct, array_like=True, gc=False):
-    #: Wall time.
+    #: Wall time at which the delayed messages become ready.
     due_ms: int
     message_range: MessageRange
 
 
 class LeaseRecord(msgspec.Struct, array_like=True, gc=False):
-    """Bitmaps are little-endian, with bit i for slot i, and without trailing zero bytes."""
+    """A stored lease of `count` messages.
+
+    Its bitmaps are little-endian, with bit i for slot i, and without trailing zero bytes.
+    """
 
     count: int
-    #: In the order of the slots. Empty when every slot is settled.
+    #: The leased messages in slot order. Empty once every slot is settled.
     ranges: list[MessageRange]
-    #: (deadline in lease time, its slots), the earliest first; DEADLINE has that one. Every slot is in one of them.
-    #: Usually there is one for all slots, with an empty bitmap. Extending only some slots creates more.
+    #: (deadline in lease time, bitmap of its slots), the earliest first. Only the earliest has a timer in DEADLINE.
+    #: Every slot belongs to exactly one deadline. Usually there is a single deadline for all slots, with an empty
+    #: bitmap. Extending only some slots creates more.
     deadlines: list[tuple[int, bytes]]
-    #: Slots that the lease no longer holds.
+    #: Bitmap of the slots that the lease no longer holds.
     settled: bytes = b""
-    #: The settled slots that this lease acked.
+    #: Bitmap of the settled slots that were acked.
     acked: bytes = b""
 
 
 class WorkerLeaseRecord(LeaseRecord, array_like=True, gc=False):
-    """A lease whose worker is known."""
+    """A stored lease that also records its worker."""
 
-    #: Name of the worker, or else of its client. Empty when every slot is settled.
+    #: Name of the worker, or of the client if it named no worker. Empty once every slot is settled.
     worker: str = ""
     #: Wall time at which the lease began.
     since_ms: int = 0
-    #: Wall time at which its worker last extended it, or `since_ms`.
+    #: Wall time at which the worker last extended the lease, or `since_ms` if it never did.
     seen_ms: int = 0
 
 
-#: A message: the number of its queue, its priority and its number.
+#: Identifies a message: (queue number, priority, sequence number).
 MessagePosition = tuple[int, int, int]
 
 
@@ -213,23 +226,24 @@ _decode_lease = msgspec.msgpack.Decoder(LeaseRecord).decode
 _decode_worker_lease = msgspec.msgpack.Decoder(WorkerLeaseRecord).decode
 decode_int = msgspec.msgpack.Decoder(int).decode
 
-#: Value in tables that need only keys.
+#: The value of records in tables that need only keys.
 EMPTY = b""
-#: Value in DELETED: keep the dedup ids and requests that are stored under this number.
+#: Value in the table DELETED that tells the cleanup to keep the dedup ids and cached replies stored under this queue
+#: number.
 KEEP_IDS = b"\1"
 
 
 def encode_cluster(cluster: Cluster) -> bytes:
-    """Leave out later fields while they are empty.
+    """Encode the cluster record, without the fields added after the first release while they are unused.
 
-    In a cluster that is being upgraded, nodes with older code must have equal tables. The sums can be computed again.
+    During an upgrade, nodes with older code must have identical tables. The omitted sums can be recomputed.
     """
     if cluster.version == 1 and not cluster.incarnation and not cluster.topics and not cluster.schedules:
         return encode(msgspec.structs.astuple(cluster)[:6])
     return encode(cluster)
 
 
-#: First byte of an encoded `WorkerLeaseRecord`: an array of that many fields.
+#: First byte of an encoded `WorkerLeaseRecord`: the msgpack header of an array with its number of fields.
 _WORKER_LEASE = 0x90 + len(WorkerLeaseRecord.__struct_fields__)
 
 
@@ -245,7 +259,7 @@ def encode_bits(bits: int) -> bytes:
 
 
 def bit_runs(bits: int) -> Iterator[tuple[int, int]]:
-    """Yield (first, count) for each run of set bits."""
+    """Yield (index of the first bit, length) for each run of set bits."""
     base = 0
     while bits:
         zeros = (bits & -bits).bit_length() - 1
@@ -257,14 +271,19 @@ def bit_runs(bits: int) -> Iterator[tuple[int, int]]:
 
 
 def deadlines(lease: LeaseRecord) -> list[tuple[int, int]]:
-    """Return (deadline, slots), the earliest first. Every slot is in one of them."""
+    """Return the lease's (deadline, bitmap of slots) pairs, the earliest first.
+
+    Every slot belongs to exactly one deadline.
+    """
     if len(lease.deadlines) == 1:
         return [(lease.deadlines[0][0], (1 << lease.count) - 1)]
     return [(ms, decode_bits(bits)) for ms, bits in lease.deadlines]
 
 
 def unsettled_slots(lease: LeaseRecord, slots: int = -1) -> Iterator[tuple[int, MessageRange, int]]:
-    """Yield (slot, its piece, number of its message) for each of these slots (a bitmap) that the lease holds."""
+    """Yield (slot, its range, sequence number of its message) for each slot in the bitmap `slots` that the lease still
+    holds.
+    """
     remaining = (1 << lease.count) - 1 & slots & ~decode_bits(lease.settled)
     first = 0
     for message_range in lease.ranges:

@@ -1,6 +1,7 @@
-"""The queues as the cluster replicates them: `Machine`, with what only its leader does.
+"""Adapts the queue state machine to the replication engine, and adds the work that only the leader does.
 
-The leader proposes what time has made due, and refuses commands that would have no effect.
+The leader proposes commands for due timers and schedules, refuses commands that would have no effect, and applies
+backpressure to large leases.
 """
 
 from __future__ import annotations
@@ -48,10 +49,11 @@ class QueueMachine(Machine, StateMachine[View]):
         on_effects: Callable[[list[Effect]], None] = lambda _effects: None,
         on_ended: Callable[[list[CompletedRange]], None] = lambda _ended: None,
     ) -> None:
-        """needs_token: commands that come by way of other nodes need a token, even if those nodes require none.
-        on_ended: called after an entry in which messages have ended whose end is kept.
+        """`needs_token`: commands that other nodes forward need a token, even if those nodes require none. `on_ended`:
+        called after a log entry in which messages finished whose outcome is retained.
 
-        Raises UnknownCommand if the tables have a higher version than `version_max`."""
+        Raises UnknownCommand if the tables have a higher version than `version_max`.
+        """
         super().__init__(tables, version_max)
         self._needs_token, self._on_effects, self._on_ended = needs_token, on_effects, on_ended
         self._effects: list[Effect] = []
@@ -96,7 +98,7 @@ class QueueMachine(Machine, StateMachine[View]):
         return partial(self._lease_backpressure.may_enter, command)
 
     def _check_token(self, sender: RemoteClient) -> None:
-        """Raises TokenRefused."""
+        """Raise TokenRefused if the sender's token is missing but required, unknown, or expired."""
         if not sender.token:
             if self._needs_token:
                 raise TokenRefused
@@ -111,7 +113,8 @@ class QueueMachine(Machine, StateMachine[View]):
         return self._due_commands.due(clocks, has_room)
 
 
-#: Pause between two steps of `Expire`, unless the first one has left something: each takes an entry.
+#: Minimum interval between two `Expire` commands, because each needs a log entry. It does not apply if the previous
+#: step left due work.
 EXPIRE_INTERVAL_MS: Final = 20
 
 
@@ -119,11 +122,12 @@ class DueCommands:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._schedules = TickProposer()
-        #: Clocks when the last `Expire` was due. What was due by then and still is, was too much for one step.
+        #: The clocks when the last `Expire` was proposed. Work that was due then and is still due did not fit into one
+        #: step.
         self._last_expire = Clocks(-EXPIRE_INTERVAL_MS, 0)
 
     def due(self, clocks: Clocks, has_room: bool) -> DueWork:
-        """See `StateMachine.due`."""
+        """Return the commands to propose now, and when more become due. See `StateMachine.due`."""
         found: list[Command] = []
         lease_due, wall_due = self._machine.next_due()
         if _is_past(lease_due, clocks.lease_ms) or _is_past(wall_due, clocks.wall_ms):
@@ -146,12 +150,13 @@ def _is_past(due_ms: int | None, now_ms: int) -> bool:
     return due_ms is not None and due_ms <= now_ms
 
 
-#: Maximum size of what the leases in the log return before they are applied, or of one that returns more.
+#: Limit on the estimated response size of all leases that are in the log but not applied yet. The last lease admitted
+#: may exceed it.
 BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 class _PendingLease(NamedTuple):
-    """A lease in the log."""
+    """A lease command that is in the log but not applied yet, with its estimated size."""
 
     entry_index: int
     queue: str
@@ -162,17 +167,20 @@ class _PendingLease(NamedTuple):
 class LeaseBackpressure:
     def __init__(self, view: Callable[[], View]) -> None:
         self._view = view
-        #: Leases that this node's last term as leader has put into the log, and that are not applied.
+        #: The unapplied leases that this node put into the log during its latest term as leader.
         self._pending: deque[_PendingLease] = deque()
         self._term = 0
-        #: Sums of these: the messages by queue, and the bytes.
+        #: Sums over the pending leases: the number of messages by queue, and the total bytes.
         self._messages: Counter[str] = Counter()
         self._bytes = 0
 
     def may_enter(self, lease: Lease, entry: NextEntry) -> bool:
-        """Return whether the lease may be in that entry. If so, it is counted until it is applied.
+        """Return whether the lease may go into this log entry. If so, it counts towards `BYTES_MAX` until it is
+        applied.
 
-        Raises NothingReady if leases before it took all messages: an entry of its own would delay others in vain."""
+        Raises NothingReady if earlier leases took all messages: a log entry for an empty lease would only delay other
+        commands.
+        """
         self._drop_applied(entry)
         if self._bytes >= BYTES_MAX:
             return False
@@ -180,7 +188,8 @@ class LeaseBackpressure:
         if lease.request is None and not lookahead.ready_for(lease):
             raise NothingReady
         size = lookahead.size(self._messages[lease.queue], lease.max, lease.max_bytes)
-        # Messages that a command in the log makes ready again are not among the next ones yet.
+        # Assume at least the average message size: the lookahead does not yet include messages that unapplied commands
+        # will requeue.
         size = min(max(size, lease.max * lookahead.average), lease.max_bytes)
         self._pending.append(_PendingLease(entry.entry_index, lease.queue, lease.max, size))
         self._messages[lease.queue] += lease.max
@@ -188,7 +197,7 @@ class LeaseBackpressure:
         return True
 
     def _drop_applied(self, entry: NextEntry) -> None:
-        """Stop counting the leases that were applied, and those of an earlier term."""
+        """Stop counting the leases that were applied, and the leases of an earlier term."""
         while self._pending and (self._pending[0].entry_index <= entry.applied_index or entry.term != self._term):
             lease = self._pending.popleft()
             self._bytes -= lease.bytes

@@ -1,4 +1,4 @@
-"""All replies of the queues by name. Each is declared with its command."""
+"""Re-exports all replies of the queue state machine. Each reply is declared next to its command."""
 
 from __future__ import annotations
 
@@ -30,5 +30,5 @@ from raftq.queues.features.topics.topics import TopicDefined, TopicDefinedWithMe
 from raftq.queues.features.transactions import OperationFailure, Transacted
 from raftq.queues.leases import DONE, GONE, Leased, LeasedRange, Settled
 
-#: The type that replies are decoded as.
+#: The union of all reply types, for decoding replies.
 ANY: Final[Any] = union_of_subclasses(Reply)

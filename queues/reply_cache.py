@@ -1,10 +1,11 @@
-"""The first replies to requests that clients may repeat.
+"""The reply cache: stores the first reply to each request id, which makes retried requests idempotent.
 
-Owns the table REQUEST. A reply that is kept for long has a record of its own, under the number of its queue. The others
-of one entry share a record: ids are random, so with a record for each, every request would change another page on disk.
-Memory knows in which record each of them is, and is read from the tables at the start.
+Owns the table REQUEST. A reply that is cached for a long time has a record of its own, under the number of its queue.
+The other replies of one log entry share a record: request ids are random, so with one record each, every request would
+dirty a different page on disk. An in-memory index maps each request to its shared record, and is rebuilt from the
+tables at startup.
 
-Invariant: a reply has no effect after its expiry, whether or not `expiry` has removed its record already.
+Invariant: an expired reply has no effect, whether or not an `Expire` step has removed its record yet.
 """
 
 from __future__ import annotations
@@ -18,30 +19,32 @@ from raftq.queues.records import Cluster
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
-#: Replies that are kept for at most this long share records. Each takes about 200 bytes of memory.
+#: Replies that are cached for at most this long share records. Each takes about 200 bytes of memory.
 SHARED_MS_MAX: Final = 600_000
-#: The first machine version in which they do.
+#: The first machine version in which replies share records.
 SHARED_VERSION: Final = 10
-#: Maximum number of replies in a shared record. A retry reads it all, and after the loss of a leader many come at once.
+#: Maximum number of replies in a shared record. A retry reads the whole record, and after the loss of a leader many
+#: retries arrive at once.
 _SHARED_MAX: Final = 32
-#: Shared records are removed once a second, and not each at its own time.
+#: Cleanup times of shared records are rounded up to this interval, so that the records are removed together once a
+#: second.
 _CLEANUP_INTERVAL_MS: Final = 1000
 _SHARED: Final = keys.shared_replies(0, 0), keys.shared_replies(keys.NUMBER_MAX, keys.NUMBER_MAX)
-#: Memory forgets the requests together that expire within the same 2**16 ms.
+#: The in-memory index groups requests into buckets of 2**16 ms by expiry time, and drops whole buckets.
 _BUCKET_BITS: Final = 16
 
 
 class CachedReply(msgspec.Struct, array_like=True, gc=False):
-    #: Wall time.
+    #: Wall time at which the cached reply expires.
     expires_ms: int
-    #: An encoded reply.
+    #: The encoded reply.
     reply: msgspec.Raw
 
 
 class SharedReplies(msgspec.Struct, array_like=True, gc=False):
-    #: Wall time.
+    #: Wall time at which all replies in this record expire.
     expires_ms: int
-    #: Key that a record of its own would have -> encoded reply.
+    #: Request key (see `keys.request`) -> encoded reply.
     replies: dict[bytes, msgspec.Raw]
 
 
@@ -50,27 +53,27 @@ decode_shared = msgspec.msgpack.Decoder(SharedReplies).decode
 
 
 def is_shared(key: bytes) -> bool:
-    """Return whether the record at this key of REQUEST is a shared one."""
+    """Return whether the record at this key of the table REQUEST holds several replies (`SharedReplies`)."""
     return keys.queue_of(key) == keys.QUEUE_MAX
 
 
 def cleanup_ms(expires_ms: int) -> int:
-    """Return when a shared record is removed."""
+    """Return when a shared record with this expiry time is removed."""
     return -(-expires_ms // _CLEANUP_INTERVAL_MS) * _CLEANUP_INTERVAL_MS
 
 
 class ReplyCache:
-    """Keys are those of `keys.request`."""
+    """Stores and finds cached replies. The keys are made by `keys.request`."""
 
     def __init__(self, txn: Tables, cluster: Cluster, wall_timers: TimerIndex, cleanup_timers: TimerIndex) -> None:
         self._txn, self._cluster, self._wall_timers, self._cleanup_timers = txn, cluster, wall_timers, cleanup_timers
-        #: Expiry without its last `_BUCKET_BITS` -> key of a request -> key of its shared record.
+        #: In-memory index: bucket of the expiry time -> request key -> key of the shared record that has its reply.
         self._buckets: dict[int, dict[bytes, bytes]] = {}
-        #: Shared records of the open entry. They are written at its end.
+        #: Shared records created by the current log entry. They are written at the end of the entry.
         self.open: dict[bytes, SharedReplies] = {}
-        #: Expiry -> key of the open record that takes the next request.
+        #: Expiry time -> key of the buffered shared record that takes the next reply.
         self._next: dict[int, bytes] = {}
-        #: Whether any request may have a record of its own. None: look.
+        #: Whether any reply may be stored in a record of its own. None: unknown, so check the table.
         self._has_unshared: bool | None = None
         for record_key, value in txn.scan(*_SHARED):
             shared = decode_shared(value)
@@ -78,7 +81,7 @@ class ReplyCache:
                 self._bucket(shared.expires_ms).update(dict.fromkeys(shared.replies, record_key))
 
     def find(self, key: bytes) -> CachedReply | None:
-        """Return the first reply to a request. It may have expired."""
+        """Return the cached reply to a request, or None. The reply may have expired."""
         for record_keys in self._buckets.values():
             if (record_key := record_keys.get(key)) is not None and (
                 shared := self._read_shared(record_key)
@@ -89,7 +92,7 @@ class ReplyCache:
         return decode_cached_reply(value)
 
     def put(self, key: bytes, keep_ms: int, reply: msgspec.Struct) -> None:
-        """Keep the first reply to a request, of which `find` returned none or one that has expired."""
+        """Cache the reply to a request for which `find` returned nothing, or an expired reply."""
         txn, cluster = self._txn, self._cluster
         if self._has_unshared is not False and (value := self._read_unshared(key)) is not None:
             self._wall_timers.remove(decode_cached_reply(value).expires_ms, key)
@@ -108,7 +111,7 @@ class ReplyCache:
         self._bucket(expires_ms)[key] = record_key
 
     def flush(self) -> None:
-        """Write the shared records of the entry."""
+        """Write the shared records of the current log entry."""
         for record_key, shared in self.open.items():
             self._txn.put(record_key, records.encode(shared))
             self._cleanup_timers.add(cleanup_ms(shared.expires_ms), record_key)
@@ -116,12 +119,14 @@ class ReplyCache:
         self._next.clear()
 
     def on_records_removed(self) -> None:
-        """Records of this table were removed."""
+        """Called after `Expire` may have removed records: check again whether any unshared record is left."""
         if self._has_unshared:
             self._has_unshared = None
 
     def _read_shared(self, record_key: bytes) -> SharedReplies | None:
-        """Return the record there, unless it has expired: the same request may have been kept again since."""
+        """Return the shared record at this key, or None if it has expired: the same request may have been cached again
+        since.
+        """
         shared = self.open.get(record_key)
         if shared is None and (value := self._txn.get(record_key)) is not None:
             shared = decode_shared(value)
@@ -134,7 +139,10 @@ class ReplyCache:
         return self._txn.get(key) if self._has_unshared else None
 
     def _bucket(self, expires_ms: int) -> dict[bytes, bytes]:
-        """Return the requests that expire at about that time. A new span first removes those that have passed."""
+        """Return the index bucket for this expiry time.
+
+        Creating a new bucket also drops the buckets that have expired.
+        """
         number = expires_ms >> _BUCKET_BITS
         if number not in self._buckets:
             now = self._cluster.wall_ms >> _BUCKET_BITS

@@ -1,9 +1,9 @@
-"""Retries, and dead letters: messages that failed too often, were rejected, or are past retention.
+"""Retry delays, and dead-lettering of messages that failed too often, were rejected, or are past retention.
 
 A dead-lettered message leaves its queue. In the same step it becomes a new message at the end of the dead-letter queue,
-with the same priority, group key, attributes and body. Its extension says from which queue it came, and why. The limits
-and the default delay of the dead-letter queue do not apply. Without a dead-letter queue, the message is discarded. Both
-cases are counted.
+with the same priority, group key, attributes and body. Its extension records which queue it came from, and why. The
+limits and the default delay of the dead-letter queue do not apply. Without a dead-letter queue, the message is
+discarded. Both cases are counted.
 
 Invariant: each such message becomes exactly one dead letter, or is counted once as discarded.
 """
@@ -22,42 +22,44 @@ from raftq.queues.records import Backoff, MessageRange, QueueRecord, QueueSettin
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Maximum size of the messages that one command, or one step of `expiry`, dead-letters. Only the last lease or piece of
-#: a step may exceed it.
+#: Maximum total size of the messages that one command, or one `Expire` step, dead-letters. Only the last lease or range
+#: of a step may exceed it.
 MOVED_BYTES_MAX = 16 * 1024 * 1024
-#: A backoff stops growing after this many failures, whatever its maximum.
+#: A backoff delay stops growing after this many failures, even if it has not reached its maximum.
 BACKOFF_STEPS_MAX = 1_000
 
 
 class MovedMessage(NamedTuple):
-    """A message on its way to another queue."""
+    """A message that is being moved to another queue, as a dead letter or by a redrive."""
 
     priority: int
     #: The packed message.
     data: bytes
-    #: Features that follow the message there.
+    #: Callbacks from the `on_move` hooks of features. Each is called with the message's new position.
     callbacks: list[MoveCallback]
 
 
-#: Tells whether a piece's next failure is its last.
+#: Predicate: whether the next failure of a range's messages reaches the queue's failure limit.
 LastFailureTest = Callable[[MessageRange], bool]
 
 
 def last_failure_test(queue: QueueRecord) -> LastFailureTest | None:
-    """Return a test for pieces whose next failure is their last, or None if the queue has no limit of failures."""
+    """Return a predicate that says whether a range's next failure dead-letters it, or None if the queue has no failure
+    limit.
+    """
     maximum = queue.settings.failures_max()
     return None if maximum is None else lambda message_range: message_range.failures + 1 >= maximum
 
 
 def delay_ms(queue: QueueRecord, requested_ms: int | None, failures: int) -> int:
-    """Return the delay of a message after a nack that gives that delay, or None."""
+    """Return the retry delay after a nack: `requested_ms` if the nack gave one, else the queue's backoff, else 0."""
     backoff = queue.settings.backoff
     return backoff_delay_ms(backoff, failures) if requested_ms is None and backoff is not None else requested_ms or 0
 
 
 @lru_cache(1024)
 def backoff_delay_ms(backoff: Backoff, failures: int) -> int:
-    """Return the delay of a message after this many failures."""
+    """Return the exponential backoff delay after this many failures."""
     delay = min(backoff.initial_ms, backoff.max_ms)
     for _ in range(min(failures, BACKOFF_STEPS_MAX) - 1):
         longer = min(delay * backoff.factor_milli // 1000, backoff.max_ms)
@@ -76,7 +78,8 @@ def dead_letter_queue(state: State, meta: Meta, queue: QueueRecord) -> QueueReco
 def get_or_create_queue(state: State, meta: Meta, key: str) -> QueueRecord:
     """Return the queue, and create it if needed.
 
-    The limit on queues does not apply, because a refusal here would lose a message."""
+    The limit on the number of queues does not apply, because a refusal here would lose a message.
+    """
     key = state.first_queue_key(key)
     queue = state.queues.get(key) or state.queues.create(key, QueueSettings(), meta.index, limited=False)
     assert queue is not None, key
@@ -94,7 +97,10 @@ def too_large(settings: QueueSettings) -> Refused:
 def dead_letter(
     state: State, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], reason: str, target: QueueRecord | None
 ) -> None:
-    """Dead-letter or discard these messages, in this order. They must no longer be leased or waiting."""
+    """Dead-letter or discard these messages, in this order.
+
+    The caller must already have taken them out of the leased, ready or delayed state.
+    """
     count = sum(message_range.count for message_range in ranges)
     for feature in state.hooks.by_queue[queue.number]:
         for message_range in ranges:
@@ -111,7 +117,10 @@ def dead_letter(
 
 
 def remove(state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str) -> None:
-    """Remove messages that the caller has held, because somebody asked for it."""
+    """Remove messages on request, for example after a delete or a cancel.
+
+    The caller must already have taken them out of the leased, ready or delayed state.
+    """
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_drop(meta, queue, message_range, reason, False)
     state.waiting.free(queue, message_range)
@@ -121,7 +130,7 @@ def remove(state: State, meta: Meta, queue: QueueRecord, message_range: MessageR
 def remove_failed(
     state: State, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, failure: str | None
 ) -> None:
-    """Remove messages whose lease has ended. failure: see `leases.returned`."""
+    """Remove messages whose lease has ended. Unless `failure` is None, first record a failure with that reason."""
     if failure is not None:
         message_range.failures += 1
         state.waiting.reasons.on_failure(queue.number, message_range, failure)
@@ -159,9 +168,11 @@ def _prepare_dead_letters(
 
 
 def prepare_move(state: State, meta: Meta, queue: QueueRecord, data: bytes, origin: DeadLetter) -> MovedMessage:
-    """Return a live message of the queue as a letter with that data. It may be freed before the letter is written.
+    """Prepare a live message for its move to another queue, and run the `on_move` hooks. The original may be freed
+    before the copy is enqueued.
 
-    left: the place that it leaves, and why."""
+    `data` is the repacked message. `origin` describes the position that it leaves, and why.
+    """
     position = queue.number, origin.priority, origin.number
     found = [feature.on_move(meta, queue, position, origin) for feature in state.hooks.move_listeners]
     return MovedMessage(origin.priority, data, [callback for callback in found if callback is not None])
@@ -170,7 +181,7 @@ def prepare_move(state: State, meta: Meta, queue: QueueRecord, data: bytes, orig
 def enqueue_moved(
     state: State, meta: Meta, target: QueueRecord, moved_messages: Iterable[MovedMessage], *, are_redriven: bool
 ) -> None:
-    """Add new messages at the end of the queue, in as few blobs as possible."""
+    """Enqueue moved messages at the end of the target queue, packed into as few blobs as possible."""
     pending: list[MovedMessage] = []
     size = 0
     for moved_message in moved_messages:

@@ -1,4 +1,4 @@
-"""The state that commands work on: the tables of the core, and one object of each feature."""
+"""The state that command handlers work on: the core's tables, and one instance of each feature."""
 
 from __future__ import annotations
 
@@ -18,23 +18,26 @@ from raftq.replication.state_machine import Tables
 
 F = TypeVar("F")
 
-#: A lease: its id, its pieces, and the batches that it read. If it has acked them at once, also the reasons of each
-#: piece by number, because batches and reasons are gone then.
+#: The latest lease: its id, its ranges, and the blocks that it read. For an auto-acked lease, also the nack reasons of
+#: each range by sequence number, because blocks and reasons are already deleted.
 LastLease = tuple[int, list[MessageRange], list[Block | None], list[dict[int, str]] | None]
 
 
 class PartitionedName(NamedTuple):
-    """A name that stands for several queues, see `features.partitions`."""
+    """The name of a partitioned queue, which stands for several queues. See `features.partitions`."""
 
-    #: Taken from the counter of queue numbers.
+    #: A number allocated like a queue number.
     number: int
-    #: Keys of the queues.
+    #: Queue keys of the partitions.
     queues: list[str]
     created_index: int
 
 
 class State:
-    """Memory is only a cache: a new State over the same tables behaves exactly like the old one."""
+    """All components of the state machine.
+
+    Their memory is only a cache: a new State over the same tables behaves exactly like the old one.
+    """
 
     __slots__ = (
         "_components",
@@ -71,11 +74,12 @@ class State:
         self.reply_cache = ReplyCache(txn, self.cluster, self.wall_timers, self.cleanup_timers)
         self.hooks = Hooks(self.queues.peek_number)
         self.waiting = WaitingMessages(txn, self.cluster, self.blocks, self.wall_timers, self.hooks)
-        #: Key -> the queues that it stands for.
+        #: Key of each partitioned queue -> its partitions.
         self.partitioned: dict[str, PartitionedName] = {}
-        #: The last lease of the last entry.
+        #: The most recent lease of the current or latest log entry, from which `Machine.deliveries` reads its messages.
         self.last_lease: LastLease = (0, [], [], None)
-        #: The leases that the running transaction settles, by key. It decodes and stores each only once.
+        #: The lease records that the current transaction settles, by key, so that each is decoded and written only
+        #: once.
         self.open_leases: dict[bytes, LeaseRecord] = {}
         self._components: dict[type[Any], Any] = {}
         self.hooks.features = tuple([self.component(kind) for kind in features])
@@ -84,19 +88,19 @@ class State:
         )
 
     def component(self, kind: type[F]) -> F:
-        """Return the tables of a feature."""
+        """Return the single instance of a feature or helper class, and create it on first use."""
         instance: F | None = self._components.get(kind)
         if instance is None:
             instance = self._components[kind] = kind(self)  # type: ignore[call-arg]
         return instance
 
     def first_queue_key(self, key: str) -> str:
-        """Return the key of the queue, or of the first one that the name stands for."""
+        """Return `key`, or the key of its first partition if it names a partitioned queue."""
         name = self.partitioned.get(key)
         return key if name is None else name.queues[0]
 
     def flush(self) -> None:
-        """Write what waits in memory."""
+        """Write all buffered changes to the tables."""
         self.blocks.flush()
         if self.active_leases.begun or self.active_leases.ended:
             self.active_leases.flush()

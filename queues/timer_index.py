@@ -1,9 +1,11 @@
-"""A table of moments. Each names the record that is due then.
+"""Persistent timers: a table sorted by due time, in which each key names the record that is due.
 
-There are five such tables: deadlines of leases, in lease time; everything that is due by wall time, such as delays; how
-messages ended, in wall time; sparse batches, in lease time; and ticks of schedules, in wall time. Invariant, except for
-sparse batches: every record that can become due has exactly one moment, which follows from the record itself. Only
-deleted queues may leave moments without a record.
+There are five timer tables: lease deadlines (lease time); everything that is due by wall time, such as delays; the
+cleanup of outcomes and cached replies (wall time); the compaction of sparse blocks (lease time); and the ticks of
+schedules (wall time).
+
+Invariant, except for compaction: every record that can become due has exactly one timer, whose time can be derived from
+the record itself. Only deleted queues may leave timers without a record.
 """
 
 from __future__ import annotations
@@ -38,9 +40,9 @@ class TimerIndex:
         return None if key is None else keys.parse_timer_key(key)[0]
 
     def due(self, now_ms: int) -> Iterator[tuple[int, bytes]]:
-        """Yield (ms, record key) of all moments up to now, the earliest first.
+        """Yield (due time, record key) of all timers that are due, the earliest first.
 
-        Remove each before asking for the next.
+        The caller must remove each timer before it requests the next.
         """
         end = keys.timer_key(self._table, min(now_ms, keys.MS_MAX) + 1)
         while (key := self._first.get()) is not None and key < end:
@@ -57,7 +59,8 @@ class FirstKeyCache:
         self._txn = txn
         self.low = low
         self._high = high
-        #: Whether `low` is an existing key, or the end of an empty range.
+        #: True if `low` is known to be the first key, or the end of an empty range. If false, `low` is only a lower
+        #: bound.
         self._exact = False
 
     def on_add(self, key: bytes) -> None:
@@ -78,7 +81,7 @@ class FirstKeyCache:
 
 
 class FirstKeyCaches:
-    """The first keys of a table whose keys are places, by queue and priority."""
+    """Caches the first key of each (queue, priority) in a table whose keys are message positions."""
 
     __slots__ = ("_caches", "_table", "_txn")
 

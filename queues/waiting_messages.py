@@ -1,8 +1,8 @@
-"""The waiting messages of each queue, ready or delayed, and why they failed last.
+"""The waiting messages of each queue, ready or delayed, and the reasons of their last failures.
 
-Owns the tables DUE, which has the delayed ones, and REASON. The ready ones are in `ready`. Invariants: each message is
-in exactly one place, and the counters of its queue agree. Each record in REASON belongs to a live message that has
-failed, so messages without failures need no lookup.
+Owns the tables DELAYED and REASON. Ready messages are managed by `ready_messages`. Invariants: each message is in
+exactly one state and one structure, and the counters of its queue agree with that. Each record in REASON belongs to a
+live message that has failed, so messages without failures need no lookup.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from raftq.queues.records import Cluster, DelayedRange, MessageRange, QueueRecor
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
-#: Work that the switch to `ages.AGES_VERSION` spends on ready messages: 1 for each queue, piece, and 16 KiB of a batch.
+#: Work budget for indexing ready messages at the switch to `message_age.AGES_VERSION`. Each queue, each range, and each
+#: 16 KiB of a block costs 1.
 INDEXED_MAX = 1_000
 
 
@@ -37,11 +38,12 @@ class WaitingMessages:
         self.ready = ReadyMessages(txn, blocks, hooks, self.ages)
 
     def bring_retention_forward(self, queue: QueueRecord, start_ms: int) -> None:
-        """Search for messages past retention earlier, because an older message becomes ready.
+        """Move the queue's retention timer earlier if needed, because a message that started to age at `start_ms`
+        becomes ready.
 
-        Every caller that makes a message ready calls this if the queue has retention. A message already past retention
-        is searched for 1 ms later: if one step did both, their order would depend on how messages are split into
-        pieces.
+        Every caller that makes a message ready calls this if the queue has retention. For a message that is already
+        past retention, the timer is set 1 ms ahead: if one step both requeued and discarded messages, their order would
+        depend on how they are split into ranges.
         """
         due_ms = keys.after(start_ms, queue.settings.retention_ms or 0)
         due_ms = max(due_ms, keys.after(self._cluster.wall_ms, 1))
@@ -49,7 +51,7 @@ class WaitingMessages:
             self.schedule_retention(queue, due_ms)
 
     def schedule_retention(self, queue: QueueRecord, due_ms: int | None) -> None:
-        """Let a step search for messages past retention at `due_ms`."""
+        """Set the timer at which `Expire` searches the queue for messages past retention. None cancels the timer."""
         key = keys.queue_prefix(keys.QUEUE, queue.number)
         if queue.retention_due_ms is not None:
             self._wall_timers.remove(queue.retention_due_ms, key)
@@ -58,27 +60,33 @@ class WaitingMessages:
         queue.retention_due_ms = due_ms
 
     def reschedule_retention(self, queue: QueueRecord) -> None:
-        """Set the next search, after a search or after the queue's retention changed."""
+        """Recompute the queue's retention timer, after a search or after its retention setting changed."""
         retention_ms = queue.settings.retention_ms
         oldest_ms = None if retention_ms is None else self.ready.oldest_start_ms(queue)
         self.schedule_retention(queue, None if oldest_ms is None else keys.after(oldest_ms, retention_ms or 0))
 
     def make_ready(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Make a piece ready that the caller has held."""
+        """Make messages ready that are currently neither leased, ready nor delayed."""
         if queue.settings.retention_ms is not None:
             self.bring_retention_forward(queue, self.ages.start_ms(queue.number, message_range))
         self.ready.add(queue, message_range)
 
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
-        """See `Feature.overdue`."""
+        """Return the sequence numbers of the range's first messages whose TTL has passed, or None.
+
+        See `Feature.find_expired`.
+        """
         for feature in self._hooks.by_queue[queue.number]:
             if (numbers := feature.find_expired(queue, message_range)) is not None:
                 return numbers
         return None
 
     def requeue(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Make messages ready whose lease has ended. Overdue ones are delayed for 1 ms instead: a step then
-        dead-letters them within its limits, and no lease gets them meanwhile."""
+        """Make messages ready whose lease has ended.
+
+        Messages past their TTL are delayed by 1 ms instead: an `Expire` step then dead-letters them within its budget,
+        and no lease gets them in the meantime.
+        """
         while self._hooks.by_queue[queue.number] and (overdue := self.find_expired(queue, message_range)) is not None:
             count = overdue.start - message_range.first or len(overdue)
             front, remainders = self._blocks.split(queue.number, message_range, message_range.first, count)
@@ -92,7 +100,7 @@ class WaitingMessages:
         self.make_ready(queue, message_range)
 
     def delay(self, queue: QueueRecord, message_range: MessageRange, due_ms: int) -> None:
-        """Delay a piece that the caller has held until `due_ms` of wall time."""
+        """Delay messages until the wall time `due_ms`. They must currently be neither leased, ready nor delayed."""
         key = keys.position_key(keys.DELAYED, queue.number, message_range.priority, message_range.first)
         self._txn.put(key, records.encode(DelayedRange(due_ms, message_range)))
         self._wall_timers.add(due_ms, key)
@@ -108,7 +116,7 @@ class WaitingMessages:
             feature.on_delay_change(queue, delayed.message_range, -1)
 
     def end_delay(self, queue: QueueRecord, key: bytes, delayed: DelayedRange, count_max: int) -> int:
-        """Make the first messages of a delayed piece ready. Return how many."""
+        """Make up to `count_max` messages from the start of a delayed range ready. Return how many."""
         self._delete_delayed_record(queue, key, delayed)
         message_range, remainders = self._blocks.split(
             queue.number, delayed.message_range, delayed.message_range.first, count_max
@@ -127,9 +135,12 @@ class WaitingMessages:
         self.make_ready(queue, message_range)
 
     def index_ready(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
-        """Index the ages of messages that became ready under an older version, in queues with delayed messages.
+        """Add messages that became ready under an older machine version to the age index, in queues with delayed
+        messages.
 
-        The work is bounded. A message that is left out only seems younger while a delayed one is ready ahead of it."""
+        The work is bounded. A message that is left out only appears younger while a formerly delayed message is ready
+        ahead of it.
+        """
         left, low = INDEXED_MAX, keys.DELAYED
         while left > 0 and (key := next(iter(self._txn.keys(low, keys.DELAYED + b"\xff" * 5)), None)) is not None:
             queue, low = queue_of(keys.queue_of(key)), keys.queue_prefix(keys.DELAYED, keys.queue_of(key) + 1)
@@ -147,10 +158,10 @@ class WaitingMessages:
                 left -= 1 if block_key == before else 1 + self._blocks.stats(block_key).bytes // 16_384
 
     def remove(self, queue: QueueRecord, priority: int, number: int, count_max: int = 1) -> MessageRange | None:
-        """Take out up to `count_max` waiting messages from `number` on that are in the same place, or None if `number`
-        does not wait.
+        """Take out up to `count_max` consecutive ready or delayed messages from sequence number `number` on, all from
+        the same range. Return None if the message `number` is not waiting.
 
-        The caller must free them at once, because their batch may remain in line without them.
+        The caller must free the messages at once, because their block may remain in the main list without them.
         """
         ready = self.ready.remove(queue, priority, number, count_max)
         return ready or self.remove_delayed(queue, priority, number, count_max)
@@ -167,7 +178,10 @@ class WaitingMessages:
         return removed
 
     def free(self, queue: QueueRecord, *ranges: MessageRange) -> None:
-        """Remove messages that the caller has held."""
+        """Delete messages from storage.
+
+        The caller must already have taken them out of the leased, ready or delayed state.
+        """
         features = self._hooks.by_queue[queue.number]
         for message_range in ranges:
             for feature in features:
@@ -181,21 +195,25 @@ class WaitingMessages:
 
 
 class FailureReasons:
-    """Texts that say why messages failed last.
+    """Stores the reason of each message's last failure.
 
-    Only a nack with a reason adds a record. Every other failure removes it, so that the text is never that of an
-    earlier failure."""
+    Only a nack with a reason adds a record. Every other failure removes the record, so that the text never describes an
+    earlier failure.
+    """
 
     def __init__(self, txn: Tables) -> None:
         self._txn = txn
 
     def find(self, queue: int, priority: int, number: int) -> str | None:
-        """Return why the message failed last in this queue, if its nack said so."""
+        """Return the reason given with the message's last nack in this queue, or None."""
         value = self._txn.get(keys.position_key(keys.REASON, queue, priority, number))
         return None if value is None else value.decode()
 
     def on_failure(self, queue: int, message_range: MessageRange, reason: str = "") -> None:
-        """Keep the reason of a failure, which the piece has counted already. Empty: the failure has none."""
+        """Store the reason of a failure that `message_range.failures` already counts.
+
+        An empty reason removes any earlier reason.
+        """
         if reason:
             text = reason.encode()
             for number in range(message_range.first, message_range.first + message_range.count):
@@ -204,7 +222,7 @@ class FailureReasons:
             self.free(queue, message_range)
 
     def find_all(self, queue: int, message_range: MessageRange) -> dict[int, str]:
-        """Return the reasons of these messages by number."""
+        """Return the stored reasons of the range's messages, by sequence number."""
         return {keys.position_of(key)[1]: value.decode() for key, value in self._scan(queue, message_range)}
 
     def free(self, queue: int, message_range: MessageRange) -> None:

@@ -1,7 +1,7 @@
-"""The command manage messages: deletes, makes ready or redrives chosen messages that are ready or delayed.
+"""The `ManageMessages` command: deletes, makes ready or redrives selected messages that are ready or delayed.
 
-A redriven message becomes a new message at the end of its target, as in a redrive (`redrives`). Invariant: a message
-that is leased, gone, or without a target stays as it is, and the others are changed all the same.
+A redriven message becomes a new message at the end of its target queue, as in `redrives`. Invariant: a message that is
+leased, gone, or has no target queue is left unchanged, and does not prevent the action on the other messages.
 """
 
 from __future__ import annotations
@@ -31,30 +31,30 @@ TOO_LARGE = f"this would move more than {retries.MOVED_BYTES_MAX // (1024 * 1024
 
 
 class ManageMessages(QueueCommand, tag=29):
-    """Delete, make ready, or redrive chosen messages that are ready or delayed."""
+    """Delete, make ready, or redrive selected messages that are ready or delayed."""
 
     since = 5
     feature_name = "Actions on chosen messages"
     queue: QueueKey
     action: Literal["delete", "make_ready", "redrive"]
-    #: (queue number, priority, number) of each message, each at most once.
+    #: (queue number, priority, sequence number) of each message, without repetitions.
     messages: list[tuple[int, int, int]]
-    #: Queue that gets redriven messages. None: each dead letter returns to the queue that it came from.
+    #: Queue that receives redriven messages. None: each dead letter returns to the queue that it came from.
     target: QueueKey | None = None
     request: RequestKey | None = None
 
 
 class Managed(Reply, tag=21):
-    """The reply to `ManageMessages`: DONE, GONE, LEASED or STAYS for each message."""
+    """The reply to `ManageMessages`: one byte for each message, which is DONE, GONE, LEASED or NO_TARGET."""
 
     results: bytes
 
 
-#: The message is leased. It was not changed.
+#: Result code: the message is leased, and was not changed.
 LEASED = 2
 
 
-#: A redriven message has no queue to go to.
+#: Result code: the message has no queue to be redriven to, and stays where it is.
 NO_TARGET = 3
 
 
@@ -77,7 +77,8 @@ def manage(state: State, meta: Meta, command: ManageMessages) -> tuple[Managed |
             return Refused("too_large", TOO_LARGE), []
     action = _BulkAction(state, meta, queue, command)
     if command.action == "redrive":
-        messages = [item if isinstance(item, int) else item.read() for item in found]  # before the first one moves
+        # read all messages before moving the first
+        messages = [item if isinstance(item, int) else item.read() for item in found]
         results = bytes(item if isinstance(item, int) else action.redrive(item) for item in messages)
     else:
         results = bytes(item if isinstance(item, int) else action.apply(item) for item in found)
@@ -85,7 +86,7 @@ def manage(state: State, meta: Meta, command: ManageMessages) -> tuple[Managed |
 
 
 def _find(state: State, queue: QueueRecord, queue_number: int, priority: int, number: int) -> WaitingMessage | int:
-    """Return the message, or GONE or LEASED."""
+    """Return the waiting message, or the result code GONE or LEASED."""
     if queue_number != queue.number or not 0 < number < queue.next_number:
         return GONE
     found = Reads(state).waiting(queue, priority, number)
@@ -95,11 +96,12 @@ def _find(state: State, queue: QueueRecord, queue_number: int, priority: int, nu
 
 
 class _BulkAction:
-    """Changes messages of one queue, one after the other."""
+    """Applies the action of one `ManageMessages` command to its messages, one at a time."""
 
     def __init__(self, state: State, meta: Meta, queue: QueueRecord, command: ManageMessages) -> None:
         self._state, self._meta, self._queue, self._command = state, meta, queue, command
-        #: The queues that change, how many of their messages could be leased before, and the messages that come in.
+        #: The affected queues by key: (queue, its leasable count before the command, the redriven messages that it will
+        #: receive).
         self._changed: dict[str, tuple[QueueRecord, int, list[MovedMessage]]] = {}
         self._track(queue)
 
@@ -107,7 +109,7 @@ class _BulkAction:
         return self._changed.setdefault(queue.key, (queue, queue.leasable, []))[2]
 
     def apply(self, message: WaitingMessage) -> int:
-        """Delete the message or make it ready, without reading it."""
+        """Delete the message or make it ready, without reading its content."""
         if self._command.action == "delete":
             retries.remove(self._state, self._meta, self._queue, self._pull(message), "deleted")
         elif message.source.state == "delayed":
@@ -115,7 +117,7 @@ class _BulkAction:
         return DONE
 
     def redrive(self, message: PeekedMessage) -> int:
-        """Return DONE or STAYS."""
+        """Redrive one message, and return the result code DONE or NO_TARGET."""
         extension = message_format.extension_of(message.data)
         target = redrives.target_of(self._state, self._queue, extension.dead, self._command.target)
         if target is None:
@@ -131,7 +133,7 @@ class _BulkAction:
         return message_range
 
     def finish(self) -> list[Effect]:
-        """Add the redriven messages to their queues, and return the effects."""
+        """Enqueue the redriven messages in their target queues, and return the effects that wake long polls."""
         self._state.queues.mark_changed(self._queue)
         for target, _, moved_messages in self._changed.values():
             retries.enqueue_moved(self._state, self._meta, target, moved_messages, are_redriven=True)

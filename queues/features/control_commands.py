@@ -1,9 +1,9 @@
-"""The commands of the engine: set version, take digest and incarnate.
+"""Handlers for the control commands of the replication engine: `SetVersion`, `TakeDigest` and `Incarnate`.
 
-Incarnate begins a new incarnation of the cluster, after a restore or a forced recovery. The remaining log may lack
-leases that workers still hold, with receipts and with fences in their own stores. Invariant: each new lease id is
-higher than any id given before, by this cluster or by another one from the same log or backup. So an old receipt never
-settles a message, and fences still increase.
+`Incarnate` begins a new incarnation of the cluster, after a restore or a forced recovery. The remaining log may lack
+leases that workers still hold, with receipts and with fencing tokens in their own stores. Invariant: each new lease id
+is higher than any id issued before, by this cluster or by another cluster from the same log or backup. So an old
+receipt never settles a message, and fences still increase.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from raftq.queues.state import State
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
-#: Minimum number of lease ids to skip. So the ids of incarnation n start above n << 32.
+#: Minimum number of lease ids that each incarnation skips. So the ids of incarnation n start above n << 32.
 IDS_SKIPPED = 1 << 32
-#: Latest clock that counts, in the year 2109. Lease ids must stay below 1 << 53 to be exact in JSON; the clock uses up
-#: half of that, which leaves a million incarnations.
+#: Cap on the wall time from which ids are derived: the year 2109. Lease ids must stay below 1 << 53 to be exact in
+#: JSON. The clock uses half of that range, which leaves room for a million incarnations.
 _WALL_MS_MAX = 1 << 42
 
 
@@ -29,22 +29,24 @@ class DigestTaken(Reply, tag=7):
 
 
 class VersionSet(Reply, tag=8):
-    #: The machine's version after the command.
+    #: The machine version after the command.
     version: int
-    #: False: the version was already this high, or higher.
+    #: False if the version was already this high, or higher.
     changed: bool
 
 
 class Incarnated(Reply, tag=9):
     #: Number of incarnations, including this one.
     incarnation: int
-    #: Messages that were leased and are ready again.
+    #: Number of messages that were leased and are ready again.
     released: int
 
 
 @handles(TakeDigest)
 def take_digest(_state: State, meta: Meta, _command: TakeDigest) -> tuple[DigestTaken, list[Effect]]:
-    """Change nothing. The node that applies the entry stops there, commits, and computes the digest."""
+    """Change nothing. The node that applies this entry pauses after it, commits its tables, and computes
+    their digest.
+    """
     return DigestTaken(meta.index), []
 
 
@@ -66,7 +68,7 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
 
 @handles(Incarnate)
 def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated, list[Effect]]:
-    """End all leases in one step, however many there are: the cluster serves no client before this."""
+    """Release all leases in one step, however many there are: the cluster serves no client before this command."""
     ready: dict[int, tuple[QueueRecord, int]] = {}
     released = 0
     for key, value in state.txn.scan(keys.LEASE, keys.LEASE + b"\xff"):
@@ -93,9 +95,9 @@ def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated
 
 
 def first_unused_id(last_lease: int, wall_ms: int) -> int:
-    """Return the id that new leases continue from.
+    """Return the id from which new leases continue after a restore.
 
-    It is higher than any id given since the backup, because no cluster gives 1,024 leases per millisecond. Even with
-    wrong clocks, it is higher if fewer than `IDS_SKIPPED` leases were given since the backup.
+    It is higher than any id issued since the backup, because no cluster issues 1,024 leases per millisecond. Even with
+    wrong clocks, it is higher if fewer than `IDS_SKIPPED` leases were issued since the backup.
     """
     return max(last_lease + IDS_SKIPPED, min(wall_ms, _WALL_MS_MAX) << 10)

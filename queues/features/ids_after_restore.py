@@ -1,14 +1,16 @@
-"""Message ids after a restore or a forced recovery.
+"""Keeps message ids unique after a restore or a forced recovery, by skipping ahead in the sequence numbers.
 
-The lost cluster issued ids that the restored tables do not know, and so did every other cluster from the same backup.
-Programs may have stored them. So message numbers continue from a number that is derived from the wall time, in existing
-queues and in all later ones. No queue gets 1,024 messages per millisecond on average, so the clock stays ahead of all
-numbers in use, however often a backup is restored. Queue numbers have only 32 bits, and skip a fixed distance.
+The lost cluster issued ids that the restored tables do not know, and so did every other cluster restored from the same
+backup. Programs may have stored these ids. So sequence numbers continue from a value derived from the wall time, in
+existing queues and in all later queues. No queue gets 1,024 messages per millisecond on average, so this value stays
+ahead of all numbers in use, however often a backup is restored. Queue numbers have only 32 bits, and skip a fixed
+distance.
 
-Each node is restored separately, and all must write the same log entry. So that entry cannot contain the current time.
-`SkipIds` only requests the skip. It happens before the first command of the next entry, which has the time of a leader.
+Each node is restored separately, and all must write the same log entry, so that entry cannot contain the current time.
+`SkipIds` therefore only requests the skip. The skip happens before the first command of the next entry, which carries a
+leader's time.
 
-Owns the table ID_SKIP. Invariant: no command of a later entry issues an id before the requested skip.
+Owns the table ID_SKIP. Invariant: no command of a later entry issues an id before the requested skip has happened.
 """
 
 from __future__ import annotations
@@ -26,12 +28,12 @@ from raftq.queues.reads import Reads
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: (empty) -> IdSkipRecord, in a cluster that was restored or recovered
+#: Table with a single IdSkipRecord, which exists only in a cluster that was restored or recovered.
 ID_SKIP = table(b"\x88")
 
 QUEUE_NUMBERS_SKIPPED: Final = 1_000_000
-#: No skip goes beyond this queue number: sequence numbers of SNS have nine digits for it. Ids stay unique without the
-#: skip, by their message numbers.
+#: Queue numbers are never skipped beyond this value, because SNS sequence numbers have nine digits for the queue
+#: number. Message ids stay unique even then, through their sequence numbers.
 SKIPPED_QUEUE_NUMBER_MAX: Final = 500_000_000
 
 
@@ -47,9 +49,9 @@ class IdSkipRequested(Reply, tag=68):
 
 
 class IdSkipRecord(msgspec.Struct, array_like=True, gc=False):
-    #: Number of the first message of a new queue.
+    #: Sequence number of the first message of a newly created queue.
     first_number: int = 1
-    #: The next entry begins with a skip.
+    #: True if a skip was requested, and happens at the start of the next log entry.
     pending: bool = False
 
 
@@ -73,20 +75,21 @@ class IdSkips(Feature):
         self._put(IdSkipRecord(self._state.queues.first_number, pending=True))
 
     def skip(self, meta: Meta) -> None:
-        """Change all queues in one step, however many there are: the cluster has not served a write yet."""
+        """Skip ahead in all queues in one step, however many there are: the cluster has not served a write yet."""
         cluster, queues = self._state.cluster, self._state.queues
         numbers = [keys.queue_of(key) for key, _ in self._state.txn.scan(keys.QUEUE, keys.QUEUE + b"\xff")]
         existing = [queue for queue in map(queues.by_number, numbers) if queue is not None]
         highest = max([queues.first_number, *[queue.next_number for queue in existing]])
         by_clock = first_unused_id(0, meta.wall_ms)
-        # The clock comes first: a fixed distance would be the same for each restore of one backup.
+        # Prefer the value derived from the clock: a fixed distance would give the same ids for each restore of one
+        # backup.
         first_number = by_clock if by_clock > highest else highest + IDS_SKIPPED
         for queue in existing:
             queue.next_number = first_number
             queues.mark_changed(queue)
         if cluster.last_queue + QUEUE_NUMBERS_SKIPPED <= SKIPPED_QUEUE_NUMBER_MAX:
             cluster.last_queue += QUEUE_NUMBERS_SKIPPED
-        cluster.last_lease = max(cluster.last_lease, by_clock)  # `Incarnate` may have had only the time of the backup
+        cluster.last_lease = max(cluster.last_lease, by_clock)  # `Incarnate` may have known only the time of the backup
         self._put(IdSkipRecord(first_number))
 
 
@@ -97,14 +100,16 @@ def skip_ids(state: State, _meta: Meta, _command: SkipIds) -> tuple[IdSkipReques
 
 
 class IdSkipReads(Reads):
-    """Reads of the last skip."""
+    """Queries about the id skip after the last restore or recovery."""
 
     __slots__ = ()
 
     def skipped_numbers(self) -> int:
-        """Return what to add to another counter, such as the log index, so that no restore repeats its values."""
+        """Return an offset to add to another counter, such as the log index, so that its values are not repeated after
+        a restore.
+        """
         return self._state.queues.first_number - 1
 
     def is_skip_pending(self) -> bool:
-        """Return whether the next entry changes `skipped_numbers`."""
+        """Return whether the next log entry changes `skipped_numbers`."""
         return self._state.component(IdSkips).pending

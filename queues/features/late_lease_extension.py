@@ -1,13 +1,12 @@
-"""Late extensions: a worker extends a lease that has just expired, and keeps its message.
+"""Lets a worker extend a lease that has just expired, and keep its message.
 
-SQS allows this in standard queues. The command names each message with its deliveries. While the message is ready and
-was not leased since, the old lease continues under the same receipt, and the failure that its end has counted is taken
-back.
+SQS allows this in standard queues. The command names each message with its delivery count. If the message is ready and
+was not leased since, the old lease continues under the same receipt, and the failure that its expiry counted is undone.
 
-The record of an expired lease may be gone. Then a new one gets its id. In that, the slots before the message's are
-settled, and an `_UNKNOWN` stands for each of their messages.
+The record of an expired lease may already be deleted. Then a new record is created with the same lease id. In that
+record, the slots before the message's slot are marked as settled, with the placeholder `_UNKNOWN` for their messages.
 
-Invariant: at most one worker holds a message, and its receipt is that of the last lease.
+Invariant: at most one worker holds a message, and its receipt belongs to the message's latest lease.
 """
 
 from __future__ import annotations
@@ -22,25 +21,26 @@ from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord, WorkerL
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Message of a settled slot that is not known any more. No message has this number, and a leased one has a delivery.
+#: Placeholder for the message of a settled slot in a recreated lease. It matches no real message: no message has this
+#: sequence number, and a leased message has at least one delivery.
 _UNKNOWN: Final = MessageRange(0, 0, False, 0, keys.NUMBER_MAX - 1, 1, 0, 0, 0)
 
 
 class DeliveredMessage(NamedTuple):
-    """A message as it was leased."""
+    """Identifies one delivery of a message."""
 
     priority: int
     number: int
-    #: Deliveries, including that of the lease.
+    #: The message's delivery count, including the delivery by this lease.
     deliveries: int
 
 
 class ExtendLate(Extend, tag=58):
-    """An extension that also continues leases which have expired, in queues without `max_leased_per_group`."""
+    """Extend leases, and also revive leases that have expired, in queues without `max_leased_per_group`."""
 
     since = 10
     retry_of = Extend
-    #: For each of the `leases`, the message of each slot.
+    #: For each item of `leases`, the message that each of its slots held.
     messages: list[list[DeliveredMessage]] = []
     #: Name of the worker, as in `LeaseBy`.
     worker: str = ""
@@ -60,7 +60,7 @@ def extend_late(state: State, meta: Meta, command: ExtendLate) -> tuple[Settled 
 def _revive_lease(
     state: State, meta: Meta, queue: QueueRecord, worker: str, receipts: Slots, messages: list[DeliveredMessage]
 ) -> None:
-    """Lease the messages that have returned to the queue again, under the receipts that they had."""
+    """Lease the messages of an expired lease again, under their old receipts, if they are still ready."""
     if not 0 < receipts.lease_id <= state.cluster.last_lease:
         return
     for slot, message in zip(receipts.slots, messages, strict=False):
@@ -69,7 +69,7 @@ def _revive_lease(
         lease = find(state, queue, queue.number, receipts.lease_id)
         is_new_record = lease is None
         if lease is None:
-            # The extension that follows sets the deadline.
+            # The deadline is a placeholder: the caller extends the lease next, which sets the real deadline.
             lease = WorkerLeaseRecord(0, [], [(meta.lease_ms, b"")], since_ms=meta.wall_ms, seen_ms=meta.wall_ms)
         ranges = _ranges_with_message(state, queue, lease, slot, message)
         if ranges is None:
@@ -89,7 +89,7 @@ def _revive_lease(
 
 
 def _is_ready(state: State, queue: QueueRecord, message: DeliveredMessage) -> bool:
-    """Return whether the message waits, and was not leased since."""
+    """Return whether the message is ready, and was not leased again since this delivery."""
     if not 0 <= message.priority <= keys.PRIORITY_MAX or not 0 < message.number < queue.next_number:
         return False
     found = Reads(state).waiting(queue, message.priority, message.number)
@@ -103,7 +103,10 @@ def _is_ready(state: State, queue: QueueRecord, message: DeliveredMessage) -> bo
 def _ranges_with_message(
     state: State, queue: QueueRecord, lease: LeaseRecord, slot: int, message: DeliveredMessage
 ) -> list[MessageRange] | None:
-    """Take the message out of the queue, and return the lease's pieces with it. None: the slot has another message."""
+    """Remove the message from the ready messages, and return the lease's ranges with the message at `slot`.
+
+    Return None if that slot belongs to another message.
+    """
     before: list[MessageRange] = []
     after: list[MessageRange] = []
     first = 0

@@ -1,14 +1,15 @@
-"""Stories: what has happened to a message so far.
+"""Message history: the recorded attempts, moves and cancellation of each message.
 
-A message that is acked at its first attempt has none, and costs nothing here. Each attempt that ends in another way
-adds an entry, and so does each move to another queue, as a dead letter or by a redrive. The story goes along, and the
-places that the message had lead to it. All times are those of the commands.
+A message that is acked at its first attempt has no history, and costs nothing here. Each attempt that ends in another
+way adds an entry, and so does each move to another queue, as a dead letter or by a redrive. The history moves with the
+message, and the message's earlier positions point to its current one. All times are the wall times of the commands.
 
-If its queue keeps how a message ended, its story is kept as long (`results`). The name of the sender is in the message
-itself (`packing.Extension`).
+If a queue retains the outcomes of its messages (see `results`), their history is retained equally long. The name of the
+sender is stored in the message itself (`message_format.Extension`).
 
-Owns the tables STORY, MOVED and TOLD. Invariants: each record in STORY belongs to a live message. Each one in MOVED
-leads to a live message whose story has that place, and each one in TOLD belongs to messages whose end is kept.
+Owns the tables HISTORY, MOVED and FINISHED_HISTORY. Invariants: each record in HISTORY belongs to a live message. Each
+record in MOVED points to a live message whose history contains that position. Each record in FINISHED_HISTORY belongs
+to messages whose outcome is retained.
 """
 
 from __future__ import annotations
@@ -31,44 +32,46 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, Wor
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue priority number -> StoryRecord: a live message that was tried in vain, moved or cancelled
+#: Table: (queue, priority, sequence number) -> HistoryRecord of a live message that had an unsuccessful attempt, was
+#: moved, or was cancelled.
 HISTORY = table(b"S", cleanup_order=47)
-#: queue priority number -> key in S without its table: where a message of this place is now
+#: Table: a message's earlier (queue, priority, sequence number) -> its current key in HISTORY, without the table byte.
 MOVED = table(b"X", cleanup_order=48)
-#: queue priority first -> ToldRecord: stories of messages that have ended
+#: Table: (queue, priority, first sequence number) -> FinishedHistoryRecord, the history of finished messages.
 FINISHED_HISTORY = table(b"9", cleanup_order=49)
 
-#: From this machine version on, messages have stories.
+#: Message history is recorded from this machine version on.
 VERSION: Final = 10
-#: Attempts that a story keeps, the last ones, and moves: the first one and the last ones.
+#: Maximum number of attempts and of moves in a history. It keeps the latest attempts, and the first and the latest
+#: moves.
 ATTEMPTS_MAX: Final = 10
 MOVES_MAX: Final = 10
-#: Characters of an error that a story keeps. The message has all of the last one.
+#: Maximum number of characters of an error text in a history. The message itself keeps its latest error in full.
 ERROR_MAX: Final = 300
 
 
 class Attempt(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=1):
-    """A lease of the message that has ended."""
+    """A history entry for one lease of the message that has ended."""
 
-    #: An `Outcome`, or "acked".
+    #: An `AttemptOutcome`, or "acked".
     outcome: str
     ended_ms: int
-    #: None: the lease named no worker.
+    #: Name of the worker, or None if the lease did not name one.
     worker: str | None = None
     began_ms: int | None = None
-    #: Why the work failed or was rejected, if its worker said so.
+    #: The reason that the worker gave for the failure or rejection, or "".
     error: str = ""
 
 
 class Move(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=2):
-    """The message went to another queue. `REDRIVEN` is the reason of a redrive."""
+    """A history entry for a move to another queue. For a redrive, the reason in `origin` is `REDRIVEN`."""
 
     origin: DeadLetter
 
 
 class Cancel(msgspec.Struct, array_like=True, gc=False, frozen=True, tag=3):
     at_ms: int
-    #: Name of the token, or "" if the node required none.
+    #: Name of the token that cancelled the message, or "" if the node required no token.
     by: str
 
 
@@ -76,29 +79,29 @@ Entry = Attempt | Move | Cancel
 
 
 class HistoryRecord(msgspec.Struct, array_like=True, gc=False):
-    #: The oldest first.
+    #: The recorded attempts, moves and cancellation, the oldest first.
     entries: list[Entry] = []
-    #: Number of attempts before those.
+    #: Number of older attempts that were dropped from `entries`.
     dropped_attempts: int = 0
 
 
 class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
-    """Messages with consecutive numbers and the same story."""
+    """The history of finished messages that have consecutive sequence numbers and identical histories."""
 
     count: int
-    #: When they were enqueued, in the queue where they ended.
+    #: Wall time at which the messages were enqueued in the queue where they finished.
     enqueued_at_ms: int
     sender: str | None
     history: HistoryRecord
-    #: Key of the queue and place where the message ended, if the record is not there.
+    #: Queue key and position at which the message finished, if this record is stored under another position.
     final_position: tuple[str, MessagePosition] | None = None
 
 
 class CancelMessageBy(CancelMessage, tag=50):
-    """A cancellation that the story tells."""
+    """A cancellation that records in the message's history who cancelled it."""
 
     since = VERSION
-    #: Until then, `CancelMessage` is proposed.
+    #: Empty, so that an older cluster gets `CancelMessage` instead of an error.
     feature_name = ""
     by: str = ""
 
@@ -110,12 +113,12 @@ decode_finished_history = msgspec.msgpack.Decoder(FinishedHistoryRecord).decode
 class MessageHistory(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
-        #: Numbers of the queues that may have records in STORY. All others have none.
+        #: Numbers of the queues that may have records in HISTORY. Lookups for other queues are skipped.
         self._queues = set(queues_in(state.txn, HISTORY))
-        #: The cancellation that is being applied.
+        #: The history entry of the `CancelMessageBy` command that is being applied, if any.
         self.cancel: Cancel | None = None
-        #: The last command and lease whose worker was looked up, with the worker and the start of the lease. A lease
-        #: may have 1,000 pieces, which must not each decode it.
+        #: Cache of the last lookup of a lease: (command and lease id, worker, start time of the lease). A lease may
+        #: have 1,000 ranges, and must not be decoded again for each.
         self._worker: tuple[tuple[int, ...], str | None, int | None] = (), None, None
         state.component(Results).listeners.append(self)
 
@@ -146,7 +149,8 @@ class MessageHistory(Feature):
         if self._state.cluster.version < VERSION:
             return
         attempt = self._attempt(meta, queue, lease_id, outcome, reason)
-        #: Most messages of a lease have the same story, or none.
+        #: Encoded history before -> after this attempt. Most messages of a lease have the same history, or none, so
+        #: each is encoded once.
         updated: dict[bytes | None, bytes] = {}
         for message_range in ranges:
             before = self._records_of_range(queue.number, message_range)
@@ -169,7 +173,7 @@ class MessageHistory(Feature):
         return Attempt(outcome, meta.wall_ms, self._worker[1], self._worker[2], reason[:ERROR_MAX])
 
     def _records_of_range(self, queue: int, message_range: MessageRange) -> dict[int, bytes]:
-        """Return the records of the piece's messages by number."""
+        """Return the encoded history records of the range's messages, by sequence number."""
         if queue not in self._queues:
             return {}
         low = keys.position_key(HISTORY, queue, message_range.priority, message_range.first)
@@ -180,7 +184,7 @@ class MessageHistory(Feature):
         return {keys.position_of(key)[1]: value for key, value in self._txn.scan(low, high)}
 
     def _add(self, record: HistoryRecord, entry: Entry) -> None:
-        """Add an entry, and drop what is too much."""
+        """Append an entry, and drop an old entry if the history exceeds `ATTEMPTS_MAX` or `MOVES_MAX`."""
         entries = record.entries = [*record.entries, entry]
         same = [offset for offset, item in enumerate(entries) if type(item) is type(entry)]
         if isinstance(entry, Attempt) and len(same) > ATTEMPTS_MAX:
@@ -201,12 +205,13 @@ class MessageHistory(Feature):
             self.remove_forwarding(key, value)
         if found:
             low, high = keys.queue_prefix(HISTORY, queue.number), keys.queue_prefix(HISTORY, queue.number + 1)
-            if next(iter(self._txn.keys(low, high)), None) is None:  # its messages are as cheap as before
+            # no history is left in the queue, so it can skip this feature's hooks again
+            if next(iter(self._txn.keys(low, high)), None) is None:
                 self._queues.discard(queue.number)
                 self._state.hooks.by_queue.pop(queue.number, None)
 
     def remove_forwarding(self, key: bytes, value: bytes) -> None:
-        """The message of a record in STORY is no longer there. Remove the ways to it."""
+        """Delete the records in MOVED that point to this history record, because its message is gone."""
         for entry in decode_history(value).entries:
             if isinstance(entry, Move) and self._txn.get(old := _key_of(MOVED, entry)) == key[1:]:
                 self._txn.delete(old)
@@ -228,13 +233,13 @@ class MessageHistory(Feature):
         return follow
 
     def record_cancel(self, position: MessagePosition, cancel: Cancel) -> None:
-        """A leased message was cancelled. Its story tells the first time."""
+        """Add the cancellation of a leased message to its history. Only the first cancellation is recorded."""
         record = self.find(position) or HistoryRecord()
         if not any(isinstance(entry, Cancel) for entry in record.entries):
             self._add(record, cancel)
             self._put(position, records.encode(record))
 
-    # Ended messages
+    # Finished messages
 
     def on_outcome_stored(
         self,
@@ -246,7 +251,7 @@ class MessageHistory(Feature):
         count: int,
         lease_id: int | None,
     ) -> None:
-        """Keep the stories of these messages of the piece under that place, because their end is kept there."""
+        """Store the histories of these finished messages under `position`, next to their outcome."""
         if self._state.cluster.version < VERSION:
             return
         last = self.cancel if lease_id is None else self._attempt(meta, queue, lease_id, "acked")
@@ -270,7 +275,7 @@ class MessageHistory(Feature):
             number += run.count
 
     def on_outcome_expired(self, position: MessagePosition, count: int) -> int:
-        """The end of these messages is no longer kept. Return the number of removed records."""
+        """Delete the histories of messages whose outcome has expired. Return the number of removed records."""
         low, high = (
             keys.position_key(FINISHED_HISTORY, *position),
             keys.position_key(FINISHED_HISTORY, *position[:2], position[2] + count),
@@ -300,16 +305,16 @@ def cancel(state: State, meta: Meta, command: CancelMessageBy) -> tuple[Cancelle
 
 
 class HistoryReads(Reads):
-    """Reads of stories."""
+    """Queries about message history."""
 
     __slots__ = ()
 
     def history(self, position: MessagePosition) -> HistoryRecord:
-        """Return the story of a live message."""
+        """Return the history of a live message."""
         return self._state.component(MessageHistory).find(position) or HistoryRecord()
 
     def finished_history(self, position: MessagePosition) -> FinishedHistoryRecord | None:
-        """Return the story of a message whose end is kept under that place."""
+        """Return the history of a finished message whose outcome is retained under this position."""
         low, _ = keys.priority_bounds(FINISHED_HISTORY, *position[:2])
         found = next(
             iter(self._state.txn.scan(low, keys.position_key(FINISHED_HISTORY, *position) + b"\0", reverse=True)), None
@@ -322,7 +327,7 @@ class HistoryReads(Reads):
         )
 
     def moved_to(self, position: MessagePosition) -> tuple[str, MessagePosition] | None:
-        """Return the queue and the place of the live message that once had that place."""
+        """Return the queue key and current position of the live message that was once at `position`."""
         value = self._state.txn.get(keys.position_key(MOVED, *position))
         if value is None:
             return None

@@ -1,7 +1,7 @@
-"""Options of new messages that few of them have.
+"""An extension point for rarely used per-message options, such as a TTL or membership in a batch.
 
-An option is a struct that extends `MessageOption`, and stands in the module of its feature. `EnqueueWithOptions` is an enqueue
-with options.
+An option is a subclass of `MessageOption`, declared in the module of its feature. `EnqueueWithOptions` is an enqueue
+that carries options.
 """
 
 from __future__ import annotations
@@ -21,30 +21,33 @@ from raftq.replication.state_machine import Meta
 
 
 class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The parent of all options. Nothing is changed before every option of a command was asked for its refusal."""
+    """Base class of all message options. A command validates all its options before it changes anything."""
 
-    #: The first machine version that has the option.
+    #: The first machine version that supports the option.
     since: ClassVar[int] = 10
 
     def validate(self, state: State) -> Refused | None:
-        """Return why the messages cannot have the option, or None."""
+        """Return a refusal if new messages cannot have this option, else None."""
         return None
 
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
-        """New messages with this option are at these places, in the order of the request."""
+        """Called after new messages with this option were stored at these positions, given in request order."""
         raise NotImplementedError
 
     def on_reserve(self, state: State) -> MessageOption:
-        """A message with this option will be sent later. Return what to keep until then."""
+        """Called when a follow-up message with this option is registered to be sent later.
+
+        Return the option to store until then.
+        """
         return self
 
     def on_drop(self, state: State) -> Sequence[Any]:
-        """The message that was promised will never be sent. Return the promised messages that were to follow it."""
+        """Called when a follow-up message with this option will never be sent. Return that message's own follow-ups."""
         return ()
 
 
 def consecutive_runs(positions: Sequence[MessagePosition]) -> Iterator[tuple[MessagePosition, int, int]]:
-    """Yield the first place, its position, and the number of messages, for each run of consecutive numbers."""
+    """Yield (first position, its index in `positions`, length) for each run of consecutive sequence numbers."""
     start = 0
     for offset in range(1, len(positions) + 1):
         queue, priority, number = positions[start]
@@ -54,9 +57,9 @@ def consecutive_runs(positions: Sequence[MessagePosition]) -> Iterator[tuple[Mes
 
 
 class AppliedOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    #: A `MessageOption`.
+    #: An encoded `MessageOption`.
     option: msgspec.Raw
-    #: Positions of its messages in the request. None: all.
+    #: Indexes in the request of the messages that have the option. None: all messages.
     request_indexes: list[int] | None = None
 
 
@@ -81,7 +84,7 @@ def weight(state: State, command: Enqueue) -> int:
 
 
 def validate_command(state: State, command: Enqueue) -> Refused | None:
-    """Return why the messages cannot have the options of the command, or None."""
+    """Return a refusal if the command's message options are invalid or not supported yet, else None."""
     if not isinstance(command, EnqueueWithOptions):
         return None
     if state.cluster.version < command.since:
@@ -90,7 +93,7 @@ def validate_command(state: State, command: Enqueue) -> Refused | None:
 
 
 def validate_options(state: State, options: Sequence[AppliedOption], count: int) -> Refused | None:
-    """Return why `count` messages cannot have these options, or None."""
+    """Return a refusal if these options are invalid for a request with `count` messages, else None."""
     for applied in options:
         if not all(0 <= index < count for index in applied.request_indexes or ()):
             return Refused("invalid", "options: must name messages of the request")
@@ -101,7 +104,7 @@ def validate_options(state: State, options: Sequence[AppliedOption], count: int)
 
 
 def apply_command_options(state: State, meta: Meta, command: Enqueue, reply: Enqueued) -> Enqueued:
-    """Give the messages that the command has stored their options."""
+    """Apply the command's options to the messages that it has stored, and return `reply`."""
     if isinstance(command, EnqueueWithOptions):
         apply_options(state, meta, command.options, command.parts, reply.messages())
     return reply
@@ -114,10 +117,11 @@ def apply_options(
     parts: Sequence[EnqueuePart],
     messages: Sequence[tuple[int, int, int, bool] | None],
 ) -> None:
-    """Give new messages their options. Duplicates get none, and neither do messages that later ones of the command have
-    replaced.
+    """Apply options to newly stored messages. Duplicates are skipped, and so are messages that a later message of the
+    same command replaced.
 
-    messages: from `Enqueued.messages`, in the order of the request. None for one that was not stored."""
+    `messages` comes from `Enqueued.messages`, in request order, with None for a message that was not stored.
+    """
     replacing = any(part.replace_keys for part in parts)
     for option, indexes in [(decode(applied.option), applied.request_indexes) for applied in options]:
         selected = messages if indexes is None else [messages[index] for index in indexes]

@@ -1,12 +1,12 @@
-"""Messages with an end of their own.
+"""Per-message TTL: messages with their own expiry time (`expires_seconds`).
 
-A message expires when its own end or the retention of its queue comes first, and the same happens then: it is
-dead-lettered or discarded. A leased or delayed message expires when it would be ready again, and before a lease can
-get it. A dead letter and a redriven message have no such end.
+A message expires at its TTL or at the retention of its queue, whichever comes first. In both cases it is dead-lettered
+or discarded. A leased or delayed message expires when it would become ready again, and before a lease can get it. Dead
+letters and redriven messages have no TTL.
 
-Owns the table EXPIRATION. New messages of one command with the same end and consecutive numbers share a record.
-Invariant: each record has a live message. It has a moment in WALL if some of its messages may be ready, at the earliest
-at their end.
+Owns the table EXPIRATION. New messages of one command with the same expiry time and consecutive sequence numbers share
+a record. Invariant: each record has a live message. A record has a timer in WALL_TIMER if some of its messages may be
+ready, and the timer is not earlier than their expiry time.
 """
 
 from __future__ import annotations
@@ -29,25 +29,26 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue priority first -> ExpirationRecord: live messages with an end of their own
+#: Table: (queue, priority, first sequence number) -> ExpirationRecord, for live messages with a TTL.
 EXPIRATION = table(b"G", cleanup_order=24)
 
-#: From this machine version on, a record uses up `RECORD_COST` of a step's limit in addition to its messages: 1,000
-#: messages that each have their own end are far more work than 1,000 that share one.
+#: From this machine version on, each record uses `RECORD_COST` of an `Expire` step's budget in addition to its
+#: messages: 1,000 messages with different TTLs are far more work than 1,000 that share one record.
 RECORD_COST_VERSION: Final = 11
 RECORD_COST: Final = 4
-#: From this machine version on, a message past its end does not become ready after a lease or a delay. Before, it was
-#: ready for at least 1 ms, and a waiting worker got it.
+#: From this machine version on, a message past its TTL does not become ready after a lease or a delay. In older
+#: versions it was ready for at least 1 ms, and a waiting worker received it.
 OVERDUE_VERSION: Final = 11
 
 
 class ExpirationRecord(msgspec.Struct, array_like=True, gc=False):
-    """Messages with consecutive numbers and the same end."""
+    """Messages with consecutive sequence numbers and the same expiry time."""
 
     count: int
-    #: Those that still live.
+    #: Number of these messages that are still live.
     live_count: int
-    #: Wall time of the next search for ready messages that have expired. None: when one of them is ready again.
+    #: Wall time of the next search for ready messages that have expired. None: the TTL has passed, so search as soon as
+    #: one of the messages is ready again.
     due_ms: int | None
 
 
@@ -55,7 +56,7 @@ decode = msgspec.msgpack.Decoder(ExpirationRecord).decode
 
 
 class Expires(MessageOption, tag=2):
-    #: Time from the enqueue to the end. At least 1.
+    #: The TTL: time from the enqueue until the message expires. At least 1.
     after_ms: int
 
     def validate(self, state: State) -> Refused | None:
@@ -70,21 +71,21 @@ class Expires(MessageOption, tag=2):
 class MessageTtls(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn, self._wall_timers = state, state.txn, state.wall_timers
-        #: Numbers of the queues that may have records in EXPIRATION. All others have none.
+        #: Numbers of the queues that may have records in EXPIRATION. The hooks are skipped for other queues.
         self._queues = set(queues_in(state.txn, EXPIRATION))
 
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
     def add(self, position: MessagePosition, count: int, expires_ms: int) -> None:
-        """These new messages expire at `ends_ms`."""
+        """Record that `count` new messages, starting at `position`, expire at `expires_ms`."""
         if position[0] not in self._queues:
             self._queues.add(position[0])
             self._state.hooks.by_queue.pop(position[0], None)
         self._put(keys.position_key(EXPIRATION, *position), ExpirationRecord(count, count, None), expires_ms)
 
     def _put(self, key: bytes, record: ExpirationRecord, due_ms: int | None) -> None:
-        """Store the record with the moment of its next search, or remove it if none of its messages lives."""
+        """Store the record and set its timer to `due_ms`, or delete both if none of its messages is live."""
         before_ms, record.due_ms = record.due_ms, due_ms if record.live_count else None
         if before_ms is not None and before_ms != record.due_ms:
             self._wall_timers.remove(before_ms, key)
@@ -98,7 +99,7 @@ class MessageTtls(Feature):
     def _overlapping_records(
         self, queue: QueueRecord, message_range: MessageRange
     ) -> Iterator[tuple[bytes, ExpirationRecord, int]]:
-        """Yield the records that have some of these messages, and how many."""
+        """Yield each record that covers messages of the range, with its key and the number of messages covered."""
         first, end = message_range.first, message_range.first + message_range.count
         low = floor_key(self._txn, EXPIRATION, queue.number, message_range.priority, first)
         high = keys.position_key(EXPIRATION, queue.number, message_range.priority, end)
@@ -111,7 +112,10 @@ class MessageTtls(Feature):
                 yield key, record, count
 
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
-        """Search for messages that became ready after their end. See `bring_retention_forward` for the 1 ms."""
+        """Set a timer for messages that become ready after their TTL has passed.
+
+        See `bring_retention_forward` for why it is 1 ms later.
+        """
         for key, record, _ in self._overlapping_records(queue, message_range):
             if record.due_ms is None:
                 self._put(key, record, keys.after(self._state.cluster.wall_ms, 1))
@@ -132,7 +136,7 @@ class MessageTtls(Feature):
             self._put(key, record, record.due_ms)
 
     def on_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
-        """Dead-letter or discard the messages of a record that are ready."""
+        """Handle a TTL timer: dead-letter or discard the record's messages that are ready."""
         (priority, first), record = keys.position_of(key), decode(self._txn.get(key) or b"")
         step.before_change(queue)
         self._state.blocks.close(queue.number)

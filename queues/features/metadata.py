@@ -1,7 +1,8 @@
-"""Notes: texts that clients keep with a queue. SQS keeps attributes and tags there.
+"""Queue metadata: named strings that clients store with a queue. The SQS API keeps attributes and tags here.
 
-Owns the table NOTES. Topics have notes, too (`topics`), and the table of options works in the same way (`options`).
-Their values are stored under the name, so that a purge of the queue keeps them, and a partitioned name can have some.
+Owns the table METADATA. The metadata of topics (`topics`) and the options of queues (`queue_options`) use the same kind
+of table. Values are stored under the queue's name and not its number, so they survive a purge, and a partitioned queue
+can have them too.
 """
 
 from __future__ import annotations
@@ -23,34 +24,34 @@ from raftq.queues.records import QueueSettings
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta, Tables
 
-#: queue key -> notes: texts that clients keep with a queue
+#: Table: queue key -> the named strings that clients store with the queue.
 METADATA = table(b"N")
 
 T = TypeVar("T", str, int)
 Metadata = MappingProxyType[str, str]
 
-#: Maximum size of the notes of one queue or topic, as stored.
+#: Maximum encoded size of the metadata of one queue or topic.
 METADATA_BYTES_MAX = 64 * 1024
-#: Maximum number of queues, and of topics, whose values are kept decoded.
+#: Maximum number of queues, and of topics, whose decoded values are cached.
 _CACHE_MAX: Final = 10_000
 
 
 class DefineQueueWithMetadata(DefineQueue, tag=31):
-    """Create the queue, or change its settings and its notes in one step.
+    """Create the queue, or change its settings and its metadata atomically.
 
-    Only `PublishStripped` looks at notes.
+    Within the state machine, only the publish command for SNS (see `topics.publishing`) reads metadata.
     """
 
     since = 6
     feature_name = "Attributes and tags of SQS"
-    #: Notes to change. None removes a note.
+    #: Metadata entries to change. A value of None removes the entry.
     metadata: dict[str, str | None] = {}
-    #: True: leave a queue that exists as it is.
+    #: If true, leave an existing queue unchanged.
     only_new: bool = False
 
 
 class QueueDefinedWithMetadata(Reply, tag=22):
-    """The queue after the command."""
+    """The reply to `DefineQueueWithMetadata`: the queue's settings and metadata after the command."""
 
     queue_number: int
     created: bool
@@ -59,12 +60,12 @@ class QueueDefinedWithMetadata(Reply, tag=22):
 
 
 class NamedValueTable(Generic[T]):
-    """A table of named values for each queue or topic."""
+    """A table that stores a dictionary of named values for each queue or topic, with a cache."""
 
     def __init__(self, txn: Tables, table: bytes, kind: type[T]) -> None:
         self._txn, self._table = txn, table
         self._decode = msgspec.msgpack.Decoder(dict[str, kind]).decode  # type: ignore[valid-type]
-        #: Values read so far. Each SQS request for a message reads the notes.
+        #: Cache of decoded values by queue or topic key. Every SQS request for a message reads the metadata.
         self._cache: dict[str, MappingProxyType[str, T]] = {}
 
     def get(self, key: str) -> MappingProxyType[str, T]:
@@ -123,15 +124,15 @@ def exists(state: State, key: str) -> bool:
 
 
 def apply_changes(values: dict[str, T], changes: dict[str, T | None]) -> dict[str, T]:
-    """Return the notes or options after the changes, sorted by name."""
+    """Return the metadata or options with `changes` applied, sorted by name. A change to None removes the entry."""
     return {name: value for name, value in sorted((values | changes).items()) if value is not None}
 
 
 class MetadataReads(Reads):
-    """Reads of notes."""
+    """Queries about queue metadata."""
 
     __slots__ = ()
 
     def metadata(self, key: str) -> Metadata:
-        """Return the texts that clients keep with the queue."""
+        """Return the named strings that clients have stored with the queue."""
         return self._state.component(QueueMetadata).get(key)

@@ -1,7 +1,8 @@
-"""How messages get into partitioned queues.
+"""Routes the messages of an enqueue or a transaction to the partitions of a partitioned queue.
 
-Each message goes to a partition by the checksum of its group key, or else of its replace key or dedup id, so that all
-messages of a key are in one partition. Those of one enqueue without any key all go to one partition, the next in turn.
+Each message goes to a partition by the CRC-32 of its group key, or else of its replace key or dedup id, so that all
+messages with the same key are in one partition. The messages of one enqueue that have no key all go to one partition,
+chosen round robin.
 """
 
 from __future__ import annotations
@@ -26,17 +27,20 @@ from raftq.replication.state_machine import Meta
 class PartitionSlice(NamedTuple):
     """The messages of one request that go to one partition."""
 
-    #: Number of the partition.
+    #: Index of the partition.
     partition: int
     parts: list[EnqueuePart]
-    #: Positions of the messages in the request, counted over all of its parts.
+    #: Indexes of these messages in the command, counted across all its `EnqueuePart`s.
     request_indexes: list[int]
 
 
 def split_by_partition(
     record: PartitionedRecord, parts: list[EnqueuePart], turn: int
 ) -> tuple[list[PartitionSlice], bool]:
-    """Divide the messages among the partitions. Also return whether any goes to the partition in turn."""
+    """Split the messages by partition.
+
+    Also return whether any message has no key, and so went to the round-robin partition `turn`.
+    """
     found: dict[int, PartitionSlice] = {}
     before, used_round_robin = 0, False
     for part in parts:
@@ -66,7 +70,7 @@ def _partition_key(part: EnqueuePart, offset: int, message: bytes) -> bytes | No
 
 
 def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refused, list[Effect]]:
-    """Enqueue all messages or none, whatever their partitions."""
+    """Enqueue into a partitioned queue atomically: all messages or none, across all partitions."""
     refusal = message_options.validate_command(state, command)
     if refusal is not None:
         return refusal, []
@@ -103,7 +107,10 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
 
 
 def queue_of(state: State, key: str, part: EnqueuePart) -> str:
-    """Return the queue that gets the only message of a part. A partition gets its turn, as by an enqueue."""
+    """Return the key of the queue or partition for a part with a single message.
+
+    For a message without a key, this advances the round-robin cursor, as an enqueue does.
+    """
     record = state.component(Partitions).get(key)
     if record is None:
         return key
@@ -115,17 +122,18 @@ def queue_of(state: State, key: str, part: EnqueuePart) -> str:
 
 
 class _Translation(NamedTuple):
-    """The operations that replace one of a transaction."""
+    """The per-partition operations that replace one operation of a transaction."""
 
     operations: list[Operation]
-    #: For an enqueue into a partitioned name: the share that each of the `operations` enqueues.
+    #: For an enqueue into a partitioned name: the messages that each item of `operations` enqueues.
     slices: Sequence[PartitionSlice] = ()
 
 
 def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Translation:
-    """Translate an operation. Its queue may be a partitioned name, or not.
+    """Translate an operation on a partitioned name into operations on partitions. Other operations are returned
+    unchanged.
 
-    turns: for each name that got messages without keys, the partition for the next ones. It is updated.
+    `turns` maps each name that received messages without keys to its next round-robin partition, and is updated.
     """
     record = state.component(Partitions).get(operation.queue)
     if record is None:
@@ -134,7 +142,8 @@ def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Tr
         key = record.partition(state.queues.by_number(operation.queue_number))
         return _Translation([replace(operation, queue=key)])
     if 0 in count_per_part(operation.parts):
-        return _Translation([replace(operation, queue=record.partitions[0])])  # will be refused
+        # malformed: the transaction will refuse it
+        return _Translation([replace(operation, queue=record.partitions[0])])
     turn = turns.get(record.key, record.next_enqueue_partition)
     found, used_round_robin = split_by_partition(record, operation.parts, turn)
     if used_round_robin:
@@ -150,7 +159,9 @@ def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Tr
 def _first_failure_per_operation(
     failures: list[OperationFailure], translations: list[_Translation]
 ) -> list[OperationFailure]:
-    """Return the first obstacle of each operation of the command, from those of the translated operations."""
+    """Map the failures of the translated operations back to the original operations, and keep the first failure of
+    each.
+    """
     source_indexes = [offset for offset, translation in enumerate(translations) for _ in translation.operations]
     found: dict[int, OperationFailure] = {}
     for failure in failures:
@@ -162,7 +173,7 @@ def _first_failure_per_operation(
 def _merge_replies(
     state: State, meta: Meta, operations: list[Operation], translations: list[_Translation], replies: list[Enqueued]
 ) -> list[Enqueued]:
-    """Return the replies to the enqueues of the command, from those to the translated ones."""
+    """Build the replies to the original enqueues from the replies to the translated, per-partition enqueues."""
     joined: list[Enqueued] = []
     remainder = iter(replies)
     for operation, (translated, found) in zip(operations, translations, strict=True):
@@ -181,7 +192,7 @@ def _merge_replies(
 def _merge_enqueue_replies(
     state: State, enqueue: Enqueue, found: Sequence[PartitionSlice], replies: list[Enqueued]
 ) -> Enqueued:
-    """Return the reply to an enqueue into a partitioned name from those of its partitions."""
+    """Merge the replies of the partitions into one reply to the enqueue into the partitioned name."""
     messages: dict[int, tuple[int, int, int, bool]] = {}
     for partition_slice, reply in zip(found, replies, strict=True):
         messages.update(zip(partition_slice.request_indexes, reply.messages(), strict=True))

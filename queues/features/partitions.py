@@ -1,10 +1,10 @@
-"""Partitioned queues: a name that stands for the queues `name.0`, `name.1`, ... with equal settings.
+"""Partitioned queues: one name that stands for the queues `name.0`, `name.1`, ..., which have equal settings.
 
-A command on the name is translated to commands on its partitions, and their replies are joined. Each message goes to a
-partition by its keys, see `sending`. A lease takes from one partition: the next in turn that has ready messages.
-Everything else works as in other queues, separately for each partition.
+A command on the name is translated to commands on its partitions, and their replies are merged. Each message is routed
+to a partition by its keys, see `partition_routing`. A lease takes from one partition: the next one, round robin, that
+has ready messages. Everything else works as in other queues, separately for each partition.
 
-Owns the table PARTITIONED and keeps all of it in memory. Invariant: all partitions of a partitioned name exist, and no
+Owns the table PARTITIONED and caches all of it in memory. Invariant: all partitions of a partitioned name exist, and no
 queue has that name itself.
 """
 
@@ -28,7 +28,7 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import PartitionedName, State
 from raftq.replication.state_machine import Meta
 
-#: queue key -> PartitionedRecord: name that stands for several queues
+#: Table: key of a partitioned queue -> PartitionedRecord.
 PARTITIONED = table(b"p")
 
 #: Maximum number of partitions of one queue.
@@ -37,18 +37,19 @@ PARTITIONS_MAX = 64
 
 class PartitionedRecord(msgspec.Struct, array_like=True, gc=False):
     key: str
-    #: Taken from the counter of queue numbers. Requests for the name are stored under it.
+    #: A number allocated like a queue number. Cached replies for the partitioned name are stored under it.
     number: int
     #: Number of partitions.
     count: int
     created_index: int
-    #: The partition where the next lease begins to search, and the one for the next enqueue without keys.
+    #: Round-robin cursors: the partition at which the next lease starts searching, and the partition for the next
+    #: messages without keys.
     next_lease_partition: int = 0
     next_enqueue_partition: int = 0
 
     @property
     def partitions(self) -> list[str]:
-        """Return the keys of its partitions."""
+        """Return the queue keys of all partitions."""
         return [f"{self.key}.{offset}" for offset in range(self.count)]
 
     def partition(self, queue: QueueRecord | None) -> str:
@@ -71,7 +72,7 @@ class Partitions(Feature):
         self._names[record.key] = PartitionedName(record.number, record.partitions, record.created_index)
 
     def get(self, key: str) -> PartitionedRecord | None:
-        """Return the record of a partitioned name. Put it back after a change."""
+        """Return the record of a partitioned name, or None. Call `put` after changing it."""
         return self._by_key.get(key)
 
     def require(self, key: str) -> PartitionedRecord:
@@ -86,17 +87,20 @@ class Partitions(Feature):
         self._txn.delete(PARTITIONED + record.key.encode())
 
     def parent_of(self, key: str) -> PartitionedRecord | None:
-        """Return the partitioned name that has the queue as a partition."""
+        """Return the record of the partitioned name that this queue is a partition of, or None."""
         record = self._by_key.get(key.rpartition(".")[0])
         return record if record is not None and key in record.partitions else None
 
 
-#: The commands that are applied to a name as a whole. Most others on a name are passed on, or refused.
+#: Command type -> its handler for a partitioned name as a whole. Most other commands on such a name are forwarded to
+#: one partition, or refused.
 PARTITIONED_HANDLERS: dict[type[Any], Handler] = {}
 
 
 def handler(state: State, command: Any) -> Handler | None:
-    """Return the handler for a command on a partitioned name or a partition, or None for any other."""
+    """Return the special handler for a command on a partitioned name or on a partition, or None if the normal handler
+    applies.
+    """
     key = getattr(command, "queue", None)
     if key is None or key in state.partitioned:
         return _handler_of(command.__class__)
@@ -128,7 +132,7 @@ def _refuse_name(state: State, _meta: Meta, command: Any) -> tuple[Refused, list
 
 
 def _forward_to_partition(state: State, meta: Meta, command: Any) -> tuple[Reply, list[Effect]]:
-    """Pass the command to the partition that its queue number belongs to."""
+    """Forward the command to the partition that has the command's queue number."""
     key = state.component(Partitions).require(command.queue).partition(state.queues.by_number(command.queue_number))
     return HANDLERS[type(command)](state, meta, replace(command, queue=key))
 
@@ -156,7 +160,8 @@ def define(state: State, meta: Meta, command: DefineQueue) -> tuple[QueueDefined
     new_settings = None
     for definition in per_partition:
         reply, more = definitions.define(state, meta, definition, record.count)
-        if isinstance(reply, Refused):  # a refusal here is the same for all partitions, so nothing was changed
+        # all partitions would refuse alike, so this is the first, and nothing was changed
+        if isinstance(reply, Refused):
             return reply, []
         new_settings = reply.settings
         effects += more
@@ -189,7 +194,9 @@ def _refuse_own_dead_letter_queue(dead_letter_queue: str | None, own_keys: Colle
 
 
 def _validate_partitions(state: State, per_partition: list[DefineQueue]) -> Refused | None:
-    """Refuse what only some of the partitions would refuse."""
+    """Validate the new settings for every partition before any is changed, because only some partitions may refuse
+    them.
+    """
     own_keys = {key for definition in per_partition for key in (definition.queue, definition.queue.rpartition(".")[0])}
     for definition in per_partition:
         queue = state.queues.get_flushed(definition.queue)
@@ -221,7 +228,7 @@ def purge(state: State, meta: Meta, command: PurgeQueue) -> tuple[Purged | Refus
     count = 0
     for key in state.partitioned[command.queue].queues:
         reply, _ = HANDLERS[type(command)](state, meta, replace(command, queue=key))
-        if isinstance(reply, Refused):  # the version is the same for all partitions, so nothing was changed
+        if isinstance(reply, Refused):  # only the version check refuses, at the first partition, so nothing was changed
             return reply, []
         assert isinstance(reply, Purged), reply
         count += reply.messages
@@ -229,7 +236,7 @@ def purge(state: State, meta: Meta, command: PurgeQueue) -> tuple[Purged | Refus
 
 
 def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]]:
-    """Lease from the first partition, in turn, that has ready messages."""
+    """Lease from the next partition, round robin, that has ready messages."""
     table = state.component(Partitions)
     record = table.require(command.queue)
     apply = HANDLERS[type(command)]

@@ -1,4 +1,4 @@
-"""Pauses by operators, which a definition of the queue does not lift.
+"""Keeps a queue that an operator paused from being resumed when a program redefines the queue.
 
 Programs define their queues at each start, usually without mentioning `paused`. A pause made with `PauseQueue` survives
 a definition that replaces all settings. Only a command that names `paused` in `only` lifts it. A pause that was made by
@@ -21,13 +21,14 @@ from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue key -> Pause
+#: Table: queue key -> Pause, for each queue that an operator paused.
 PAUSE = table(b"\x92")
 
 
 class Pause(msgspec.Struct, omit_defaults=True, gc=False, frozen=True):
-    """An operator's pause. It is stored as a map without defaults, so an optional field leaves older records as they
-    are."""
+    """An operator's pause. It is encoded as a map that omits defaults, so adding an optional field does not change
+    older records.
+    """
 
 
 class PauseQueue(DefineQueue, tag=75):

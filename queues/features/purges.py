@@ -1,8 +1,8 @@
-"""The commands purge queue and delete message.
+"""The commands that purge a queue and that delete a single message.
 
-A purge takes effect at once, however many messages there are: the queue gets a new number, and steps of `expiry` remove
-everything under the old one. So older receipts and message ids become invalid. The queue keeps its name, settings,
-totals and requests. It also keeps its dedup ids, unless the command says otherwise.
+A purge takes effect at once, however many messages there are: the queue gets a new number, and `Expire` steps remove
+everything stored under the old number. So older receipts and message ids become invalid. The queue keeps its name,
+settings, totals and cached replies. It also keeps its dedup ids, unless the command says otherwise.
 
 A leased message cannot be deleted, since its worker may still ack it.
 """
@@ -28,14 +28,17 @@ from raftq.replication.state_machine import Meta
 
 
 class PurgeQueue(QueueCommand, tag=14):
-    """Remove all messages of the queue, also delayed and leased ones. Older receipts and message ids become invalid."""
+    """Remove all messages of the queue, including delayed and leased messages.
+
+    Older receipts and message ids become invalid.
+    """
 
     queue: QueueKey
     request: RequestKey | None = None
 
 
 class PurgeQueueAndIds(PurgeQueue, tag=32):
-    """A purge that also forgets all dedup ids, so that the same messages can be enqueued again."""
+    """A purge that also invalidates all dedup ids, so that the same messages can be enqueued again."""
 
     since = 7
     retry_of = PurgeQueue
@@ -46,7 +49,7 @@ class Purged(Reply, tag=10):
 
 
 class DeleteMessage(QueueCommand, tag=15):
-    """Remove one ready or delayed message. A leased one is refused (`leased`)."""
+    """Remove one ready or delayed message. The command is refused (`leased`) if the message is leased."""
 
     queue: QueueKey
     queue_number: int
@@ -55,7 +58,7 @@ class DeleteMessage(QueueCommand, tag=15):
 
 
 class MessageDeleted(Reply, tag=11):
-    """The message was ready or delayed, and is removed."""
+    """The reply to `DeleteMessage`: the message was ready or delayed, and was removed."""
 
 
 @handles(PurgeQueue, PurgeQueueAndIds)
@@ -86,7 +89,7 @@ def delete(state: State, meta: Meta, command: DeleteMessage) -> tuple[MessageDel
 
 
 def remove(state: State, meta: Meta, command: Any, reason: str) -> tuple[MessageDeleted | Refused | None, list[Effect]]:
-    """Remove the waiting message that a command names. Return None if it is leased."""
+    """Remove the ready or delayed message that a command names. The reply is None if the message is leased."""
     queue = state.queues.get_flushed(command.queue)
     if queue is None:
         return unknown_queue(command.queue), []

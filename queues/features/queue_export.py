@@ -1,7 +1,7 @@
-"""Copies: everything that a queue and its live messages have, collected from the tables of all features.
+"""Exports a queue: everything stored for the queue and its live messages, collected from the tables of all features.
 
-For programs that build the queue again elsewhere. A feature that stores something for a queue or a message adds it
-here. This module only reads, and may scan a whole queue: do not call it in the event loop of a node.
+This is for programs that rebuild the queue elsewhere. A feature that stores something for a queue or a message must add
+it here. This module only reads, and may scan a whole queue: do not call it in the event loop of a node.
 """
 
 from __future__ import annotations
@@ -25,39 +25,39 @@ from raftq.queues.records import QueueRecord
 from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 
-#: Messages that are read at once.
+#: Number of messages that are read per page.
 _PAGE: Final = 500
 
 
 class MessageCopy(NamedTuple):
     message: PeekedMessage
     queue_number: int
-    #: Number of its partition. None in a plain queue.
+    #: Index of the message's partition. None if the queue has no partitions.
     partition: int | None
-    #: Only an id that still has an effect.
+    #: The message's dedup id, if it is still in effect.
     dedup_id: str | None
     dedup_until: DedupUntil | None
     replace_key: str | None
-    #: Wall time of its own expiry.
+    #: Wall time at which the message's own TTL expires.
     expires_ms: int | None
     then: list[FollowUp]
-    #: Key of the batch that it is a part of.
+    #: Key of the batch that the message is a part of.
     batch: str | None
-    #: JSON text that a worker has reported, or b"".
+    #: The progress that a worker has reported, as JSON text, or b"".
     progress: bytes
-    #: It waits for a retry, and the later messages of its group wait for it.
+    #: True if the message waits for a retry, and so blocks the later messages of its group.
     blocks_group: bool
-    #: Why it must not be delivered again.
+    #: Why the message must not be delivered again, or None.
     obsolete: Literal["cancelled", "replaced", "expired"] | None
 
 
 class SubscriptionCopy(NamedTuple):
     topic: str
-    #: Key of the queue, or of one of its partitions.
+    #: Key of the subscribed queue, or of one of its partitions.
     queue: str
-    #: JSON text.
+    #: The subscription's filter, as JSON text.
     filter: bytes
-    #: Only subscriptions of SNS have notes.
+    #: Metadata of the subscription. Only subscriptions made through the SNS API have any.
     notes: Mapping[str, str]
 
 
@@ -65,24 +65,27 @@ class QueueCopy(NamedTuple):
     info: QueueInfo
     notes: Mapping[str, str]
     subscriptions: list[SubscriptionCopy]
-    #: Dedup ids that still have an effect, although their messages are gone.
+    #: Number of dedup ids that are still in effect, although their messages are gone.
     finished_dedup_ids: int
-    #: Finished messages whose outcome is kept.
+    #: Number of finished messages whose outcome is still retained.
     results: int
     is_redriving: bool
-    #: The pause survives definitions of the queue.
+    #: True if an operator paused the queue, so that redefining the queue does not resume it.
     is_paused_by_operator: bool
-    #: In the order in which they were enqueued, one partition after the other. It can be read once.
+    #: The live messages in enqueue order, one partition after the other. The iterator can be consumed only once.
     messages: Iterator[MessageCopy]
 
 
 class CopyReads(Reads):
-    """Reads of whole queues."""
+    """Queries that export a whole queue."""
 
     __slots__ = ()
 
     def copy(self, key: str, now_ms: int) -> QueueCopy | None:
-        """Return None for an unknown queue. now_ms: wall time that decides what has expired."""
+        """Return an export of the queue, or None if it does not exist.
+
+        `now_ms` is the wall time that decides what has expired.
+        """
         info, queues, state = self.queue(key), self._queue_records(key), self._state
         if info is None:
             return None
@@ -121,7 +124,9 @@ class CopyReads(Reads):
             found, cursor = self.peek(queue.key, "any", _PAGE, cursor)
 
     def _dedup_ids(self, queue: QueueRecord, now_ms: int) -> tuple[dict[int, str], int]:
-        """Return the stored dedup id of live messages by message number, and the number of ids of finished messages."""
+        """Return the dedup ids of live messages by sequence number, and how many ids of finished messages are still in
+        effect.
+        """
         live: dict[int, str] = {}
         finished, now = 0, Meta(0, 0, 0, 0, now_ms)
         for key, _ in self._records(keys.DEDUP, queue.ids_number) if queue.settings.dedup_window_ms else ():
@@ -178,7 +183,10 @@ class CopyReads(Reads):
         )
 
     def _range_at(self, table: bytes, queue: QueueRecord, message: PeekedMessage) -> tuple[int, bytes] | None:
-        """Return the last record that begins at or before the message, and the message's distance from its start."""
+        """Find the table's last record that begins at or before the message.
+
+        Return the message's offset from the record's start, and the record's value.
+        """
         key = floor_key(self._state.txn, table, queue.number, message.priority, message.number)
         return None if key is None else (message.number - keys.position_of(key)[1], self._state.txn.get(key) or b"")
 
@@ -186,7 +194,7 @@ class CopyReads(Reads):
         found = self._range_at(message_ttl.EXPIRATION, queue, message)
         if found is None or found[0] >= (record := message_ttl.decode(found[1])).count:
             return None
-        # A record loses its time once that has passed.
+        # `due_ms` is cleared once the TTL has passed, so None means that the message has already expired.
         return self._state.cluster.wall_ms if record.due_ms is None else record.due_ms
 
     def _then_and_batch(self, queue: QueueRecord, message: PeekedMessage) -> tuple[list[FollowUp], str | None]:
@@ -194,8 +202,8 @@ class CopyReads(Reads):
         if found is None or found[0] >= (parts := decode_parts(found[1])).count:
             return [], None
         value = self._state.txn.get(BATCH + parts.batch.to_bytes(8, "big"))
-        if value is None:  # the batch has failed, and was forgotten
+        if value is None:  # the batch failed and was deleted
             return [], None
         record, (_, name) = decode_batch(value), self._state.component(Batches).named_batch(parts.batch)
-        # A message with `then` has a batch of its own, without a name, which stands for it in a named batch.
+        # A message with `then` has an unnamed batch of its own, which represents the message in a named batch.
         return [] if record.key else record.then, name or None

@@ -1,7 +1,8 @@
-"""Options: whole numbers that few queues have.
+"""Queue options: optional integer settings, such as rate limits, stored separately from `QueueSettings`.
 
-Owns the table OPTIONS. The features that the options are for look at them at each lease and ack, so they are kept in
-memory.
+`QueueSettings` is a released record and cannot get new fields, so newer settings are options.
+
+Owns the table OPTIONS_TABLE. Features consult the options at each lease and ack, so they are also kept in memory.
 """
 
 from __future__ import annotations
@@ -28,39 +29,43 @@ from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue key -> options: numbers that few queues have, see `OPTIONS`
+#: Table: queue key -> the queue's options by name, see `OPTIONS`.
 OPTIONS_TABLE = table(b"O")
 
-#: Least and highest value of each option of a queue. A new option needs a new machine version.
+#: Name -> (minimum, maximum) of each queue option. A new option needs a new machine version.
 OPTIONS = {
-    #: How long the queue keeps how its messages ended.
+    #: How long the queue retains the outcomes and results of finished messages.
     "result_ms": (1000, 30 * 24 * 3_600_000),
-    #: Maximum number of messages that are leased in any `rate_ms`, and of those with the same group key.
+    #: Maximum number of messages leased in any window of `rate_ms`: for the whole queue, and for each group.
     "rate": (1, 1_000_000),
     "group_rate": (1, 1_000_000),
-    #: `RATE_MS` if it is missing.
+    #: Length of the rate limit's window. The default is `RATE_MS`.
     "rate_ms": (100, 3_600_000),
-    #: Groups take turns, see `limits.fair`.
+    #: Serve message groups round robin, see `groups.fair_queues`.
     "fair": (1, 1),
 }
-#: The first machine version that has an option, if that is later than `SetUpQueue.since`.
+#: The first machine version that supports an option, if it is later than `DefineQueueWithOptions.since`.
 OPTIONS_SINCE = {"fair": 10}
 RATE_MS = 1000
-#: Reason to refuse a queue without `max_leased_per_group`.
+#: Refusal text for a per-group rate limit on a queue without `max_leased_per_group`.
 GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"
 
 
 class DefineQueueWithOptions(DefineQueue, tag=38):
-    """Create the queue, or change its settings and its options in one step."""
+    """Create the queue, or change its settings and its options atomically."""
 
     since = 9
     feature_name = "Results and rate limits"
-    #: Options to change. None removes an option. With `create` and `only`, a queue that exists keeps its options.
+    #: Options to change. A value of None removes the option. If both `create` and `only` are set, an existing queue
+    #: keeps its options.
     options: dict[str, int | None] = {}
 
 
 class DefineQueueWithInitialOptions(DefineQueueWithMetadata, tag=47):
-    """Create the queue with these options, or do what `DefineQueueWithMetadata` does with a queue that exists."""
+    """Create the queue with these options.
+
+    For an existing queue, act like `DefineQueueWithMetadata` and ignore the options.
+    """
 
     since = 10
     feature_name = ""
@@ -73,7 +78,10 @@ class QueueDefinedWithOptions(QueueDefined, tag=24):
 
 
 class RateLimit(NamedTuple):
-    """Maximum number of messages that are leased in any window of `window_ms`. None: no limit."""
+    """The rate limits of a queue: the maximum number of messages leased in any window of `window_ms`.
+
+    None means no limit.
+    """
 
     window_ms: int
     per_queue: int | None
@@ -84,11 +92,11 @@ class QueueOptions(NamedValueTable[int], Feature):
     def __init__(self, state: State) -> None:
         super().__init__(state.txn, OPTIONS_TABLE, int)
         self._hooks = state.hooks
-        #: The limits of each queue that has one, by its key.
+        #: Queue key -> its rate limits, for the queues that have any.
         self.rate_limits: dict[str, RateLimit] = {}
-        #: Keys of the queues whose groups take turns.
+        #: Keys of the fair queues, which serve their groups round robin.
         self.fair_queues: set[str] = set()
-        #: How long each queue with `result_ms` keeps how messages ended, by its key.
+        #: Queue key -> how long the queue retains the outcomes of messages, for the queues with `result_ms`.
         self.result_retention_ms: dict[str, int] = {}
         for key, value in state.txn.scan(OPTIONS_TABLE, OPTIONS_TABLE + b"\xff"):
             self._index(key[1:].decode(), self._decode(value))
@@ -117,7 +125,10 @@ class QueueOptions(NamedValueTable[int], Feature):
     def validate_settings(
         self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
     ) -> tuple[str, str] | None:
-        """`DefineQueueWithOptions` checks the options that it changes itself."""
+        """Refuse to remove `max_leased_per_group` from a queue with a per-group rate limit.
+
+        `DefineQueueWithOptions` checks this itself.
+        """
         limits = (
             None if queue is None or isinstance(command, DefineQueueWithOptions) else self.rate_limits.get(queue.key)
         )
@@ -182,7 +193,9 @@ def _validate_rates(state: State, command: DefineQueueWithOptions, options: dict
 
 
 def _change_limits(state: State, meta: Meta, key: str, *, reorders: bool) -> list[Effect]:
-    """Apply changed rate limits, or another order."""
+    """Notify the features that the queue's rate limits changed and, with `reorders`, that it became fair or stopped
+    being fair.
+    """
     queue = state.queues.get_flushed(key)
     assert queue is not None, key
     for feature in state.hooks.features:
@@ -194,7 +207,7 @@ def _change_limits(state: State, meta: Meta, key: str, *, reorders: bool) -> lis
 
 
 class OptionReads(Reads):
-    """Reads of options."""
+    """Queries about queue options."""
 
     __slots__ = ()
 

@@ -1,14 +1,13 @@
 """Redrives: move messages from a dead-letter queue back to the queues they came from, or to a given queue.
 
-A command starts a redrive, and steps of `expiry` continue it. They look once at each ready message that existed at the
-start, in order of delivery. A moved message leaves its queue, and in the same step becomes a new ready message at the
-end of the other queue. Its failures and deliveries start from 0, and its count of redrives increases. The limits and
-the default delay of that queue do not apply. A message stays if the filter does not match, if it was redriven too
-often, or if its target does not exist. From machine version 7 on, a redrive to a given queue fails when that queue is
-deleted.
+A command starts a redrive, and `Expire` steps continue it. They scan each ready message that existed at the start once,
+in delivery order. A moved message leaves its queue, and in the same step becomes a new ready message at the end of the
+target queue. Its failures and deliveries start from 0, and its redrive count increases. The limits and the default
+delay of the target queue do not apply. A message stays if the filter does not match, if it was redriven too often, or
+if its target does not exist. From machine version 7 on, a redrive to a given queue fails when that queue is deleted.
 
-Owns the table REDRIVE with the last redrive of each queue, which stays readable after it ended, and PAST with earlier
-ones. Invariant: a running redrive has exactly one moment in WALL.
+Owns the table REDRIVE with the latest redrive of each queue, which stays readable after it finished, and
+REDRIVE_HISTORY with earlier redrives. Invariant: a running redrive has exactly one timer in WALL_TIMER.
 """
 
 from __future__ import annotations
@@ -31,41 +30,41 @@ from raftq.queues.retries import MovedMessage
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue -> RedriveRecord: the last redrive of the queue
+#: Table: queue -> RedriveRecord of the queue's latest redrive.
 REDRIVE = table(b"f", cleanup_order=13)
-#: queue -> list of RedriveRecord: earlier redrives of the queue, the last one first
+#: Table: queue -> list of RedriveRecord of the queue's earlier redrives, the newest first.
 REDRIVE_HISTORY = table(b"Z", cleanup_order=55)
-#: Number of earlier redrives that a queue keeps, from this machine version on.
+#: Number of earlier redrives that a queue retains, from machine version `HISTORY_VERSION` on.
 HISTORY_MAX = 9
 HISTORY_VERSION = 10
 
-#: Maximum number of messages, and of their bytes after the first, that one step looks at.
+#: Maximum number of messages that one step of a redrive scans, and their maximum size. The first message may be larger.
 SCANNED_MAX = 500
 SCANNED_BYTES_MAX = 1024 * 1024
-#: Why a redriven message has left its queue.
+#: The reason that is recorded when a message leaves its queue by a redrive.
 REDRIVEN = "redriven"
 #: Minimum time between two steps of a redrive without a rate limit.
 STEP_MS = 1
-#: A delayed redrive with a rate limit catches up at most this much.
+#: A rate-limited redrive that has fallen behind its schedule catches up by at most this much time.
 CATCH_UP_MS = 1000
 #: Number of steps per second of a redrive with a rate limit.
 _STEPS_PER_SECOND = 10
 
 
 class Redrive(QueueCommand, tag=16):
-    """Start to move the queue's ready messages, usually dead letters, to another queue.
+    """Start moving the queue's ready messages, usually dead letters, to another queue.
 
-    Each queue has at most one redrive at a time (`redrive_runs`). Limits are at least 1.
+    Each queue has at most one redrive at a time; a second is refused (`redrive_runs`). Numeric limits are at least 1.
     """
 
     queue: QueueKey
-    #: None: each dead letter returns to the queue that it came from.
+    #: The destination queue. None: each dead letter returns to the queue that it came from.
     target: QueueKey | None = None
-    #: JSON text, see `filters`.
+    #: Move only messages that match this filter, given as JSON text. See `topics.filters`.
     filter: bytes = b"{}"
-    #: Messages per second. None: no limit.
+    #: Rate limit in messages per second. None: no limit.
     per_second: int | None = None
-    #: Messages that were redriven this often stay.
+    #: Skip messages that were already redriven this many times.
     redrives_max: int | None = None
     #: Maximum number of messages to move.
     limit: int | None = None
@@ -73,7 +72,7 @@ class Redrive(QueueCommand, tag=16):
 
 
 class CancelRedrive(QueueCommand, tag=17):
-    """End the queue's redrive. Moved messages stay where they are."""
+    """Cancel the queue's running redrive. Messages that were already moved stay in their new queues."""
 
     queue: QueueKey
 
@@ -81,7 +80,7 @@ class CancelRedrive(QueueCommand, tag=17):
 class RedriveProgress(Reply, tag=12):
     """The settings and the progress of a redrive."""
 
-    #: running, done, cancelled, or failed: the given target was deleted.
+    #: "running", "done", "cancelled", or "failed" if the given target queue was deleted.
     state: str
     target: str | None
     filter: bytes
@@ -90,32 +89,32 @@ class RedriveProgress(Reply, tag=12):
     limit: int | None
     #: Number of messages moved.
     moved: int
-    #: Messages that were checked and stay where they are.
+    #: Number of messages that were scanned and not moved.
     skipped: int
-    #: Estimated number of messages still to check.
+    #: Estimated number of messages still to scan.
     left: int
-    #: Wall time.
+    #: Wall time at which the redrive started, and at which it finished.
     begun_ms: int
     ended_ms: int | None
 
 
 class RedriveRecord(msgspec.Struct, array_like=True, gc=False):
-    #: The command, without its request.
+    #: The command that started the redrive, without its request id.
     command: Redrive
-    #: Wall time.
+    #: Wall time at which the redrive started.
     begun_ms: int
-    #: Messages with lower numbers existed when the redrive began.
+    #: The redrive covers only messages with lower sequence numbers, which existed when it started.
     number_max: int
-    #: Number of ready messages when it began.
+    #: Number of ready messages when the redrive started.
     ready: int
-    #: Position of the next message to look at.
+    #: Scan cursor: priority and sequence number of the next message to scan.
     priority: int = 9
     number: int = 0
     moved: int = 0
     skipped: int = 0
-    #: running, done, cancelled, or failed: the given target was deleted.
+    #: "running", "done", "cancelled", or "failed" if the given target queue was deleted.
     state: str = "running"
-    #: Wall time of the next step. None: it ended at `ended_ms`.
+    #: Wall time of the redrive's next step, or None if it finished at `ended_ms`.
     due_ms: int | None = None
     ended_ms: int | None = None
 
@@ -191,8 +190,9 @@ def validate_target(state: State, queue: QueueRecord, target: str | None) -> Ref
 
 
 def target_of(state: State, queue: QueueRecord, dead: DeadLetter | None, requested: str | None) -> QueueRecord | None:
-    """Return the queue that gets a redriven message: the given one, or else the one that it came from. None if there is
-    no such queue, or it is the message's own."""
+    """Return the queue that receives a redriven message: the requested queue, or else the queue that the message came
+    from. Return None if that queue does not exist, or already contains the message.
+    """
     origin = None if dead is None else dead.queue
     key = origin if requested is None else requested
     target = None if key is None else state.queues.get(key)
@@ -219,7 +219,7 @@ def find(state: State, queue: QueueRecord) -> RedriveRecord | None:
 
 
 def _put(state: State, queue: QueueRecord, record: RedriveRecord, due_ms: int | None) -> None:
-    """Store the redrive with the time of its next step. None: it has ended."""
+    """Store the redrive and set the timer for its next step. `due_ms` is None if the redrive has finished."""
     key = keys.queue_prefix(REDRIVE, queue.number)
     if record.due_ms is not None:
         state.wall_timers.remove(record.due_ms, key)
@@ -234,7 +234,7 @@ def _has_lost_target(state: State, record: RedriveRecord) -> bool:
 
 
 class RedriveStep:
-    """One step of a redrive: the messages it looks at, and where they go."""
+    """One step of a redrive. The constructor scans messages and plans their moves, and `apply` carries them out."""
 
     def __init__(self, state: State, meta: Meta, queue: QueueRecord, scanned_max: int) -> None:
         self._state = state
@@ -244,11 +244,11 @@ class RedriveStep:
         assert record is not None, queue
         self._record = record
         state.blocks.close(queue.number)
-        #: Messages looked at, and their bytes.
+        #: Number and total size of the messages scanned in this step.
         self.scanned = 0
         self.bytes = 0
         self._moves: list[_Move] = []
-        #: The state in which the redrive ends with this step. None: it continues.
+        #: The redrive's final state if it finishes with this step, or None if it continues.
         self._final_state: str | None
         if state.cluster.version >= AWS_VERSION and _has_lost_target(state, record):
             self._final_state = "failed"
@@ -257,11 +257,11 @@ class RedriveStep:
 
     @property
     def targets(self) -> list[QueueRecord]:
-        """The queues that get messages, in the order of their first message."""
+        """The queues that receive messages in this step, in the order of their first message."""
         return list({move.target.key: move.target for move in self._moves}.values())
 
     def _scan(self, scanned_max: int) -> bool:
-        """Choose the messages to move. Return whether the redrive ends with this step."""
+        """Scan ready messages and choose which to move. Return whether the redrive finishes with this step."""
         record = self._record
         moves_max = self._moves_max()
         ready = Reads(self._state).ready_below(self._queue, record.priority, record.number, record.number_max)
@@ -286,7 +286,7 @@ class RedriveStep:
         return SCANNED_MAX if per_second is None else max(per_second // _STEPS_PER_SECOND, 1)
 
     def _plan_move(self, message: PeekedMessage) -> _Move | None:
-        """Return None if the message stays."""
+        """Return the planned move of a message, or None if the message stays in its queue."""
         requested = self._record.command
         unpacked = message_format.unpack_message(message.data)
         extension = unpacked.extension
@@ -323,7 +323,8 @@ class RedriveStep:
     def _next_ms(self, moved: int) -> int:
         """Return when the next step is due.
 
-        With a rate limit, it counts from the time at which this step was due, to keep the rate.
+        With a rate limit, the pause counts from the time at which this step was due, so that delays do not lower the
+        rate.
         """
         now_ms, due_ms, per_second = self._meta.wall_ms, self._record.due_ms, self._record.command.per_second
         if per_second is None or not moved or due_ms is None:
@@ -331,7 +332,7 @@ class RedriveStep:
         return max(due_ms + moved * 1000 // per_second, now_ms - CATCH_UP_MS)
 
     def _runs(self) -> list[tuple[PeekedMessage, int]]:
-        """Return (first message, count) for each run of consecutive numbers to move."""
+        """Return (first message, count) for each run of consecutive sequence numbers to move."""
         runs: list[tuple[PeekedMessage, int]] = []
         for message, _, _ in self._moves:
             if runs:
@@ -352,7 +353,7 @@ class RedriveStep:
 
 
 def prepare_redrive(state: State, meta: Meta, queue: QueueRecord, message: PeekedMessage) -> MovedMessage:
-    """Return the message as a letter to the queue that gets it."""
+    """Return the message repacked for its target queue, with its redrive count increased."""
     extension = message_format.extension_of(message.data)
     data = message_format.for_move(message.data, None, extension.redriven + 1, message.nack_reason)
     origin = DeadLetter(
@@ -370,7 +371,10 @@ def prepare_redrive(state: State, meta: Meta, queue: QueueRecord, message: Peeke
 
 
 def _on_step_due(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-    """Do one step of a redrive. Its next step is later, unless it is behind its rate."""
+    """Handle a redrive's timer: do one step.
+
+    The next step is scheduled for later, unless the redrive is behind its rate.
+    """
     redrive_step = RedriveStep(step.state, step.meta, queue, step.budget)
     for changed in (queue, *redrive_step.targets):
         step.before_change(changed)
@@ -384,12 +388,12 @@ TIMER_LOOKUPS[REDRIVE] = lambda state, value: (decode_redrive(value).due_ms, sta
 
 
 class RedriveReads(Reads):
-    """Reads of redrives."""
+    """Queries about redrives."""
 
     __slots__ = ()
 
     def redrive(self, key: str) -> RedriveProgress | None:
-        """Return the queue's last redrive, or None. Raises KeyError for an unknown queue."""
+        """Return the progress of the queue's latest redrive, or None. Raises KeyError for an unknown queue."""
         queue = self._state.queues.get(key)
         if queue is None:
             raise KeyError(key)
@@ -397,7 +401,9 @@ class RedriveReads(Reads):
         return None if value is None else decode_redrive(value).progress()
 
     def redrives(self, key: str) -> list[tuple[RedriveProgress, int]]:
-        """Return the queue's last redrives, the newest first, with how many messages were ready when each began."""
+        """Return the queue's recent redrives, the newest first, each with the number of messages that were ready when
+        it started.
+        """
         queue = self._state.queues.get(key)
         if queue is None:
             return []

@@ -1,9 +1,11 @@
 """Replace keys: of all messages in a queue with the same replace key, only the newest stays.
 
-A new message removes the older one if that waits. If the older one is leased, it is superseded: its worker may still
-ack it, and any other return removes it. Owns the tables KEYED and NEWEST. Invariant: every live message with a replace
-key has a record in KEYED, and NEWEST names the newest of each key. Each is in a batch of its own, aside, so that other
-messages need no lookup.
+A new message removes the older message if that is ready or delayed. If the older message is leased, it is marked as
+superseded: its worker may still ack it, and any other end of the lease removes it.
+
+Owns the tables REPLACE_KEY and NEWEST. Invariant: every live message with a replace key has a record in REPLACE_KEY,
+and NEWEST points to the newest message of each key. Each such message is stored in a side block of its own, so that
+other messages need no lookup.
 """
 
 from __future__ import annotations
@@ -16,14 +18,16 @@ from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue priority number -> replace key: live message with a replace key; empty: a newer message has it
+#: Table: (queue, priority, sequence number) -> the replace key of a live message, or empty if a newer message
+#: superseded it.
 REPLACE_KEY = table(b"o", cleanup_order=11)
-#: queue replace key -> key in o: the newest message with that replace key
+#: Table: (queue, replace key) -> the REPLACE_KEY table key of the newest message with that replace key.
 NEWEST = table(b"k", cleanup_order=12)
 
-#: Value in KEYED instead of the replace key: a newer message has it.
+#: Stored instead of a message's replace key once a newer message with the same key exists.
 _SUPERSEDED = b""
-#: Replace key of a new message, and its position in the part, so that no two messages share a batch.
+#: The mark of a new message: its replace key, and its index in the enqueue, which ensures that no two such messages
+#: share a block.
 _Mark = tuple[str, int]
 
 
@@ -40,7 +44,10 @@ class ReplaceKeys(Feature):
         return [None if key is None else (key, offset) for offset, key in enumerate(part.replace_keys)]
 
     def before_store(self, meta: Meta, queue: QueueRecord, mark: _Mark) -> None:
-        """Remove the older message with that key. If it is leased, it will be removed when its lease returns it."""
+        """Remove the older message with the same replace key.
+
+        If it is leased, mark it to be removed instead of requeued.
+        """
         position_key = self._txn.get(_newest_key(queue.number, mark[0])) if queue.with_replace_key else None
         if position_key is None:
             return

@@ -1,13 +1,13 @@
-"""Jobs: how a message ended, how far the work on it is, and how to cancel it.
+"""Job results: the outcome of a finished message, the progress of a running message, and cancellation.
 
-A queue with the option `result_ms` keeps for that long how its messages ended: acked with a result, or dead with a
-reason. Messages that ended together share a record in ENDED, so such a queue is hardly slower. A dead letter and a
-redriven message have new ids. Their records in JOB name the first one, and their end is kept under it too. So a client
-finds its message under the id that it got, wherever the message is. The progress of its work goes with it, so the next
-attempt continues there.
+A queue with the option `result_ms` retains the outcome of each message for that long: acked with a result, or dead with
+a reason. Messages that finished together share a record in OUTCOME, so such a queue is hardly slower. A dead letter and
+a redriven message get new ids. Their records in JOB point to the original id, and their outcome is stored under that id
+too. So a client finds its message under the id that the enqueue returned, wherever the message is. Reported progress
+moves with the message, so the next attempt can continue from there.
 
-Owns the tables ENDED and JOB. Invariants: each record in ENDED has exactly one moment in KEPT, and each one in JOB
-belongs to a live message.
+Owns the tables OUTCOME and JOB. Invariants: each record in OUTCOME has exactly one timer in CLEANUP_TIMER, and each
+record in JOB belongs to a live message.
 """
 
 from __future__ import annotations
@@ -34,67 +34,75 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueR
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta, Tables
 
-#: queue priority number -> JobRecord: what is known of the work on a live message
+#: Table: (queue, priority, sequence number) -> JobRecord, with the progress and cancellation state of a live message.
 JOB = table(b"W", cleanup_order=20)
-#: queue priority first -> EndRecord: how messages ended
+#: Table: (queue, priority, first sequence number) -> OutcomeRecord of finished messages.
 OUTCOME = table(b"F", cleanup_order=21)
 
-#: Results of several messages share a record up to this size.
+#: The results of several messages share a record up to this total size.
 _RECORD_BYTES_TARGET: Final = 4096
-#: Least time between two looks whether a message still lives whose end is kept longer for that.
+#: Minimum interval between checks of an outcome that is retained beyond its expiry because its message is still live in
+#: another queue.
 _RECHECK_MS: Final = 60_000
-#: Stands for a result that was too large while a disk was almost full. It is not JSON.
+#: Placeholder for a result that was dropped because it was too large while a disk was almost full. It is not valid
+#: JSON.
 NO_ROOM: Final = b"-"
-#: Maximum size of a result that is kept then: a number or a truth value.
+#: Maximum size of a result that is still stored while a disk is almost full: enough for a number or a boolean.
 _TINY_BYTES_MAX: Final = 8
-#: An ack of this size may have 1,000 receipts, but only small results.
+#: An ack up to this size is accepted while a disk is almost full. It can have 1,000 receipts, but only small results.
 SMALL_BYTES_MAX: Final = 16 * 1024
 
 #: From this machine version on, dead letters and redriven messages keep their progress.
 _PROGRESS_VERSION: Final = 10
-#: From this machine version on, a message stays dead when its dead letter is acked. Before, it then counts as acked.
+#: From this machine version on, a message's outcome stays "dead" when its dead letter is acked. In older versions it
+#: becomes "acked".
 STAYS_DEAD_VERSION: Final = 11
 
-#: The place of the first message, and the number of messages.
+#: Consecutive messages that finished: (position of the first message, number of messages).
 CompletedRange = tuple[MessagePosition, int]
 
 
 class AckWithResults(Ack, tag=39):
-    """An ack that says what the work has returned. A queue without `result_ms` does not keep it."""
+    """An ack that carries the results of the jobs. A queue without `result_ms` does not retain them."""
 
     since = 9
     retry_of = Ack
-    #: For each of the `leases`, the JSON text of each slot's result. An empty text is no result.
+    #: For each item of `leases`, the result of each slot as JSON text. An empty text means no result.
     results: list[list[bytes]] = []
 
     def needs_disk_space(self) -> bool:
-        """Other acks must continue on a full disk, because they make room."""
+        """Return True only for large results. Other acks must be accepted on a full disk, because they free space."""
         return len(records.encode(self)) > SMALL_BYTES_MAX
 
     def without_large_results(self) -> AckWithResults:
-        """Return a command that nodes accept while a disk is almost full, so that work is not repeated."""
+        """Return a copy with large results replaced by `NO_ROOM`.
+
+        Nodes accept it while a disk is almost full, so the jobs are not repeated.
+        """
         small = [[item if len(item) <= _TINY_BYTES_MAX else NO_ROOM for item in of_lease] for of_lease in self.results]
         return AckWithResults(self.queue, self.queue_number, self.leases, self.request, small)
 
 
 class ExtendAndReport(Extend, tag=40):
-    """An extension that says how far the work is, and learns which messages were cancelled."""
+    """Extend leases and report the progress of their jobs. The reply says which messages were cancelled."""
 
     since = 9
     retry_of = Extend
-    #: JSON text of any value, which the messages keep. Empty: they keep what they have.
+    #: The progress to store with the messages, as JSON text. If empty, their stored progress stays unchanged.
     progress: bytes = b""
 
 
 class Extended(Settled, tag=25):
-    #: For each `Slots` of the command: 1 for each slot whose message was cancelled. Empty if none was.
+    #: For each `Slots` of the command, one byte per slot: 1 if its message was cancelled. The list is empty if no
+    #: message was.
     cancelled: list[bytes] = []
 
 
 class CancelMessage(QueueCommand, tag=41):
-    """Remove one message. A leased one is removed when its lease ends, unless it is acked.
+    """Cancel one message. A waiting message is removed at once, and a leased message when its lease ends, unless it is
+    acked.
 
-    `ExtendAndReport` tells its worker.
+    The worker learns of the cancellation from the reply to `ExtendAndReport`.
     """
 
     since = 9
@@ -106,53 +114,54 @@ class CancelMessage(QueueCommand, tag=41):
 
 
 class Cancelled(Reply, tag=26):
-    #: The message is leased: its worker learns it with its next extension.
+    #: True if the message is leased. Its worker learns of the cancellation at its next lease extension.
     leased: bool
 
 
 class JobRecord(msgspec.Struct, array_like=True, gc=False):
-    """The state of the work on a live message."""
+    """The progress, cancellation state and origin of a live message."""
 
-    #: JSON text that its worker has sent, or b"".
+    #: The progress that a worker last reported, as JSON text, or b"".
     progress: bytes = b""
-    #: The message is leased, and must not be leased again.
+    #: True if the message was cancelled while leased, and must not be leased again.
     cancelled: bool = False
-    #: A dead letter, or a redriven message: the place under which its end is kept.
+    #: For a dead letter or a redriven message: its original position, under which its outcome is stored.
     original_position: MessagePosition | None = None
 
 
 class OutcomeRecord(msgspec.Struct, array_like=True, gc=False):
-    """How messages with consecutive numbers ended."""
+    """The outcome of messages with consecutive sequence numbers."""
 
     count: int
-    #: moved: the message was redriven, and lives at `place`.
+    #: "moved" means that the message was redriven, and is live at `position`.
     state: Literal["acked", "dead", "moved"]
-    #: Wall time.
+    #: Wall time at which the messages finished.
     ended_ms: int
-    #: How long the record is kept, and until when.
+    #: Retention period of this record, and the wall time at which it expires.
     keep_ms: int
     expires_ms: int
-    #: JSON text of each result. Empty if there is none.
+    #: The result of each message as JSON text. The list is empty if no message has a result.
     results: list[bytes] = []
-    #: Why a message is dead: as in `DeadLetter`, or cancelled, deleted or replaced.
+    #: Why a message is dead: a `DeadLetter.reason`, or "cancelled", "deleted" or "replaced".
     reason: str = ""
-    #: Why its work failed last, if its nack said so.
+    #: The reason given with the message's last nack, if any.
     nack_reason: str | None = None
-    #: Where a dead letter or a redriven message went. The record is kept at least as long as it lives there.
+    #: The new position of a dead letter or a redriven message. The record is retained at least as long as the message
+    #: is live there.
     position: MessagePosition | None = None
 
 
 class MessageOutcome(NamedTuple):
-    """How a message has ended, or where it lives after a redrive."""
+    """The outcome of one message, or its new location after a redrive."""
 
     state: Literal["acked", "dead", "moved"]
-    #: Wall time.
+    #: Wall time at which the message finished.
     ended_ms: int
-    #: JSON text, or b"".
+    #: The job's result as JSON text, or b"".
     result: bytes
     reason: str
     nack_reason: str | None
-    #: Key of the queue that the message is in, its priority and its number. None if it is gone.
+    #: The message's current (queue key, priority, sequence number), or None if it is gone.
     position: tuple[str, int, int] | None
 
 
@@ -170,7 +179,7 @@ def queues_in(txn: Tables, table: bytes) -> Iterator[int]:
 
 
 class OutcomeListener(Protocol):
-    """A feature that keeps something of messages as long as their end is kept."""
+    """A feature that stores extra data about finished messages for as long as their outcome is retained."""
 
     def on_outcome_stored(
         self,
@@ -182,30 +191,36 @@ class OutcomeListener(Protocol):
         count: int,
         lease_id: int | None,
     ) -> None:
-        """The end of `count` messages of the piece, from the number `first` on, is kept under that place. They are not
-        freed yet. lease_id: the lease that has acked them."""
+        """Called after the outcome of `count` messages of the range, from sequence number `first` on, was stored under
+        `position`.
+
+        The messages are not freed yet. `lease_id` is the lease that acked them, if any.
+        """
 
     def on_outcome_expired(self, position: MessagePosition, count: int) -> int:
-        """The end of these messages is no longer kept. Return the number of removed records."""
+        """Called when the outcome of these messages is deleted.
+
+        Return the number of records that the listener removed.
+        """
 
 
 class Results(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
-        #: Queue key -> how long the queue keeps how its messages ended.
+        #: Queue key -> how long the queue retains the outcomes of its messages.
         self._retention_ms = state.component(QueueOptions).result_retention_ms
-        #: Numbers of the queues that may have records in JOB. All others have none.
+        #: Numbers of the queues that may have records in JOB. Lookups for other queues are skipped.
         self.queues = set(queues_in(state.txn, JOB))
-        #: Messages that ended since the last `Machine.take_ended`, and whose end is kept.
+        #: Messages whose outcome was stored since the last call of `Machine.take_completed`.
         self.completed: list[CompletedRange] = []
-        #: The results of the ack that is being applied: lease id -> slot -> JSON text.
+        #: The results carried by the ack that is being applied: lease id -> slot -> JSON text.
         self.pending_results: dict[int, dict[int, bytes]] = {}
         self.listeners: list[OutcomeListener] = []
 
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self.queues or queue.key in self._retention_ms
 
-    # Jobs
+    # Progress and cancellation of live messages
 
     def find(self, position: MessagePosition) -> JobRecord | None:
         value = self._txn.get(keys.position_key(JOB, *position)) if position[0] in self.queues else None
@@ -218,7 +233,7 @@ class Results(Feature):
             self._state.hooks.by_queue.pop(position[0], None)
 
     def _jobs(self, queue: int, message_range: MessageRange | LeasedRange) -> list[tuple[int, JobRecord]]:
-        """Return (number, record) of the piece's messages that have one."""
+        """Return (sequence number, JobRecord) for each message of the range that has a record."""
         if queue not in self.queues:
             return []
         low = keys.position_key(JOB, queue, message_range.priority, message_range.first)
@@ -226,7 +241,7 @@ class Results(Feature):
         return [(keys.position_of(key)[1], decode_job(value)) for key, value in self._txn.scan(low, high)]
 
     def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
-        """Add to the deliveries of a lease what earlier attempts have reported."""
+        """Add the progress that earlier attempts reported to the deliveries of a lease."""
         first_slot = 0
         for leased_range in leased.ranges if leased.queue_number in self.queues else ():
             for number, job in self._jobs(leased.queue_number, leased_range):
@@ -259,10 +274,13 @@ class Results(Feature):
                 )
         return remaining
 
-    # Ends
+    # Outcomes of finished messages
 
     def _original_position(self, job: JobRecord | None) -> MessagePosition | None:
-        """Return the first place of a message, if it had another one and its queue was not purged or deleted since."""
+        """Return the original position of a moved message.
+
+        Return None if it was never moved, or its original queue was purged or deleted since.
+        """
         if (
             job is None
             or job.original_position is None
@@ -272,7 +290,7 @@ class Results(Feature):
         return job.original_position
 
     def results_of_slots(self, lease_id: int, slots: int) -> Sequence[bytes]:
-        """Return the results that the ack has given to these slots, or nothing if there are none."""
+        """Return the results that the current ack carries for these slots, or an empty sequence if it has none."""
         texts = self.pending_results.get(lease_id)
         if not texts:
             return ()
@@ -314,7 +332,7 @@ class Results(Feature):
                 count = 1 if is_dead_letter else 1 + len(others)
                 for number in (
                     (first, *others) if is_dead_letter else (first,)
-                ):  # each letter will have a place of its own
+                ):  # one record per dead letter, because each will store its own new position
                     position = queue.number, message_range.priority, number
                     self._store_outcome(meta, position, keep_ms, _dead_outcome(count, reason, nack_reason))
                     if not is_dead_letter:
@@ -338,7 +356,9 @@ class Results(Feature):
             listener.on_outcome_stored(meta, position, queue, message_range, first, count, lease_id)
 
     def _nack_reasons(self, queue: QueueRecord, message_range: MessageRange) -> dict[int, str | None]:
-        """Return why these messages failed last, in this queue or in the one that they came from, by number."""
+        """Return the last nack reason of each message by sequence number, from this queue or from the queue that it
+        came from.
+        """
         stored_reasons = (
             self._state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
         )
@@ -353,7 +373,10 @@ class Results(Feature):
     def _store_at_original(
         self, meta: Meta, first: MessagePosition | None, outcome: OutcomeRecord
     ) -> MessagePosition | None:
-        """Store the end of a message under its first place too. Return that place if its end is kept."""
+        """Store the outcome of a moved message under its original position `first` too.
+
+        Return that position, or None if no outcome is retained there.
+        """
         key = b"" if first is None else keys.position_key(OUTCOME, *first)
         value = self._txn.get(key) if key else None
         if first is not None and value is not None:
@@ -375,7 +398,7 @@ class Results(Feature):
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:
-        """Keep the progress of the message, and the place under which clients find it."""
+        """Carry over the message's progress, and the original position under which clients look it up."""
         job = self.find(position)
         first = self._original_position(job)
         progress = job.progress if job is not None and self._state.cluster.version >= _PROGRESS_VERSION else b""
@@ -393,12 +416,14 @@ class Results(Feature):
     def _record_new_position(
         self, meta: Meta, first: MessagePosition, position: MessagePosition, is_redriven: bool
     ) -> bool:
-        """Keep that a message is at another place: as a dead letter, or if it `lives` again, after a redrive.
+        """Record the new position of a dead-lettered or redriven message in its outcome record at the original position
+        `first`.
 
-        Return False if its queue does not keep how messages end."""
+        Return False if the original queue does not retain outcomes.
+        """
         key = keys.position_key(OUTCOME, *first)
         value = self._txn.get(key)
-        if value is None:  # a redriven message that was not dead
+        if value is None:  # no outcome is stored yet: the message was redriven without being dead
             queue = self._state.queues.by_number(first[0])
             keep_ms = None if queue is None else self._retention_ms.get(queue.key)
             if keep_ms is None:
@@ -412,9 +437,10 @@ class Results(Feature):
         return True
 
     def on_outcome_due(self, step: ExpiryStep, key: bytes) -> None:
-        """Remove a record whose time is over, unless its message still lives elsewhere.
+        """Delete an expired outcome record, unless its message is still live in another queue.
 
-        Look again when the record is twice as old, so that a million old dead letters cost little."""
+        In that case check again when the record is twice as old, so that a million old dead letters cost little.
+        """
         meta, value = step.meta, self._txn.get(key)
         assert value is not None, key
         outcome = decode_outcome(value)
@@ -440,7 +466,7 @@ def _dead_outcome(count: int, reason: str, nack_reason: str | None) -> OutcomeRe
 
 
 def split_into_records(count: int, results: Sequence[bytes]) -> Iterator[tuple[int, int]]:
-    """Yield the bounds of the messages that share a record."""
+    """Yield (start, end) index ranges of the messages whose results share one record."""
     start = size = 0
     for offset, text in enumerate(results):
         if size and size + len(text) > _RECORD_BYTES_TARGET:
@@ -483,7 +509,10 @@ def extend(state: State, meta: Meta, command: ExtendAndReport) -> tuple[Settled 
 
 
 def _store_progress(state: State, queue: QueueRecord, receipts: Slots, results: bytes, progress: bytes) -> bytes:
-    """Keep the progress of the messages that were extended, and return 1 for each that was cancelled."""
+    """Store the progress of the messages whose lease was extended.
+
+    Return one byte per slot: 1 if its message was cancelled.
+    """
     lease, jobs = leases.find(state, queue, queue.number, receipts.lease_id), state.component(Results)
     held = records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)) if lease else ()
     positions = {slot: (queue.number, message_range.priority, number) for slot, message_range, number in held}
@@ -512,16 +541,19 @@ def cancel(state: State, meta: Meta, command: CancelMessage) -> tuple[Cancelled 
 
 
 class ResultReads(Reads):
-    """Reads of jobs and their results."""
+    """Queries about the progress and the outcomes of jobs."""
 
     __slots__ = ()
 
     def job(self, position: MessagePosition) -> JobRecord | None:
-        """Return what is known of the work on a live message. None: nothing."""
+        """Return the progress and cancellation state of a live message, or None if nothing is recorded."""
         return self._state.component(Results).find(position)
 
     def outcome(self, position: MessagePosition) -> MessageOutcome | None:
-        """Return how a message has ended, if its queue keeps that. `place` is that of its first id."""
+        """Return the outcome of a message, if its queue retains it.
+
+        `position` is the position at which the message was first enqueued.
+        """
         number, priority, message_number = position
         if (
             not 0 <= priority <= keys.PRIORITY_MAX

@@ -1,8 +1,8 @@
-"""The command transact: several operations that take effect together or not at all.
+"""The `Transact` command: several operations that take effect atomically, all or none.
 
-Everything is checked before anything changes, against the tables before the transaction. Checked operations cannot
-fail, so nothing ever needs to be undone. The check is stricter than for single operations: each receipt must still hold
-its message, and may be named only once. So a transaction that is sent twice never repeats its effects.
+All operations are validated before anything changes, against the tables as they were before the transaction. Validated
+operations cannot fail, so there is no rollback. Validation is stricter than for single operations: each receipt must
+still hold its message, and may be named only once. So a transaction that is sent twice never repeats its effects.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from raftq.replication.state_machine import Meta
 if TYPE_CHECKING:
     Operation = Enqueue | Ack | Nack | Release | Reject
 else:
-    #: The commands that a transaction may contain: `Enqueue`, and all that settle messages.
+    #: The commands that a transaction may contain: enqueues, and all commands that settle messages.
     Operation = reduce(
         or_,
         [
@@ -65,13 +65,13 @@ else:
 class Transact(QueueCommand, tag=18):
     """Apply all operations in order, or none.
 
-    None is applied if any cannot be: for example, if a receipt no longer holds its message, or a queue is full. At most
-    1,000 messages and 1,000 receipts in total.
+    No operation is applied if any of them would fail: for example, if a receipt no longer holds its message, or a queue
+    is full. At most 1,000 messages and 1,000 receipts in total.
     """
 
     #: All queues must be in this namespace.
     namespace: str
-    #: Their `request` fields are ignored.
+    #: The operations in order. Their own `request` fields are ignored.
     operations: list[Operation]
     request: RequestKey | None = None
 
@@ -80,24 +80,24 @@ class Transact(QueueCommand, tag=18):
         return any(isinstance(item, growing) for item in self.operations)
 
     def request_scope(self, state: State) -> tuple[int, str] | None:
-        """No queue has the number 0."""
+        """Cache the reply under the queue number 0, which no queue has, scoped by namespace."""
         return None if self.request is None else (0, f"{self.namespace}\0{self.request.id}")
 
 
 class OperationFailure(msgspec.Struct, array_like=True, gc=False):
-    """An operation that cannot be applied."""
+    """Why one operation of a transaction cannot be applied."""
 
-    #: Position in the transaction.
+    #: Index of the operation in the transaction.
     operation: int
-    #: As in `Refused`, or "gone": some receipts hold no message, or an earlier operation names them too.
+    #: An error code as in `Refused`, or "gone" if some receipts hold no message or an earlier operation names them too.
     reason: str
     detail: str = ""
-    #: For "gone": as in `Settled.results`.
+    #: For the reason "gone": the result of each receipt, as in `Settled.results`.
     results: list[bytes] = []
 
 
 class Transacted(Reply, tag=13):
-    """All operations were applied, or none because of the obstacles."""
+    """The reply to `Transact`: all operations were applied, or none if `failures` is not empty."""
 
     #: Replies to the enqueues among the operations, in order.
     enqueued: list[Enqueued]
@@ -126,7 +126,8 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
     if failures:
         state.open_leases.clear()
         return Transacted([], failures), []
-    # Create queues first: otherwise the dead-letter queue of an operation could exceed the limit.
+    # Create queues first: otherwise an operation could create a dead-letter queue that uses up the limit on the number
+    # of queues.
     for key in validator.created:
         if state.queues.create(key, DEFAULTS, meta.index) is None:
             raise_invariant_broken(f"no place for queue {key} in a transaction that was checked")
@@ -140,7 +141,8 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
             reply, more = HANDLERS[type(operation)](state, meta, operation)
             if not isinstance(reply, Settled) or any(map(any, reply.results)):
                 raise_invariant_broken(f"{operation} of a transaction that was checked: {reply}")
-            # Effects of dead-letter queues. Those of the named queues are added at the end.
+            # Keep only the effects for dead-letter queues here. Effects for the queues that the operations name are
+            # added at the end.
             effects.update({effect.queue: effect for effect in more if effect.queue not in ready})
     for lease_key, lease in state.open_leases.items():
         state.txn.put(lease_key, records.encode(lease))
@@ -165,22 +167,22 @@ def _ready_effects(state: State, ready: dict[str, int]) -> list[Effect]:
 
 
 class _Validator:
-    """Finds the reasons why the transaction cannot be applied."""
+    """Validates a transaction: finds all operations that cannot be applied."""
 
     def __init__(self, state: State, meta: Meta) -> None:
         self._state = state
         self._meta = meta
-        #: Slots named so far: (queue number, lease id) -> bitmap.
+        #: Slots that earlier operations have named: (queue number, lease id) -> bitmap.
         self._seen_slots: dict[tuple[int, int], int] = {}
         #: Size of the messages that will be dead-lettered.
         self._dead_bytes = 0
         #: Queues to create, in the order of the operations.
         self.created: list[str] = []
-        #: Messages that could be leased before, by queue.
+        #: Queue key -> its number of leasable messages before the transaction.
         self.ready: dict[str, int] = {}
 
     def validate(self, operations: list[Operation]) -> list[OperationFailure]:
-        """Return the obstacles, sorted by operation."""
+        """Return the failures, sorted by operation."""
         found = [self._validate_operation(index, operation) for index, operation in enumerate(operations)]
         found += self._validate_limits(operations) if not any(found) else []
         return sorted((item for item in found if item is not None), key=lambda item: item.operation)
@@ -222,7 +224,9 @@ class _Validator:
         return None
 
     def _validate_receipts(self, operation: Ack | Nack | Release | Reject, receipts: Slots) -> bytes:
-        """Return GONE for slots that hold no message or were named before."""
+        """Return one result byte per slot: GONE if the slot holds no message or was already named in this transaction,
+        else DONE.
+        """
         queue = self._state.queues.get_flushed(operation.queue)
         assert queue is not None, operation.queue
         lease = leases.find(self._state, queue, operation.queue_number, receipts.lease_id)
@@ -240,9 +244,9 @@ class _Validator:
         return bytes(results)
 
     def _validate_limits(self, operations: list[Operation]) -> list[OperationFailure | None]:
-        """Check each queue's limits for all its enqueues together.
+        """Check each queue's size limits against all its enqueues together.
 
-        Messages that the transaction removes make no room.
+        A transaction on a full queue is refused even if it also acks messages of that queue.
         """
         parts: dict[str, tuple[list[EnqueuePart], list[int]]] = {}
         for index, operation in enumerate(operations):

@@ -1,11 +1,12 @@
-"""Dedup ids that their message holds, whatever the queue's dedup window.
+"""Unique jobs: dedup ids that a message holds while it is pending, regardless of the queue's dedup window.
 
-An id with `dedup_until` "done" is held as long as its message is in the queue, and one with "leased" as long as it
-waits there: one message runs, another waits. If the first one fails and returns while the other waits, both run, and
-the id stays with the other one.
+With `dedup_until` "done", the id is held as long as its message is in the queue. With "leased", it is held as long as
+the message is waiting, so one message can run while another waits. If the first message fails and returns while the
+second waits, both run, and the id stays with the second.
 
-Owns the table HELD_ID. Nothing is written when a message ends: whether it still holds its id follows from its place.
-Invariant: each record has one moment in WALL, at which it is removed if its message is gone.
+Owns the table HELD_ID. Nothing is written when a message finishes: whether it still holds its id is derived from its
+current state. Invariant: each record has one timer in WALL_TIMER, at which the record is removed if its message is
+gone.
 """
 
 from __future__ import annotations
@@ -25,26 +26,27 @@ from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 
-#: queue dedup id -> DedupRecord: the last message with this id. `expires_ms` is the next time to look at it.
+#: Table: (queue, dedup id) -> DedupRecord of the latest message with this id. `expires_ms` is the time of the next
+#: check whether the message is gone.
 HELD_ID = table(b"Q", cleanup_order=25)
 
-#: These ids begin with it in commands. Both are no characters of a language.
+#: In commands, the dedup ids of unique jobs begin with this prefix. It consists of two Unicode noncharacters.
 HELD_PREFIX: Final = "\uffff\ufdd0"
 PREFIXES: Final[dict[DedupUntil, str]] = {"done": f"{HELD_PREFIX}d", "leased": f"{HELD_PREFIX}l"}
-#: Time until the first look whether a message is gone. The next ones come when it is twice as old.
+#: Delay before the first check whether a message is gone. Each later check comes when the message's age has doubled.
 CHECK_DELAY_MS: Final = 60_000
 
 
 def until_of(dedup_id: str | None) -> DedupUntil | None:
-    """Return until when the message of a command holds its id."""
+    """Return the `dedup_until` mode that the id's prefix encodes, or None for an ordinary dedup id."""
     return next((until for until, prefix in PREFIXES.items() if dedup_id and dedup_id.startswith(prefix)), None)
 
 
 class HoldsId(MessageOption, tag=3):
-    """The dedup id of the message has one of the `PREFIXES`."""
+    """Message option that marks a unique job: the message's dedup id has one of the `PREFIXES`."""
 
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
-        """It has got the id already."""
+        """Do nothing: the dedup id was already assigned when the message was stored."""
 
 
 class UniqueJobs(Feature):
@@ -52,12 +54,12 @@ class UniqueJobs(Feature):
         self._state, self._txn, self._wall_timers = state, state.txn, state.wall_timers
 
     def holder(self, queue: QueueRecord, dedup_id: str) -> DedupRecord | None:
-        """Return the message that holds the id."""
+        """Return the record of the message that currently holds the dedup id, or None."""
         value = self._txn.get(_key(queue, dedup_id))
         if value is None:
             return None
         record = decode_dedup(value)
-        if record.number >= queue.next_number:  # the command that enqueues it has not stored it yet
+        if record.number >= queue.next_number:  # the current command claimed the id, but has not stored the message yet
             return record
         self._state.blocks.close(queue.number)
         if dedup_id.startswith(PREFIXES["leased"]):
@@ -67,7 +69,7 @@ class UniqueJobs(Feature):
         return record if holds else None
 
     def hold(self, meta: Meta, queue: QueueRecord, dedup_id: str, priority: int, number: int) -> None:
-        """Give the id to a new message."""
+        """Assign the dedup id to a new message."""
         key = _key(queue, dedup_id)
         value = self._txn.get(key)
         if value is not None:
@@ -79,7 +81,10 @@ class UniqueJobs(Feature):
         self._wall_timers.add(record.expires_ms, key)
 
     def on_check_due(self, step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
-        """Remove a record whose message is gone. Look at the others again later, so that many old ones cost little."""
+        """Remove the record if its message is gone.
+
+        Otherwise check again with exponential backoff, so that many old messages cost little.
+        """
         record, now_ms = decode_dedup(self._txn.get(key) or b""), step.meta.wall_ms
         self._state.blocks.close(queue.number)
         message_range = self._state.blocks.find_live(queue.number, record.priority, record.number)

@@ -1,4 +1,6 @@
-"""Reads from the tables, in a bounded number of steps, what keeps the messages of a queue waiting."""
+"""Collects the facts that explain why the messages of a queue are not being processed, with a bounded
+number of reads.
+"""
 
 from __future__ import annotations
 
@@ -15,28 +17,28 @@ from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.records import DelayedRange, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 
-#: Records of each table that are read. Each may stand for many messages.
+#: Maximum number of records that are read from each table. Each record may cover many messages.
 _RECORDS_MAX: Final = 50
 
 
 class FailingMessage(NamedTuple):
-    """The message that has failed most often."""
+    """The message that has failed most often, among the messages that were sampled."""
 
     priority: int
     number: int
     failures: int
-    #: Wall time of its next attempt, if it is delayed.
+    #: Wall time of the message's next attempt, if it is delayed.
     due_ms: int | None
-    #: Why it failed last, if its nack said so.
+    #: The reason given with the message's last nack, if any.
     reason: str | None
 
 
 class ExhaustedRateLimit(NamedTuple):
-    """A rate limit that lets no message be leased now."""
+    """A rate limit that is used up, so that no message can be leased now."""
 
     limit: int
     window_ms: int
-    #: It is that of each group key.
+    #: True if the limit applies to each group, and false if it applies to the whole queue.
     per_group: bool
 
 
@@ -45,19 +47,20 @@ class QueueDiagnostics(NamedTuple):
     number: int
     settings: QueueSettings
     ready: int
-    #: Ready messages that cannot be leased, because their group key has reached its limit.
+    #: Number of ready messages that cannot be leased, because their group has reached its limit.
     blocked: int
-    #: The rate limit that keeps the ready messages waiting, if there is one.
+    #: The rate limit that currently blocks the ready messages, if any.
     rate: ExhaustedRateLimit | None
     leased: int
     delayed: int
     bytes: int
     #: Wall time at which the oldest ready message was enqueued.
     oldest_ready_ms: int | None
-    #: Wall time at which the first delayed message becomes ready. None: there is none, or there are too many to tell.
+    #: Wall time at which the next delayed message becomes ready. None if there is none, or there are too many to find
+    #: it cheaply.
     next_due_ms: int | None
     failing: FailingMessage | None
-    #: The first ready message is a dead letter.
+    #: True if the first ready message is a dead letter, which suggests a dead-letter queue.
     holds_dead_letters: bool
     created_index: int
 
@@ -65,8 +68,11 @@ class QueueDiagnostics(NamedTuple):
 def diagnose(
     state: State, queue: QueueRecord, first: bytes | None, oldest_ms: int | None, failures_min: int
 ) -> QueueDiagnostics:
-    """first: the first ready message, packed. oldest_ms: when the oldest one was enqueued. failures_min: `failing` has
-    failed at least this often."""
+    """Return the diagnostics of a queue.
+
+    `first` is its first ready message, packed. `oldest_ms` is when its oldest ready message was enqueued. A message is
+    reported as `failing` only if it has failed at least `failures_min` times.
+    """
     failed = queue.nacked + queue.expired >= failures_min
     return QueueDiagnostics(
         queue.key,
@@ -89,7 +95,10 @@ def diagnose(
 
 
 def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimit | None:
-    """If each ready message waits for others of its group, the first one stands for all."""
+    """Return the rate limit that blocks the queue now, if any.
+
+    If all ready messages are blocked by their groups, only the group of the first message is checked.
+    """
     limits, rates = state.component(QueueOptions).rate_limits[queue.key], state.component(RateLimits)
     if limits.per_queue is not None and not rates.allowed(queue, 1):
         return ExhaustedRateLimit(limits.per_queue, limits.window_ms, per_group=False)
@@ -139,5 +148,5 @@ def _most_failed(state: State, queue: QueueRecord, failures_min: int) -> Failing
 
 
 def _queue_bounds(table: bytes, queue: QueueRecord) -> tuple[bytes, bytes]:
-    """Return the bounds of the queue's records in the table."""
+    """Return the key bounds of the queue's records in the table."""
     return keys.queue_prefix(table, queue.number), keys.queue_prefix(table, queue.number + 1)

@@ -1,4 +1,4 @@
-"""The messages that the next leases of a queue will return: whether there are any, and their size."""
+"""Predicts what the next leases of a queue will return: whether there are any messages, and their size."""
 
 from __future__ import annotations
 
@@ -20,25 +20,30 @@ from raftq.queues.leases import Lease, Leased, leasable
 from raftq.queues.records import Head, QueueRecord
 from raftq.queues.state import State
 
-#: In a queue of at most this size, each message counts as an average one: to look at each takes longer.
+#: In a queue of at most this total size, every message is assumed to have the average size, because inspecting each
+#: would take longer.
 _SMALL_BYTES: Final = 1 << 20
-#: Number of the first message, number of messages, and their bytes.
+#: A run of messages: (first sequence number, number of messages, total bytes).
 _RangeSize = tuple[int, int, int]
 
 
 class Lookahead:
-    """The ready messages of a queue in order of delivery. Use it until the next entry is applied.
+    """Estimates the ready messages of a queue in delivery order. Valid until the next log entry is applied.
 
-    Of a partitioned name, it knows the sizes in the largest partition. Sizes include messages whose group key has
-    reached its limit, although leases skip them."""
+    For a partitioned queue, it uses the sizes in the largest partition. Sizes include messages whose group has reached
+    its limit, although leases skip them.
+    """
 
     def __init__(self, state: State, key: str, queues: list[QueueRecord]) -> None:
-        """queues: the queue, or all partitions of the name. Empty if there is neither."""
+        """`queues` is the queue's record, or the records of all its partitions.
+
+        It is empty if the queue does not exist.
+        """
         self._state, self._queues, self._name = state, queues, state.partitioned.get(key)
-        #: Number of partitions, or None for a plain or unknown queue.
+        #: Number of partitions, or None for an unpartitioned or unknown queue.
         self.partitions = None if self._name is None else len(self._name.queues)
         self.has_rate = key in state.component(QueueOptions).rate_limits
-        #: Number of messages that a lease without `groups` could begin with.
+        #: Number of messages that a lease without `groups` could start with.
         self.leasable = sum([leasable(state, queue) for queue in queues])
         self._largest = max(queues, key=lambda queue: queue.bytes, default=None)
         self._bytes = self.average = 0
@@ -47,11 +52,11 @@ class Lookahead:
             self._bytes = largest.bytes
             self.average = largest.bytes // max(largest.ready + largest.leased + largest.delayed, 1)
         self._range_sizes = self._ready_sizes()
-        #: Number and size of all messages up to the end of each piece that was read.
+        #: Prefix sums: the number and the total size of all messages up to the end of each range read so far.
         self._counts, self._sizes = [0], [0]
 
     def ready_for(self, lease: Lease) -> int:
-        """Return how many messages the lease could begin with now."""
+        """Return how many messages this lease command could start with now."""
         whole_groups = isinstance(lease, LeaseGroups)
         if lease.groups is None and not whole_groups:
             return self.leasable
@@ -60,7 +65,9 @@ class Lookahead:
         )
 
     def size(self, skipped: int, count: int, bytes_max: int) -> int:
-        """Return about how many bytes a lease of `count` messages returns, after other leases took `skipped` ones."""
+        """Estimate how many bytes a lease of `count` messages returns, after earlier leases have taken `skipped`
+        messages.
+        """
         if self._bytes <= _SMALL_BYTES:
             return min(count * self.average, self._bytes)
         before = self._size_of_first(skipped)
@@ -68,7 +75,7 @@ class Lookahead:
         return size if size <= bytes_max else max(self._size_of_first(skipped + 1) - before, bytes_max)
 
     def count(self, skipped: int, size: int) -> int:
-        """Return about how many messages a lease returns that `size` is the size of."""
+        """Estimate how many messages fit into `size` bytes, after earlier leases have taken `skipped` messages."""
         if self._bytes <= _SMALL_BYTES:
             return size // max(self.average, 1)
         counts, sizes, end = self._counts, self._sizes, self._size_of_first(skipped) + size
@@ -91,7 +98,7 @@ class Lookahead:
         return 0 if value is None else sum(message_range.bytes for message_range in records.decode_lease(value).ranges)
 
     def _size_of_first(self, count: int, bytes_max: int = sys.maxsize) -> int:
-        """Return the size of the first `count` messages. It may end where `bytes_max` was reached."""
+        """Return the total size of the first `count` messages. Counting may stop early once it reaches `bytes_max`."""
         counts, sizes = self._counts, self._sizes
         while counts[-1] < count and sizes[-1] < bytes_max:
             _, more, size = next(self._range_sizes, (0, 0, 0))
@@ -133,7 +140,7 @@ class Lookahead:
 def count_leasable(
     state: State, queue: QueueRecord, groups: list[str] | None = None, *, whole_groups: bool = False
 ) -> int:
-    """See `View.ready`."""
+    """Return how many messages of one queue or partition can be leased now. See `View.ready` for the arguments."""
     if groups is None or queue.settings.paused:
         return leasable(state, queue, LeaseGroups if whole_groups else Lease)
     return state.component(RateLimits).allowed(queue, state.component(GroupLimits).count_leasable(queue, groups))

@@ -1,4 +1,4 @@
-"""The applied state for readers: what the core and each feature let them see."""
+"""`View`: read-only access to the applied state, which combines the queries of the core and of every feature."""
 
 from __future__ import annotations
 
@@ -64,39 +64,41 @@ class View(
     TopicReads,
     Reads,
 ):
-    """The applied state. Read it between entries, and what it returns before the next one.
+    """Read-only access to the applied state. Call it between log entries, and use its results before the next entry.
 
-    A read that waits for its turn on the event loop may get its view before an entry and use it after."""
+    The same object stays valid across entries: a read that waits on the event loop may get the view before an entry and
+    use it afterwards.
+    """
 
     __slots__ = ("_lookaheads", "index", "lease_ms", "version", "wall_ms")
 
     def __init__(self, state: State) -> None:
         super().__init__(state)
-        #: The next messages of the queues that were asked for.
+        #: Cached lookaheads by queue key, valid until the next log entry.
         self._lookaheads: dict[str, Lookahead] = {}
         self.refresh()
 
     def refresh(self) -> None:
-        """An entry has ended."""
+        """Update the view after a log entry was applied."""
         cluster = self._state.cluster
-        #: Version of the machine's rules.
+        #: The cluster's current machine version.
         self.version = cluster.version
-        #: Index, lease time and wall time of the last entry that held a command.
+        #: Index, lease time and wall time of the last log entry that contained a command.
         self.index, self.lease_ms, self.wall_ms = cluster.index, cluster.lease_ms, cluster.wall_ms
         self._lookaheads.clear()
 
     def lookahead(self, key: str) -> Lookahead:
-        """Return what the next leases of a queue will return."""
+        """Return an estimate of what the next leases of a queue will return."""
         found = self._lookaheads.get(key)
         if found is None:
             found = self._lookaheads[key] = Lookahead(self._state, key, self._queue_records(key))
         return found
 
     def ready(self, key: str, groups: list[str] | None = None, *, whole_groups: bool = False) -> int:
-        """Return how many messages could be leased now, optionally only those of these group keys.
+        """Return how many messages could be leased now, optionally only from these groups.
 
-        whole_groups: by a `LeaseGroups`, which can begin with more of them. It is 0 for a paused or unknown queue.
-        Messages whose group key has reached its limit do not count.
+        With `whole_groups`, count for a `LeaseGroups` command, which can start with more messages. The result is 0 for
+        a paused or unknown queue. Messages whose group has reached its limit do not count.
         """
         return sum(
             [
@@ -106,8 +108,9 @@ class View(
         )
 
     def diagnostics(self, key: str, failures_min: int) -> QueueDiagnostics | None:
-        """Return what keeps the messages of a queue waiting, with a message that has failed that often. None for an
-        unknown queue and for a partitioned name."""
+        """Return the facts that explain why a queue's messages are waiting, including a message that has failed at
+        least `failures_min` times. Return None for an unknown queue and for a partitioned name.
+        """
         queue = self._state.queues.peek(key)
         if queue is None:
             return None

@@ -1,4 +1,4 @@
-"""Reads of batches: how many parts have ended, and what the work on them has returned."""
+"""Read-only queries about batches: their progress, and the results of their parts."""
 
 from __future__ import annotations
 
@@ -22,28 +22,29 @@ from raftq.queues.leases import Settle
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition
 
-#: Queues with its dead letters that are named for one batch.
+#: Maximum number of dead-letter queues that are reported for one batch.
 _DEAD_LETTER_QUEUES_MAX: Final = 10
-#: A record in PART_RESULTS has the results of one ack at most.
+#: Maximum number of results in one PART_RESULTS record, which holds the results of at most one ack.
 _RESULTS_MAX: Final = 1_000
 
 
 class BatchState(Reply, tag=28):
-    """A batch as clients see it. Times are wall time."""
+    """The state of a batch as clients see it. Times are wall time."""
 
     key: str
     number: int
-    #: open: parts may be missing. closed: it waits for its parts. done: `then` was sent. failed: it was never closed.
+    #: open: more parts may be added. closed: the batch waits for its parts. done: its follow-ups (`then`) were sent.
+    #: failed: it was not closed in time.
     state: Literal["open", "closed", "done", "failed"]
     parts: int
-    #: Parts that have not ended, and how many of these are dead letters.
+    #: Number of unfinished parts, and how many of them are dead letters.
     left: int
     dead: int
     acked: int
     cancelled: int
     lost: int
     created_ms: int
-    #: When it fails unless it is closed before.
+    #: Time at which the batch fails unless it is closed first.
     fails_ms: int | None
     ended_ms: int | None
     created: bool = False
@@ -65,7 +66,7 @@ def state_of(number: int, record: BatchRecord, *, created: bool = False) -> Batc
 
 
 class BatchReads(Reads):
-    """Reads of batches with a name."""
+    """Queries about named batches."""
 
     __slots__ = ()
 
@@ -82,7 +83,10 @@ class BatchReads(Reads):
         *,
         unfinished: bool = False,
     ) -> tuple[list[BatchState], str | None]:
-        """Return a page of batches, like `queues`. undone: only those that run or have failed."""
+        """Return a page of batches and the next cursor, like `queues`.
+
+        With `unfinished`, return only running and failed batches.
+        """
         namespace_prefix, names = "" if namespace is None else f"{namespace}/", UNFINISHED if unfinished else BATCH_NAME
         low = name_key(f"{namespace_prefix}{prefix}", names)
         high = low + b"\xff"
@@ -94,7 +98,7 @@ class BatchReads(Reads):
         return found, found[-1].key.removeprefix(namespace_prefix) if len(numbers) > limit else None
 
     def dead_letter_queues_of_batch(self, number: int) -> list[str]:
-        """Return the keys of the queues with dead letters of a batch, at most 10."""
+        """Return the keys of up to 10 queues that contain dead-lettered parts of the batch."""
         found = islice(
             self._state.txn.scan(dead_parts_key(number), dead_parts_key(number + 1)), _DEAD_LETTER_QUEUES_MAX
         )
@@ -102,8 +106,10 @@ class BatchReads(Reads):
         return [key for key in queues if key is not None]
 
     def part_queues(self, key: str) -> list[str] | None:
-        """Return the keys of the queues that have held parts of a batch: none if there is no such batch. None: they
-        were not recorded, see `part_queues`."""
+        """Return the keys of the queues that have held parts of a batch, or an empty list for an unknown batch.
+
+        Return None if the queues were not recorded, see the module `part_queues`.
+        """
         number = self._state.component(Batches).number_of(key)
         return [] if number is None else part_queues.read(self._state, number)
 
@@ -116,17 +122,19 @@ class BatchReads(Reads):
         return self._state.component(Batches).has_parts(command.queue_number, command.leases)
 
     def keeps_results(self, number: int, now_ms: int) -> bool:
-        """Return whether the results of a batch that is done have not expired."""
+        """Return whether a completed batch still retains the results of its parts."""
         record = self._state.component(Batches).read(number)
         return record.ended_ms is not None and now_ms < keys.after(record.ended_ms, record.keep_ms)
 
     def batch_results(self, number: int, first: int, limit: int, bytes_max: int = 1024 * 1024) -> list[bytes]:
-        """Return the results of up to `limit` parts from the part `first` on. Those without a result are empty.
+        """Return the results of up to `limit` parts, starting at part number `first`. A part without a result gives
+        b"".
 
-        The page ends early when its results have `bytes_max`."""
+        The page ends early once its results reach `bytes_max`.
+        """
         batches = self._state.component(Batches)
         results = [b""] * max(min(limit, batches.read(number).parts - first), 0)
-        # A record has at most the results of one ack.
+        # A record holds the results of at most one ack, so it starts at most `_RESULTS_MAX` parts earlier.
         low, high = part_key(number, max(first - _RESULTS_MAX, 0)), part_key(number, first + len(results))
         for key, value in self._state.txn.scan(low, high):
             begin = int.from_bytes(key[9:], "big") - first

@@ -1,16 +1,16 @@
-"""Batches: messages that belong together, and the messages that follow when all of them are done.
+"""Batches: workflows in which many messages (the parts) complete together, and then trigger follow-up messages.
 
-A batch counts its parts. The command that ends the last one, while the batch is closed, also sends what follows, or
-leaves that to the next steps if it ends many batches (`backlog`). A message with its own `then` is a batch of one part,
-without a name. If that message is a part too, its batch stands for it there (`parent`). The module `then` decides
-which messages an outcome sends.
+A batch counts its parts. The command that finishes the last part of a closed batch also enqueues the follow-ups
+(`then`), or leaves them to later steps if it completes many batches (see `follow_up_backlog`). A message with its own
+`then` is an unnamed batch of one part. If that message is also a part of a named batch, the unnamed batch represents it
+there (`parent`). The module `follow_ups` decides which follow-ups an outcome sends.
 
-Parts with consecutive numbers share a record in PARTS, so a million parts are few records. A dead letter or a redriven
-message takes its place in the batch along.
+Parts with consecutive sequence numbers share a record in PARTS, so a million parts need few records. A message remains
+the same part of its batch when it is dead-lettered or redriven.
 
-Invariants: each part that has not ended has exactly one place in PARTS, or is promised by what another batch will send.
-`BatchRecord.left` counts these. A batch without a name has one part, and is removed when it ends. Any other has exactly
-one moment in WALL: when it fails unless it was closed, or else when it is forgotten.
+Invariants: each unfinished part is either at exactly one position in PARTS, or is reserved for a follow-up that another
+batch will send. `BatchRecord.left` counts these parts. An unnamed batch has one part, and is deleted when it completes.
+A named batch has exactly one timer in WALL_TIMER: for its failure while it is still open, or else for its deletion.
 """
 
 from __future__ import annotations
@@ -39,89 +39,92 @@ from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: batch -> BatchRecord
+#: Table: batch number -> BatchRecord.
 BATCH = table(b"B")
-#: (empty) -> Counted
+#: Table with a single record: BatchCounters.
 BATCH_COUNTERS = table(b"C")
-#: batch key -> number of the batch
+#: Table: batch key (namespace/name) -> batch number.
 BATCH_NAME = table(b"A")
-#: batch key -> number of the batch, if it runs or has failed
+#: Table: batch key -> batch number, only for batches that are running or have failed.
 UNFINISHED = table(b"U")
-#: batch queue -> number of the parts that are dead letters in that queue
+#: Table: (batch number, queue number) -> how many parts of the batch are dead letters in that queue.
 DEAD_PARTS = table(b"V")
-#: queue priority first -> PartsRecord: live messages that are parts of a batch
+#: Table: (queue, priority, first sequence number) -> PartsRecord, for live messages that are parts of a batch.
 PARTS = table(b"P", cleanup_order=23)
-#: batch part -> results of this part and the next ones, each a JSON text or empty
+#: Table: (batch number, part number) -> results of this part and the following parts, each a JSON text or empty.
 PART_RESULTS = table(b"H")
 
-#: How long a batch is kept after its end. Until then, nobody else can use its name.
+#: How long a batch is retained after it completes or fails. Its name cannot be reused until then.
 BATCH_RETENTION_MS: Final = 24 * 3_600_000
-#: From this machine version on, a batch is forgotten before its records in LETTERS, so no command changes a count
-#: while steps remove them. Until they are gone, they have the moment 0 in WALL.
+#: From this machine version on, a batch is deleted before its records in DEAD_PARTS, so that no command changes a count
+#: while `Expire` steps remove the records. Until they are gone, they have a timer at time 0 in WALL_TIMER.
 DEAD_PARTS_LAST_VERSION: Final = 11
-#: Attributes that messages of `then` have in addition.
+#: Attributes that the state machine adds to each follow-up message (`then`).
 BATCH_ATTRIBUTES: Final = ("batch", "batch_acked", "batch_cancelled", "batch_lost")
 
-#: How a part ended. lost: it was deleted, purged, discarded, replaced by a newer message, or acked as a dead letter.
+#: The outcome of a part. "lost" means that it was deleted, purged, discarded, replaced by a newer message, or acked as
+#: a dead letter.
 PartOutcome = Literal["acked", "cancelled", "lost"]
-#: A batch, and one of its parts. Both are numbers.
+#: Identifies a part: (batch number, part number).
 PartId = tuple[int, int]
 
 
 class BatchRecord(msgspec.Struct, array_like=True, gc=False):
-    #: "" if it belongs to one message.
+    #: The batch's namespace/name, or "" for the unnamed batch of a single message with `then`.
     key: str
     then: list[FollowUp]
-    #: The part of another batch that this one stands for.
+    #: The part of a named batch that this unnamed batch represents.
     parent: PartId | None = None
-    #: Digest of the definition, to recognize it when it comes again.
+    #: Hash of the `CreateBatch` command, to recognize a repeated creation of the same batch.
     digest: bytes = b""
-    #: A dead letter ends its part. Without a name: the chain has a failure message.
+    #: If true, a dead-lettered part counts as lost, and the batch does not wait for it. An unnamed batch sets this if
+    #: its chain has a follow-up for failures.
     dead_letter_ends_part: bool = False
-    #: How long the results of the parts are kept after the end.
+    #: How long the results of the parts are retained after the batch completes.
     keep_ms: int = 0
     created_ms: int = 0
-    #: See WALL.
+    #: Wall time of the batch's timer: when it fails unless closed, or when it is cleaned up.
     due_ms: int = 0
     closed: bool = True
-    #: All parts so far, and those that have not ended.
+    #: Number of parts added so far, and number of unfinished parts.
     parts: int = 0
     left: int = 0
-    #: Parts that are dead letters now. Without a name: also if the part has ended as one.
+    #: Number of parts that are dead letters now. An unnamed batch also counts a part that finished as a dead letter.
     dead: int = 0
     acked: int = 0
     cancelled: int = 0
     lost: int = 0
-    #: Wall time.
+    #: Wall time at which the batch completed or failed.
     ended_ms: int | None = None
     failed: bool = False
-    #: Result of the only part. Stored only in the backlog: the batch ends with that part.
+    #: Result of an unnamed batch's only part. It reaches the tables only in the backlog, because the batch completes
+    #: with that part.
     result: bytes = b""
 
     def is_done(self) -> bool:
-        """Return whether the batch has to end now."""
+        """Return whether the batch must complete now: it is closed, and has no unfinished parts."""
         return self.closed and not self.left and self.ended_ms is None
 
 
 class BatchCounters(msgspec.Struct, array_like=True, gc=False):
-    """Counts over all batches."""
+    """Cluster-wide counters of batches."""
 
-    #: Number of the last batch.
+    #: The highest batch number assigned so far.
     last: int = 0
-    #: Batches with a name that have not ended.
+    #: Number of named batches that have neither completed nor failed.
     running: int = 0
 
 
 class PartsRecord(msgspec.Struct, array_like=True, gc=False):
-    """Messages with consecutive numbers that are consecutive parts."""
+    """Maps messages with consecutive sequence numbers to consecutive parts of one batch."""
 
     batch: int
-    #: Number of the first part.
+    #: Part number of the first message.
     part: int
     count: int
-    #: Those that still are at this place.
+    #: Number of these messages that are still live in this queue.
     live_count: int
-    #: They are dead letters.
+    #: Whether these messages are dead letters.
     dead: bool = False
 
 
@@ -135,11 +138,11 @@ class Batches(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
         self._results = state.component(Results)
-        #: Numbers of the queues that may have records in PARTS. All others have none.
+        #: Numbers of the queues that may have records in PARTS. Lookups for other queues are skipped.
         self._queues = set(queues_in(state.txn, PARTS))
-        #: Key of the record in PARTS that was found last: the next message is often in the same one.
+        #: Key of the last record found in PARTS. The next lookup often hits the same record.
         self._last_parts_key: bytes | None = None
-        #: The batches that the command may have changed, by number. `announce` stores them.
+        #: The batches that the current command may have changed, by number. `after_command` writes them.
         self._dirty: dict[int, BatchRecord] = {}
         self._backlog = follow_up_backlog.FollowUpBacklog(state)
 
@@ -165,9 +168,10 @@ class Batches(Feature):
         return decode_batch(self._txn.get(_key(number)) or b"")
 
     def named_batch(self, number: int) -> tuple[int, str]:
-        """Return the number and the key of a batch. If it stands for a part, return those of the batch of that part.
+        """Return the number and the key of a batch, or of its parent if it has one.
 
-        The key is empty if there is no name, or if the batch was forgotten."""
+        The key is empty if the batch is unnamed or was deleted.
+        """
         record = self._read_or_none(number)
         if record is not None and record.parent is not None:
             number = record.parent[0]
@@ -179,7 +183,10 @@ class Batches(Feature):
         return self._dirty.get(number) if value is None else decode_batch(value)
 
     def get_for_update(self, number: int) -> BatchRecord | None:
-        """Return the record of a batch, which is stored when the command ends. None: it was forgotten."""
+        """Return a batch's record for changes, which are written when the command ends.
+
+        Return None if the batch was deleted.
+        """
         record = self._dirty.get(number)
         if record is None:
             value = self._txn.get(_key(number))
@@ -187,7 +194,7 @@ class Batches(Feature):
         return record
 
     def _running_for_update(self, number: int) -> BatchRecord | None:
-        """Return a batch for changes, or None if it has ended."""
+        """Return a batch's record for changes, or None if the batch is no longer running."""
         record = self.get_for_update(number)
         return None if record is None or record.ended_ms is not None else record
 
@@ -198,7 +205,7 @@ class Batches(Feature):
         return record
 
     def create(self, record: BatchRecord) -> int:
-        """Return the number of the new batch."""
+        """Store a new batch and return its number."""
         counters = self.counters()
         counters.last += 1
         number = counters.last
@@ -213,7 +220,7 @@ class Batches(Feature):
         return number
 
     def close(self, number: int) -> None:
-        """Let the batch end when no part is left."""
+        """Close the batch, so that it completes once all its parts have finished."""
         record = self.get_for_update(number)
         assert record is not None, number
         if not record.closed:
@@ -221,7 +228,9 @@ class Batches(Feature):
             self._state.wall_timers.remove(record.due_ms, _key(number))
 
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
-        """End the batches that have no part left, the oldest first, and store all that have changed."""
+        """Complete the closed batches whose parts have all finished, the oldest first, and write all
+        changed batches.
+        """
         dirty = self._dirty
         while done := sorted([number for number, record in dirty.items() if record.is_done()]):
             for number in done:
@@ -242,7 +251,10 @@ class Batches(Feature):
         dirty.clear()
 
     def _next_to_send(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
-        """A batch has ended. Return the batch whose messages to send now: this one, or the first in the backlog."""
+        """Called when the batch `record` completes.
+
+        Return the batch whose follow-ups to send now: this batch, the first batch in the backlog, or None.
+        """
         if not record.then or self._state.cluster.version < follow_up_backlog.BACKLOG_VERSION:
             return record
         if may_send and self._backlog.first() is None:
@@ -257,7 +269,7 @@ class Batches(Feature):
         return record
 
     def on_backlog_due(self, step: ExpiryStep) -> None:
-        """Send the messages of the first batch in the backlog, whose moment is the earliest."""
+        """Send the follow-ups of the first batch in the backlog, which has the earliest timer."""
         record = self._pop_backlog()
         selected, count = self._select(record)
         step.budget -= follow_up_backlog.FOLLOW_UP_COST * count
@@ -267,7 +279,7 @@ class Batches(Feature):
             self._send(step.meta, follow_up, record, queue)
 
     def _select(self, record: BatchRecord) -> tuple[list[FollowUp], int]:
-        """Return the messages that a batch sends for its outcome, and how many it sends or drops."""
+        """Return the follow-ups that the batch's outcome sends, and the total number that are sent or dropped."""
         if self._state.cluster.version < OUTCOME_VERSION:
             return record.then, len(record.then)
         succeeded = record.acked == record.parts
@@ -279,7 +291,7 @@ class Batches(Feature):
         )
 
     def _send_all(self, meta: Meta, record: BatchRecord, selected: list[FollowUp]) -> Iterator[QueueRecord]:
-        """Send what follows. Yield the queues that have more messages that can be leased."""
+        """Enqueue the selected follow-ups. Yield each queue that gained leasable messages."""
         for follow_up in selected:
             queue = self._target(meta, follow_up)
             ready = queue.leasable
@@ -295,7 +307,7 @@ class Batches(Feature):
             self.part_ended(record.parent, 1, outcome, [record.result], dead=bool(record.dead))
 
     def _retain(self, number: int, record: BatchRecord) -> None:
-        """Keep a batch that has ended for a while."""
+        """Retain a completed or failed batch, and set the timer for its cleanup."""
         assert record.ended_ms is not None
         record.due_ms = keys.after(record.ended_ms, record.keep_ms or BATCH_RETENTION_MS)
         self._state.wall_timers.add(record.due_ms, _key(number))
@@ -307,8 +319,8 @@ class Batches(Feature):
             self._txn.delete(name_key(record.key, UNFINISHED))
 
     def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> None:
-        """Enqueue a message. As for dead letters, limits do not apply."""
-        # The name needs no JSON escapes.
+        """Enqueue one follow-up message. As for dead letters, the limits of the target queue do not apply."""
+        # Batch names contain no characters that need escaping in JSON.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
         counts = b'"batch_acked":%d,"batch_cancelled":%d,"batch_lost":%d'
         blob = message_format.with_more_attributes(
@@ -322,7 +334,9 @@ class Batches(Feature):
             message_options.decode(option).on_store(self._state, meta, [item[:3] for item in stored.messages()])
 
     def on_due(self, step: ExpiryStep, key: bytes) -> None:
-        """Fail a batch that was never closed, or forget one that has ended: first its results, then the rest."""
+        """Handle a batch's timer: fail a batch that was never closed, or clean up a finished batch, first its results
+        and then the rest.
+        """
         number = int.from_bytes(key[1:], "big")
         record = self.get_for_update(number)
         assert record is not None, key
@@ -353,7 +367,7 @@ class Batches(Feature):
                 self._state.wall_timers.add(0, dead_parts_key(number))
 
     def on_dead_parts_due(self, step: ExpiryStep, key: bytes) -> None:
-        """Remove the counts of dead letters that a forgotten batch has left behind."""
+        """Remove the dead-letter counts that a deleted batch left behind."""
         if self._remove(step, self._dead_part_records(int.from_bytes(key[1:9], "big"))):
             self._state.wall_timers.remove(0, key)
 
@@ -361,7 +375,7 @@ class Batches(Feature):
         return self._txn.scan(dead_parts_key(number), dead_parts_key(number + 1))
 
     def _remove(self, step: ExpiryStep, found: Iterator[tuple[bytes, bytes]]) -> bool:
-        """Remove records within the limit of the step. Return whether all are gone."""
+        """Delete records within the budget of the `Expire` step. Return whether all were deleted."""
         for key, value in found:
             if step.budget <= 0:
                 return False
@@ -373,7 +387,7 @@ class Batches(Feature):
     # Parts
 
     def reserve(self, number: int, count: int) -> int:
-        """Count new parts, and return the number of the first."""
+        """Reserve `count` new parts in the batch, and return the number of the first."""
         record = self.get_for_update(number)
         assert record is not None, number
         record.parts += count
@@ -381,7 +395,10 @@ class Batches(Feature):
         return record.parts - count
 
     def add(self, part: PartId, position: MessagePosition, count: int, *, dead: bool = False) -> None:
-        """These messages are parts of a batch now, from that part on. `reserve` has counted them."""
+        """Register `count` consecutive messages as parts of a batch, starting at `part`.
+
+        The parts must have been reserved with `reserve`.
+        """
         queue, priority, first = position
         part_queues.on_part(self._state, self.named_batch(part[0])[0], queue)
         if queue not in self._queues:
@@ -404,11 +421,12 @@ class Batches(Feature):
             self._count_dead_parts(part[0], queue, count)
 
     def _count_dead_parts(self, number: int, queue: int, delta: int) -> None:
-        """More or fewer parts are dead letters in this queue."""
+        """Change the number of the batch's parts that are dead letters in this queue by `delta`."""
         number, name = self.named_batch(number)
         if name:
             count = int.from_bytes(self._txn.get(dead_parts_key(number, queue)) or b"", "big") + delta
-            # Negative if a step has removed the count before the batch, see `DEAD_PARTS_LAST_VERSION`. 0.4.0 raised here.
+            # The count is negative if an `Expire` step removed the record before the batch, see
+            # `DEAD_PARTS_LAST_VERSION`. Release 0.4.0 raised an exception here.
             if count > 0:
                 self._txn.put(dead_parts_key(number, queue), count.to_bytes(4, "big"))
             else:
@@ -417,7 +435,7 @@ class Batches(Feature):
     def _overlapping_parts(
         self, queue: int, priority: int, first: int, count: int
     ) -> Iterator[tuple[bytes, PartsRecord]]:
-        """Yield the records in PARTS that have some of these messages."""
+        """Yield the records in PARTS that cover any of these messages."""
         position, begin = keys.position_key(PARTS, queue, priority, first), first + 1
         record = self._covering(self._last_parts_key, position)
         if record is None:
@@ -432,7 +450,7 @@ class Batches(Feature):
                 yield key, decode_parts(value)
 
     def _covering(self, key: bytes | None, position: bytes) -> PartsRecord | None:
-        """Return the record at `key` if it has the message at this place."""
+        """Return the record at `key` if it covers the message whose key is `position`."""
         if key is None or key > position or keys.queue_and_priority_of(key) != keys.queue_and_priority_of(position):
             return None
         value = self._txn.get(key)
@@ -440,14 +458,17 @@ class Batches(Feature):
         return record if record and keys.position_of(position)[1] < keys.position_of(key)[1] + record.count else None
 
     def named_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, str]]:
-        """Yield the positions of the messages that are parts, with the keys of their batches, which may be empty."""
+        """Yield (offset from `first`, batch key) for each of these messages that is a part.
+
+        The key is empty for an unnamed batch.
+        """
         for key, record in self._overlapping_parts(queue, priority, first, count) if queue in self._queues else ():
             begin, (_, batch) = keys.position_of(key)[1], self.named_batch(record.batch)
             for number in range(max(first, begin), min(first + count, begin + record.count)):
                 yield number - first, batch
 
     def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
-        """Mark the parts of batches, and the steps whose next step takes their result."""
+        """Add the batch key to each delivery that is a part, and tell the worker whether its result is needed."""
         lease_id, _, _, acked_at_once = self._state.last_lease
         if leased.lease_id == lease_id and acked_at_once is not None:
             return
@@ -472,7 +493,7 @@ class Batches(Feature):
             slot += leased_range.count
 
     def _passes_result(self, queue: int, priority: int, number: int) -> bool:
-        """Return whether the result of a step of a chain becomes the body of another message."""
+        """Return whether the result of this message, a step of a chain, becomes the body of a follow-up."""
         found_records = [
             self._read_or_none(parts.batch) for _, parts in self._overlapping_parts(queue, priority, number, 1)
         ]
@@ -481,7 +502,7 @@ class Batches(Feature):
         )
 
     def has_parts(self, queue: int, leases: Sequence[Slots]) -> bool:
-        """Return whether a message that these leases hold is a part of a batch."""
+        """Return whether any message of these leases is a part of a batch."""
         found_records = [self._txn.get(keys.lease(queue, receipts.lease_id)) for receipts in leases]
         ranges = [
             message_range
@@ -496,8 +517,11 @@ class Batches(Feature):
         )
 
     def _take_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, int, PartsRecord]]:
-        """Take live messages out of PARTS. Yield the position and the number of those that are parts, in `PartsRecord`
-        with the first of them."""
+        """Remove live messages from PARTS.
+
+        For each run of parts, yield its offset from `first`, its length, and a `PartsRecord` whose `part` is the first
+        part of the run.
+        """
         for key, record in self._overlapping_parts(queue, priority, first, count):
             begin = keys.position_of(key)[1]
             start, end = max(first, begin), min(first + count, begin + record.count)
@@ -520,7 +544,7 @@ class Batches(Feature):
         *,
         dead: bool = False,
     ) -> None:
-        """Count parts that have ended, and keep their results. dead: they were dead letters."""
+        """Count finished parts, and store their results. `dead` says that the parts were dead letters."""
         number, first = part
         record = self._running_for_update(number)
         if record is None:
@@ -565,7 +589,7 @@ class Batches(Feature):
         return None
 
     def _on_part_moved(self, part: PartsRecord, position: MessagePosition, is_redriven: bool) -> None:
-        """A part has a new place: as a dead letter, or if it `lives` again, after a redrive."""
+        """Record the new position of a part that was dead-lettered or redriven."""
         record, part_id = self._running_for_update(part.batch), (part.batch, part.part)
         if record is None:
             return
@@ -578,7 +602,7 @@ class Batches(Feature):
         self.add(part_id, position, 1, dead=not is_redriven)
 
     def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:
-        """Count the parts that the purge or the deletion of a queue has removed."""
+        """Count as lost the parts that a purge or the deletion of their queue removed."""
         record = decode_parts(value)
         if record.dead:
             self._count_dead_parts(record.batch, keys.queue_of(key), -record.live_count)

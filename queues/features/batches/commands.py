@@ -1,4 +1,4 @@
-"""The commands that create and close a batch, and the option that makes a message part of one."""
+"""The commands that create and close a batch, and the message option that adds a message to a batch."""
 
 from __future__ import annotations
 
@@ -20,34 +20,37 @@ from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Maximum number of batches with a name that have not ended.
+#: Maximum number of named batches that run at the same time.
 RUNNING_MAX: Final = 10_000
 #: Maximum number of parts of a batch.
 PARTS_MAX: Final = 10_000_000
-#: Maximum number of messages that follow a batch or a message, and their size with all that follows them. One ack can
-#: end 1,000 messages, and sends all that follows.
+#: Maximum number of direct follow-ups of a batch or a message, and their size including nested follow-ups. The limits
+#: are low because one ack can finish 1,000 messages, and sends all their follow-ups.
 THEN_MAX: Final = 10
 THEN_BYTES_MAX: Final = 16 * 1024
-#: Maximum number of messages that follow each other.
+#: Maximum length of a chain of follow-up messages.
 CHAIN_MAX: Final = 50
-#: Maximum time until a batch must be closed, and for which the results of its parts are kept.
+#: Maximum time for which a batch may stay open, and maximum time for which the results of its parts are retained.
 OPEN_MS_MAX: Final = 30 * 24 * 3_600_000
 RESULTS_MS_MAX: Final = 24 * 3_600_000
 
 
 class CreateBatch(QueueCommand, tag=44):
-    """Create a batch. An equal one that exists, or has ended within a day, is the same batch."""
+    """Create a batch. The command is idempotent: if an identical batch is running or finished within the last day, the
+    reply describes that batch.
+    """
 
     since = 10
     feature_name = "Batches"
-    #: namespace/name
+    #: The batch's key: namespace/name.
     batch: str
     then: list[FollowUp]
-    #: It fails unless it is closed within this time.
+    #: The batch fails unless it is closed within this time.
     open_ms: int
-    #: How long the results of its parts are kept after its end.
+    #: How long the results of the parts are retained after the batch completes.
     keep_ms: int
-    #: A dead letter ends its part, as a lost one. False: the batch waits until the dead letter is redriven or removed.
+    #: If true, a dead-lettered part counts as lost. If false, the batch waits until the dead letter is redriven or
+    #: removed.
     dead_letter_ends_part: bool = False
 
     def needs_disk_space(self) -> bool:
@@ -55,7 +58,10 @@ class CreateBatch(QueueCommand, tag=44):
 
 
 class CloseBatch(QueueCommand, tag=45):
-    """Let the batch end as soon as no part is left. Until then, more parts can be added."""
+    """Close a batch, so that it completes as soon as all its parts have finished.
+
+    Until it completes, more parts can be added.
+    """
 
     since = 10
     feature_name = "Batches"
@@ -63,13 +69,14 @@ class CloseBatch(QueueCommand, tag=45):
 
 
 class InBatch(MessageOption, tag=1):
-    """The messages are parts of a batch, or other messages follow each of them, or both."""
+    """Message option: the messages are parts of a batch, or each has follow-up messages (`then`), or both."""
 
-    #: namespace/name
+    #: Key of the batch (namespace/name), or None.
     batch: str | None = None
-    #: Sent or dropped when the message has ended, one time for each message.
+    #: Follow-ups that are sent or dropped when a message finishes, separately for each message.
     then: list[FollowUp] = []
-    #: The message was promised: its part was counted then, if it has a batch, and so were those of `then`.
+    #: True if the message is itself a follow-up. Its part in the batch, if any, and the parts of its own follow-ups
+    #: were already reserved when it was registered.
     is_reserved: bool = False
     part: PartId | None = None
 
@@ -137,7 +144,7 @@ def _validate_option(state: State, option: InBatch, depth: int = 1) -> Refused |
 
 
 def validate_follow_ups(state: State, then: list[FollowUp], depth: int = 0) -> Refused | None:
-    """Return why these messages cannot follow a batch or a message, or None."""
+    """Return a refusal if these follow-ups of a batch or a message are invalid, else None."""
     if len(then) > THEN_MAX:
         return Refused("invalid", f"then: at most {THEN_MAX} messages can follow")
     if depth <= 1 and len(records.encode(then)) > THEN_BYTES_MAX:
@@ -191,6 +198,6 @@ def close(state: State, meta: Meta, command: CloseBatch) -> tuple[BatchState | R
     if record.ended_ms is None:
         batches.close(number)
     reply = state_of(number, record)
-    if not record.left and record.ended_ms is None:  # it ends with this command
+    if not record.left and record.ended_ms is None:  # the batch completes at the end of this command
         reply.state, reply.ended_ms = "done", meta.wall_ms
     return reply, []

@@ -1,10 +1,11 @@
-"""The backlog of batches that have ended, and whose `then` messages are not enqueued yet.
+"""A backlog of completed batches whose follow-up messages (`then`) are not enqueued yet.
 
-One ack can end 1,000 batches with 10 messages each, which is too much work for one step. So an entry enqueues about
-`FOLLOW_UPS_PER_ENTRY_MAX` of these messages, and steps of `expiry` enqueue the rest directly afterwards. The backlog is first in, first
-out, and later batches wait behind it, so messages are enqueued in the order in which their batches ended.
+One ack can complete 1,000 batches with 10 follow-ups each, which is too much work for one step. So a log entry enqueues
+about `FOLLOW_UPS_PER_ENTRY_MAX` follow-ups, and `Expire` steps enqueue the rest directly afterwards. The backlog is
+first in, first out, and later batches wait behind it, so follow-ups are enqueued in the order in which their batches
+completed.
 
-Owns the table BACKLOG. Invariant: each record has one moment in WALL, at the time when its batch ended.
+Owns the table BACKLOG. Invariant: each record has one timer in WALL_TIMER, at the time when its batch completed.
 """
 
 from __future__ import annotations
@@ -15,15 +16,15 @@ from raftq.queues.keys import table
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCache
 
-#: sequence number -> BatchRecord
+#: Table: backlog sequence number -> BatchRecord of a completed batch.
 BACKLOG = table(b"\x84")
 _END: Final = BACKLOG + b"\xff" * 9
 
-#: From this machine version on, there is a backlog. Before, a command enqueues all messages.
+#: The backlog is used from this machine version on. In older versions, a command enqueues all follow-ups itself.
 BACKLOG_VERSION: Final = 11
-#: An entry starts no further batch after it has enqueued or dropped this many messages.
+#: Once a log entry has enqueued or dropped this many follow-ups, further batches go to the backlog.
 FOLLOW_UPS_PER_ENTRY_MAX: Final = 200
-#: Each of these messages uses up this much of the limit of a step.
+#: Units of an `Expire` step's budget that each follow-up message uses.
 FOLLOW_UP_COST: Final = 5
 
 
@@ -33,11 +34,12 @@ class FollowUpBacklog:
         self._first = FirstKeyCache(state.txn, BACKLOG, _END)
         #: Sequence number of the last record, or None if it was not read yet. An empty backlog starts again at 1.
         self._last: int | None = None
-        #: Messages that the commands of the entry at `_index` have enqueued or dropped. A restart replays it whole.
+        #: `sent` counts the follow-ups enqueued or dropped by the log entry at `_index`. It need not be stored, because
+        #: a restart replays the whole entry.
         self.sent = self._index = 0
 
     def may_send(self, index: int) -> bool:
-        """Return whether the entry at this index may enqueue the messages of another batch."""
+        """Return whether the log entry at this index may still enqueue the follow-ups of another batch."""
         if index != self._index:
             self.sent, self._index = 0, index
         return self.sent < FOLLOW_UPS_PER_ENTRY_MAX

@@ -1,10 +1,10 @@
-"""The messages of `then`, and which of them are sent after a success or a failure.
+"""Follow-up messages (`then`), and which of them are sent after a success or a failure.
 
-A chain continues only after its step has succeeded, and a batch sends its messages whatever the outcome. The option
-`When` changes either default. A message that is not sent is dropped with all that follows it, except that a failure
-also sends the failure messages of the steps that it drops.
+By default, a chain continues only after its step has succeeded, and a batch sends its follow-ups whatever the outcome.
+The option `When` overrides either default. A follow-up that is not sent is dropped together with its own follow-ups,
+except that a failure also sends the failure messages of the steps that it drops.
 
-Invariant: when a batch ends, each message of its `then` is either sent or dropped, exactly once.
+Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """
 
 from __future__ import annotations
@@ -24,25 +24,25 @@ from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 from raftq.requests import When
 
-#: From this machine version on, the outcome decides what is sent, and the ack of a dead letter is no success. Before,
-#: every end of a step continues its chain.
+#: From this machine version on, the outcome decides which follow-ups are sent, and acking a dead letter is not a
+#: success. In older versions, a chain continues however its step finished.
 OUTCOME_VERSION: Final = 11
 
 
 class FollowUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A message that a batch sends when it has ended."""
+    """A message that is enqueued when a batch, or the previous step of a chain, completes."""
 
     queue: QueueKey
-    #: Has one message.
+    #: Contains exactly one message.
     part: EnqueuePart
-    #: Each is a `MessageOption`.
+    #: The message's options, each an encoded `MessageOption`.
     options: list[msgspec.Raw] = []
-    #: The result of the batch's only part becomes the body.
+    #: If true, the result of the previous step becomes the body of this message.
     takes_result: bool = False
 
 
 class SendCondition(MessageOption, tag=87):
-    """The outcome after which a `FollowUp` is sent."""
+    """Message option: the outcome of the previous step or batch for which a `FollowUp` is sent."""
 
     since = OUTCOME_VERSION
     when: When
@@ -51,12 +51,14 @@ class SendCondition(MessageOption, tag=87):
         return Refused("conflict", TOO_EARLY) if state.cluster.version < self.since else None
 
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
-        """The option has no effect once its message is sent."""
+        """Do nothing: the option has no effect once its message is enqueued."""
 
 
 class FailureMessageAhead(MessageOption, tag=88):
-    """A failure message follows this `FollowUp`, at any depth. The state machine adds this mark when the chain is stored,
-    so that no step has to search the rest of its chain."""
+    """Marks a `FollowUp` that has a failure message among its own follow-ups, at any depth.
+
+    The state machine adds this mark when the chain is stored, so that no step has to search the rest of its chain.
+    """
 
     since = OUTCOME_VERSION
 
@@ -64,11 +66,12 @@ class FailureMessageAhead(MessageOption, tag=88):
         return Refused("invalid", "options: only the state machine marks messages")
 
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
-        """The option has no effect once its message is sent."""
+        """Do nothing: the option has no effect once its message is enqueued."""
 
 
 FAILURE_MESSAGE_AHEAD: Final = msgspec.Raw(records.encode(FailureMessageAhead()))
-#: Promised options are encoded by the state machine, so comparing bytes saves decoding the rest of a chain.
+#: The encoded options that indicate a failure message. The state machine encodes the options of stored follow-ups
+#: itself, so comparing bytes is enough, and saves decoding the rest of a chain.
 _FAILURE_OPTIONS: Final = (
     FAILURE_MESSAGE_AHEAD,
     msgspec.Raw(records.encode(SendCondition("failed"))),
@@ -77,12 +80,15 @@ _FAILURE_OPTIONS: Final = (
 
 
 def has_failure_message(then: Sequence[FollowUp]) -> bool:
-    """Return whether the failure of the step before these promised messages sends anything."""
+    """Return whether any of these stored follow-ups, at any depth, is sent when the previous step fails."""
     return any(raw in _FAILURE_OPTIONS for follow_up in then for raw in follow_up.options)
 
 
 def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: bool) -> tuple[list[FollowUp], int]:
-    """Drop the messages that this outcome does not send. Return those to send, and the number sent or dropped."""
+    """Return the follow-ups to send for this outcome, and the total number sent or dropped.
+
+    The other follow-ups are dropped.
+    """
     selected, count = list[FollowUp](), len(then)
     for follow_up in then:
         options = [message_options.decode(raw) for raw in follow_up.options]
@@ -104,6 +110,6 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
 
 
 def drop(state: State, then: Sequence[FollowUp]) -> int:
-    """Drop the messages and all that follows them. Return their number."""
+    """Drop these follow-ups and all their own follow-ups. Return how many were dropped."""
     options = [message_options.decode(raw) for follow_up in then for raw in follow_up.options]
     return len(then) + sum([drop(state, option.on_drop(state)) for option in options])

@@ -1,10 +1,11 @@
-"""Records the queues that have held parts of a batch. Their consumers may add parts without a grant on the batch.
+"""Records the queues that have held parts of a batch. Consumers of these queues may add parts without a grant on the
+batch.
 
-A queue stays listed until the batch is forgotten, so a worker's retry is authorized like its first attempt, also after
-its own part has ended.
+A queue stays listed until the batch is deleted, so a worker's retry is authorized like its first attempt, even after
+its own part has finished.
 
-Owns the table PART_QUEUES. Invariant: a record exists only for a batch with a name that was created at machine version
-PART_QUEUES_VERSION or later. Older batches have none, since the queues of their earlier parts are not known.
+Owns the table PART_QUEUES. Invariant: a record exists only for a named batch that was created at machine version
+PART_QUEUES_VERSION or later. Older batches have no record, since the queues of their earlier parts are not known.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from typing import Final
 from raftq.queues.keys import table
 from raftq.queues.state import State
 
-#: batch -> a line feed, then the key of each queue with a line feed behind it
+#: Table: batch number -> a line feed, then the key of each queue followed by a line feed.
 PART_QUEUES = table(b"\x98")
 PART_QUEUES_VERSION: Final = 11
-#: Maximum size of a record. Consumers of further queues need a grant on the batch.
+#: Maximum size of a record. Queues that do not fit are not listed, so their consumers need a grant on the batch.
 RECORD_BYTES_MAX: Final = 16 * 1024
 
 
@@ -27,7 +28,7 @@ def on_create(state: State, batch: int) -> None:
 
 
 def on_part(state: State, batch: int, queue_number: int) -> None:
-    """Called when a part is stored in a queue, also as a dead letter or by a redrive."""
+    """Called when a part is stored in a queue, including as a dead letter or by a redrive."""
     listed = state.txn.get(_key(batch))
     queue = None if listed is None else state.queues.by_number(queue_number)
     if listed is not None and queue is not None:
@@ -42,7 +43,9 @@ def on_forget(state: State, batch: int) -> None:
 
 
 def read(state: State, batch: int) -> list[str] | None:
-    """Return the keys of the queues, or None for a batch of an older machine version."""
+    """Return the keys of the queues that have held parts, or None for a batch created under an older
+    machine version.
+    """
     listed = state.txn.get(_key(batch))
     return None if listed is None else decode(listed)
 

@@ -1,4 +1,4 @@
-"""Reads of the messages around a batch: its pending parts, the messages that follow it, and repeated parts."""
+"""Read-only queries about the messages of a batch: its pending parts, its follow-ups, and duplicate parts."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from raftq.replication.state_machine import Meta
 
 
 class PendingPart(NamedTuple):
-    #: Key of a plain queue.
+    #: Key of the queue or partition that contains the part.
     queue: str
     place: MessagePosition
     is_dead_letter: bool
@@ -64,12 +64,18 @@ class PartReads(Reads):
         return found, None
 
     def follow_ups(self, key: str) -> list[FollowUp]:
-        """Return the `then` of a batch, flattened. Empty if there is no such batch."""
+        """Return all follow-ups (`then`) of a batch, including nested ones, as a flat list.
+
+        Empty if there is no such batch.
+        """
         found = self._state.component(Batches).find(key)
         return [] if found is None else list(flatten_follow_ups(found[1].then))
 
     def reply_if_all_duplicates(self, command: Enqueue, now: Meta) -> Enqueued | None:
-        """Return the reply to an enqueue whose messages are all duplicates. None: at least one message is new."""
+        """Return the reply that an enqueue would get if all its messages are duplicates.
+
+        Return None if at least one message is new.
+        """
         name = self._state.component(Partitions).get(command.queue)
         if name is None:
             count = sum(len(message_format.unpack(part.blob)) for part in command.parts)
@@ -83,7 +89,8 @@ class PartReads(Reads):
             if queue is None:
                 return None
             ids = [item for part in parts for item in dedup.effective_ids(self._state, queue, part.dedup_ids) or [None]]
-            for position, dedup_id in zip(positions, ids, strict=False):  # a part without ids ends the loop
+            # a part without dedup ids returns None below, so the lengths may differ
+            for position, dedup_id in zip(positions, ids, strict=False):
                 first = None if dedup_id is None else dedup.find_original(self._state, now, queue, dedup_id)
                 if first is None:
                     return None
@@ -95,7 +102,7 @@ class PartReads(Reads):
 
 
 def flatten_follow_ups(then: Sequence[FollowUp]) -> Iterator[FollowUp]:
-    """Yield each message, and directly after it all that follow it."""
+    """Yield each follow-up, and directly after it its own follow-ups, depth first."""
     for follow_up in then:
         yield follow_up
         for option in map(message_options.decode, follow_up.options):

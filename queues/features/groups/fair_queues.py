@@ -1,16 +1,17 @@
-"""Fair queues: within a priority, the groups take turns, and the messages of each group stay in their order.
+"""Fair queues: within a priority, message groups are served round robin, and each group keeps its own order.
 
-New messages stay in line, as in other queues, until the next lease. Then they join their groups: `rounds` has the next
-messages, `lanes` the others, and `ring` the groups that come later. In queues with `max_leased_per_group`, `GroupLimits`
-keeps the messages that have a group key.
+New messages stay in the queue's main list, as in other queues, until the next lease. Then they are sorted into their
+groups: `fair_schedule` has the groups and messages that are served next, `fair_subqueues` the other messages, and
+`fair_rotation` the groups that are served later. In queues with `max_leased_per_group`, `GroupLimits` owns the messages
+that have a group key.
 
-A queue that becomes fair moves its messages into the lanes in steps. Until then, and after it became plain again,
-messages are leased in their plain order.
+A queue that becomes fair migrates its messages into the subqueues in steps. Until the migration is complete, and after
+the queue stops being fair, messages are leased in their plain order.
 
-A message that `NackToTail` returns gets a later position in its lane. It keeps its number.
+A message that is nacked with `NackToTail` moves to the tail of its subqueue. It keeps its sequence number.
 
-Owns the table MOVING. Invariant: a fair queue has at most `MAIN_LIST_MAX` messages in line, or a record in MOVING with one
-moment in WALL.
+Owns the table MIGRATION. Invariant: a fair queue has at most `MAIN_LIST_MAX` messages in its main list, or a record in
+MIGRATION with one timer in WALL_TIMER.
 """
 
 from __future__ import annotations
@@ -39,15 +40,15 @@ from raftq.queues.records import Head, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: queue -> wall time: the queue became fair, and some of its messages are still in line
+#: Table: queue -> wall time of its timer, for a queue that became fair and still has messages to move into subqueues.
 MIGRATION = table(b"5", cleanup_order=44)
 
-#: Messages of a fair queue that may be in line after a command.
+#: Maximum number of messages of a fair queue that are not yet sorted into their groups after a command.
 MAIN_LIST_MAX = 2_000
 
 
 class NackToTail(Nack, tag=48):
-    """A nack after which the messages are behind those that wait now, if the queue is fair."""
+    """A nack that requeues the messages at the tail of their group, if the queue is fair."""
 
     since = 10
     retry_of = Nack
@@ -61,16 +62,17 @@ class FairQueues(Feature):
         self._groups, self._rotation = state.component(GroupLimits), state.component(Rotation)
         self._subqueues, self._schedules = state.component(Subqueues), FairSchedules(state, self)
         self._rotation.migrating.update(queues_in(state.txn, MIGRATION))
-        #: Queues that may have too many messages in line.
+        #: Queues that may have more than `MAIN_LIST_MAX` messages that are not sorted into groups. `on_flush` checks
+        #: them.
         self._overfull_queues: list[QueueRecord] = []
 
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.key in self._rotation.fair_queues or queue.number in self._subqueues.queues
 
-    # Queues
+    # Hooks for queues
 
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
-        """Remove surplus turns (see `ring`) before `Rounds` can count on a ring that has them."""
+        """Remove surplus turns (see `fair_rotation`) before `FairSchedules` relies on the rotation's counts."""
         if queue.settings.max_leased_per_group is None and self._state.cluster.version >= EXACT_TURNS_VERSION:
             for head in queue.heads:
                 if self._subqueues.first(queue, head.priority) is None:
@@ -78,7 +80,9 @@ class FairQueues(Feature):
         return False
 
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
-        """Begin to move the messages of a queue that became fair."""
+        """Start migrating the messages of a queue that became fair, or stop scheduling a queue that is
+        no longer fair.
+        """
         is_fair = queue.key in self._rotation.fair_queues
         if is_fair and queue.number not in self._rotation.migrating and _ungrouped_count(queue):
             key = keys.queue_prefix(MIGRATION, queue.number)
@@ -97,16 +101,18 @@ class FairQueues(Feature):
             self._txn.delete(key)
 
     def migrate_step(self, step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-        """Move the next messages from the line to their groups."""
+        """Do one step of the migration: move the next messages from the queue's main list into their groups."""
         step.before_change(queue)
         step.budget -= self._move_to_groups(queue, LeaseSelection(step.budget, step.bytes_budget)) + 1
         if not _ungrouped_count(queue):
             self.before_clear(queue)
 
-    # Messages
+    # Hooks for messages
 
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool] | None:
-        """Messages join their groups at once if others move there, or if `GroupLimits` has some of them."""
+        """Mark new messages so that they join their groups at once, if a migration is running or the queue limits
+        groups.
+        """
         if queue.key not in self._rotation.fair_queues:
             return None
         count = message_format.count(part.blob)
@@ -131,8 +137,8 @@ class FairQueues(Feature):
             self._schedules.spill_to_subqueues(queue)
 
     def _move_to_groups(self, queue: QueueRecord, selection: LeaseSelection) -> int:
-        """Move messages from the line to their groups. Return how many."""
-        self._state.queues.mark_changed(queue)  # also if the command finds no message to take out
+        """Move ready messages that no feature owns yet into their groups. Return how many were moved."""
+        self._state.queues.mark_changed(queue)  # needed even if the command then finds no message to take
         self._blocks.close(queue.number)
         self._state.waiting.ready.take(queue, selection, core_only=True)
         for message_range in selection.ranges:
@@ -147,7 +153,7 @@ class FairQueues(Feature):
         return True
 
     def _add_to_groups(self, queue: QueueRecord, message_range: MessageRange, *, is_new: bool) -> None:
-        """Add messages to their groups. is_new: they are behind all others of their priority."""
+        """Add messages to their groups. `is_new` says that they come after all other messages of their priority."""
         offset = message_range.first - message_range.block
         groups = self._blocks.block_of(queue.number, message_range).groups()[offset : offset + message_range.count]
         for group, numbers in _by_group(groups, message_range.first, separately=self._subqueues.requeue_at_tail):
@@ -175,7 +181,7 @@ class FairQueues(Feature):
         return None if entry is None else subrange(entry, number, 1, block)
 
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
-        """Return a key in ROUND or RING, or in LINED while groups take no turns."""
+        """Return a key in FAIR_SCHEDULE or ROTATION, or in SUBQUEUE_ENTRY while round robin is not in effect."""
         schedule, entry = self._schedules.get(queue, priority), self._subqueues.first(queue, priority)
         if selection.enqueued_ms_max is None and self._rotation.is_active(queue):
             return self._rotation.first(queue.number, priority) if schedule is None else schedule_key(queue, priority)
@@ -217,16 +223,16 @@ class FairQueues(Feature):
         return message_range
 
     def _on_removed_out_of_turn(self, queue: QueueRecord, group: bytes, priority: int, count: int) -> None:
-        """`count` messages have left the lane of a group, and it was not its turn."""
+        """Update the counts after `count` messages were removed from a group's subqueue outside the group's turn."""
         if queue.settings.max_leased_per_group is None:
             self._schedules.on_removed_out_of_turn(queue, group, priority, count)
         else:
             self._rotation.remove(queue.number, priority, group, count)
 
-    # Reads
+    # Read-only queries
 
     def groups_in_turn_order(self, queue: QueueRecord, head: Head) -> Iterator[bytes]:
-        """Yield the groups of a priority in the order of their turns."""
+        """Yield the groups of a priority in the order in which they will be served."""
         return self._groups_in_turn_order(queue, head, self._groups_in_main_list(queue, head))
 
     def _groups_in_turn_order(self, queue: QueueRecord, head: Head, in_main_list: Iterable[bytes]) -> Iterator[bytes]:
@@ -238,28 +244,28 @@ class FairQueues(Feature):
                 yield group
 
     def _groups_in_main_list(self, queue: QueueRecord, head: Head) -> Iterator[bytes]:
-        """Yield the group key of each message in line that has a turn."""
+        """Yield the group key of each message that is not yet sorted into its group, if round robin is in effect."""
         for block, offset in (
             self._blocks.blocks_from_head(queue.number, head) if self._rotation.is_active(queue) else ()
         ):
             yield from block.groups()[offset:]
 
     def counts_outside_rotation(self, queue: QueueRecord, head: Head) -> Counter[bytes]:
-        """Return how many messages of each group can be leased, without those that the ring counts."""
+        """Return the number of leasable messages of each group that the `Rotation` does not count."""
         schedule, found = self._schedules.get(queue, head.priority), Counter(self._groups_in_main_list(queue, head))
         for group, scheduled in () if schedule is None else schedule.groups.items():
             found[group] += len(scheduled.numbers) + scheduled.in_subqueue
         return found
 
     def next_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> MessageRange | None:
-        """Return the next messages of a group that has joined."""
+        """Return the group's next messages, among those that were already sorted into groups."""
         schedule = self._schedules.get(queue, priority)
         if schedule is not None and group in schedule.groups and schedule.groups[group].numbers:
             return next(self._schedules.ranges(queue, schedule, schedule.groups[group].numbers))[0]
         return next(self._subqueues.entries_of_group(queue, group, priority), None)
 
     def sizes(self, queue: QueueRecord, head: Head) -> Iterator[int]:
-        """Yield the size of each message of a priority in the order of turns."""
+        """Yield the size of each message of a priority, in round-robin delivery order."""
         in_main_list: dict[bytes, list[tuple[Block, int]]] = {}
         for block, start in self._blocks.blocks_from_head(queue.number, head):
             for offset, group in enumerate(block.groups()[start:], start):
@@ -270,7 +276,7 @@ class FairQueues(Feature):
             waiting.append(
                 chain(scheduled_sizes.get(group, ()), self._subqueues.sizes(queue, group, head.priority), last)
             )
-            yield from islice(waiting[-1], 1)  # a surplus turn has no message
+            yield from islice(waiting[-1], 1)  # yields nothing for a stale turn of a group without messages
         while waiting:
             sizes = waiting.popleft()
             if (size := next(sizes, None)) is not None:
@@ -279,7 +285,10 @@ class FairQueues(Feature):
 
 
 def _by_group(groups: list[bytes], first: int, *, separately: bool) -> Iterable[tuple[bytes, Sequence[int]]]:
-    """Return each group with the numbers of its messages. alone: each message for itself."""
+    """Return (group key, sequence numbers of its messages) for each group.
+
+    With `separately`, return one pair for each message.
+    """
     if separately:
         return [(group, [number]) for number, group in enumerate(groups, first)]
     if groups.count(groups[0]) == len(groups):
@@ -300,7 +309,7 @@ def nack_to_tail(state: State, meta: Meta, command: NackToTail) -> tuple[Settled
 
 
 def _ungrouped_count(queue: QueueRecord) -> int:
-    """Return how many ready messages no feature keeps."""
+    """Return how many ready messages are not yet sorted into their groups."""
     return sum([head.unread + head.returned for head in queue.heads])
 
 

@@ -1,15 +1,16 @@
-"""The order in which the groups of a fair queue are served: each priority has a ring of those that can be leased.
-`rounds` takes out those that are served next.
+"""The round-robin order of a fair queue: each priority has a rotation of the groups that have leasable messages.
 
-A group joins at the end when its first message can be leased, moves to the end with each lease, and leaves when none is
-left. So the cost does not depend on the number of groups. Messages without a group key are one group, with the key b"".
+A group joins at the end when its first message becomes leasable, moves to the end with each lease, and leaves when it
+has no leasable message left. So the cost does not depend on the number of groups. Messages without a group key form one
+group, with the key b"". `fair_schedule` takes the groups that are served next out of the rotation.
 
-Owns the tables RING and TURNS. Invariant: a group has one record in RING for each priority in its record in TURNS,
-which counts its messages that can be leased.
+Owns the tables ROTATION and TURNS. Invariant: a group has one record in ROTATION for each priority listed in its record
+in TURNS, which counts its leasable messages.
 
-Before `EXACT_TURNS_VERSION`, a group that was emptied while a changed limit was being applied kept its turn. So tables
-that version 10 has written may count messages that do not exist, also after the switch. They never count too few. A
-lease that reaches such a surplus turn corrects it, in every version: 0.4.0 raised there, so no released result changes.
+Surplus turns: before `EXACT_TURNS_VERSION`, a group that was emptied while a changed limit was being applied kept its
+turn. So tables that version 10 wrote may count messages that do not exist, even after the switch to version 11. They
+never count too few. A lease that reaches such a surplus turn corrects it, in every version: release 0.4.0 raised an
+exception there, so no released result changes.
 """
 
 from __future__ import annotations
@@ -27,25 +28,25 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 
-#: queue priority turn -> group key
+#: Table: (queue, priority, turn number) -> group key. The group with the lowest turn number is served next.
 ROTATION = table(b"1", cleanup_order=40)
-#: queue length group key -> list[Turn]
+#: Table: (queue, key length, group key) -> list[Turn], with one turn for each priority.
 TURNS = table(b"2", cleanup_order=41)
 
-#: From this machine version on, a group without messages always loses its turns.
+#: From this machine version on, a group without messages is always removed from the rotation.
 EXACT_TURNS_VERSION = 11
 
-#: The turns of one entry of the log.
+#: Size of the range of turn numbers that each log entry can use.
 _TURNS_PER_ENTRY = 1 << 24
 
 
 class Turn(msgspec.Struct, array_like=True, gc=False):
-    """A group in the ring of one priority."""
+    """A group's entry in the round-robin rotation of one priority."""
 
     priority: int
-    #: A group with a lower turn is served earlier. No two turns are equal.
+    #: Sort key: a group with a lower turn number is served earlier. No two turn numbers are equal.
     turn: int
-    #: Messages that can be leased.
+    #: Number of the group's leasable messages of this priority.
     count: int
 
 
@@ -57,19 +58,21 @@ class Rotation:
         self._txn, self._cluster = state.txn, state.cluster
         #: Keys of the fair queues.
         self.fair_queues = state.component(QueueOptions).fair_queues
-        #: Numbers of the queues that became fair, and do not have all of their messages in groups yet.
+        #: Numbers of the queues that became fair, and still have messages to migrate into their groups.
         self.migrating: set[int] = set()
         self._first_keys = FirstKeyCaches(state.txn, ROTATION)
-        #: The last turn.
+        #: The highest turn number assigned so far.
         self._last_turn = 0
 
     def is_active(self, queue: QueueRecord) -> bool:
-        """Return whether groups take turns now. In a queue that becomes fair, the order changes when all of its
-        messages are in their groups."""
+        """Return whether the queue serves its groups round robin now.
+
+        In a queue that becomes fair, this starts once all its messages are sorted into their groups.
+        """
         return queue.key in self.fair_queues and queue.regroup_due_ms is None and queue.number not in self.migrating
 
     def first(self, queue: int, priority: int) -> bytes | None:
-        """Return the key in RING of the group whose turn it is."""
+        """Return the ROTATION key of the group that is served next."""
         return self._first_keys.of(queue, priority).get()
 
     def group_at(self, key: bytes) -> bytes:
@@ -78,14 +81,14 @@ class Rotation:
         return group
 
     def groups_in_turn_order(self, queue: int, priority: int) -> Iterator[bytes]:
-        """Yield the groups in the order of their turns."""
+        """Yield the groups in the order in which they will be served."""
         if (first := self.first(queue, priority)) is not None:
             yield self.group_at(first)
             for _, group in self._txn.scan(first + b"\0", keys.priority_bounds(ROTATION, queue, priority)[1]):
                 yield group
 
     def take(self, queue: int, priority: int, count: int) -> list[tuple[bytes, int]]:
-        """Take out the next groups. Return how many messages of each can be leased."""
+        """Remove the next `count` groups from the rotation. Return each group with its number of leasable messages."""
         found = []
         for group in list(islice(self.groups_in_turn_order(queue, priority), count)):
             remaining = sum(
@@ -100,7 +103,7 @@ class Rotation:
         return found
 
     def add(self, queue: int, priority: int, group: bytes, count: int) -> bool:
-        """`count` more messages of the group can be leased. Return whether it joins."""
+        """Record that `count` more messages of the group are leasable. Return whether the group joined the rotation."""
         key = turns_key(queue, group)
         turns = self._read(key)
         existing = next((group_turn for group_turn in turns if group_turn.priority == priority), None)
@@ -112,8 +115,10 @@ class Rotation:
         return existing is None
 
     def remove(self, queue: int, priority: int, group: bytes, count: int, *, served: bool = False) -> bool:
-        """`count` messages of the group cannot be leased any more. served: they were leased, and it was the group's
-        turn. Return whether it leaves."""
+        """Record that `count` messages of the group are no longer leasable. Return whether the group left the rotation.
+
+        `served` says that the messages were leased in the group's turn, so the group moves to the end.
+        """
         key = turns_key(queue, group)
         turns = self._read(key)
         for group_turn in turns:
@@ -134,23 +139,23 @@ class Rotation:
         return len(remaining) < len(turns)
 
     def clear(self, queue: int, group: bytes) -> None:
-        """Take the group out of all rings."""
+        """Remove the group from the rotations of all priorities."""
         for group_turn in self._read(turns_key(queue, group)):
             self.remove(queue, group_turn.priority, group, group_turn.count)
 
     def drop(self, queue: int, priority: int, group: bytes) -> None:
-        """Take the group out of the ring of one priority."""
+        """Remove the group from the rotation of one priority."""
         for group_turn in self._read(turns_key(queue, group)):
             if group_turn.priority == priority:
                 self.remove(queue, priority, group, group_turn.count)
 
     def drop_all(self, queue: int, priority: int) -> None:
-        """Empty the ring of one priority."""
+        """Remove all groups from the rotation of one priority."""
         for group in list(self.groups_in_turn_order(queue, priority)):
             self.drop(queue, priority, group)
 
     def groups(self, queue: int, limit: int, after: str | None) -> list[tuple[str, GroupRecord]]:
-        """Return how many messages of each group can be leased, from the group after that one on."""
+        """Return the number of leasable messages of up to `limit` groups, starting after the group `after`."""
         low = keys.queue_prefix(TURNS, queue) if after is None else turns_key(queue, after.encode()) + b"\0"
         found = islice(self._txn.scan(low, keys.queue_prefix(TURNS, queue + 1)), limit)
         return [
@@ -166,7 +171,10 @@ class Rotation:
         return [] if value is None else decode_turns(value)
 
     def _append(self, queue: int, priority: int, group: bytes) -> int:
-        """Put the group at the end, and return its turn. Turns follow from the log, so they are equal on all nodes."""
+        """Append the group to the rotation, and return its turn number.
+
+        Turn numbers derive from the log index, so they are equal on all nodes.
+        """
         turn = self._last_turn = max(self._last_turn + 1, self._cluster.index * _TURNS_PER_ENTRY)
         rotation_key = keys.position_key(ROTATION, queue, priority, turn)
         self._txn.put(rotation_key, group)

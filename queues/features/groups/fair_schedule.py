@@ -1,11 +1,13 @@
-"""The groups of a fair queue whose turns come next, with their next messages: one record for each priority. So a lease
-changes one record, whatever groups its messages have.
+"""The schedule of a fair queue: the groups that are served next, with their next messages, in one record per priority.
 
-The turns are in the order of these groups, then in that of `ring`, which is empty unless there are many groups. The
-next messages of a group are in the record, and the others behind them are in its lane (`lanes`).
+So a lease changes only one record, however many groups its messages belong to.
 
-Owns the table ROUND. Invariant: each group with messages in a lane or in the record is either in the record or in the
-ring. Queues that limit groups have no record: all of their groups are in the ring.
+Groups are served in the order of the schedule, and then in the order of the rotation (`fair_rotation`), which is empty
+unless there are many groups. The next messages of a group are listed in the schedule, and its later messages are in its
+subqueue (`fair_subqueues`).
+
+Owns the table FAIR_SCHEDULE. Invariant: each group with messages in a subqueue or in the schedule is either in the
+schedule or in the rotation. Queues that limit groups have no schedule: all their groups are in the rotation.
 """
 
 from __future__ import annotations
@@ -28,39 +30,46 @@ from raftq.queues.ready_messages import LeaseSelection
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 
-#: queue priority 0 -> Round
+#: Table: (queue, priority, 0) -> FairSchedule.
 FAIR_SCHEDULE = table(b"7", cleanup_order=46)
 
-#: Maximum number of groups in a record. If there are more, they go through the ring.
+#: Maximum number of groups in a schedule record. Further groups wait in the table ROTATION.
 GROUPS_MAX = 64
-#: New messages go to their lanes while a record has this many messages.
+#: Maximum number of messages listed in a schedule record. Further new messages go to their groups' subqueues.
 NUMBERS_MAX = 2_000
-#: Messages that a group gets from its lane at once.
+#: Number of messages that a group prefetches from its subqueue into the schedule at a time.
 PREFETCH_COUNT = 16
 
 _CACHE_MAX = 10_000
 
 
 class ScheduledGroup(msgspec.Struct, array_like=True, gc=False):
-    """The next messages of a group."""
+    """A group in the schedule, with the sequence numbers of its next messages."""
 
     numbers: list[int]
-    #: Messages behind these, in the lane of the group.
+    #: Number of further messages in the group's subqueue, which come after `numbers`.
     in_subqueue: int = 0
 
 
 class FairSchedule(MessageRange, array_like=True, gc=False):
-    """`count` is the number of messages here. As a piece, it names the oldest batch of these."""
+    """The groups and messages of one priority that a fair queue serves next.
 
-    #: First number of a batch -> messages here. They were never leased, and their batch is not set aside.
+    `count` is the number of messages listed here. When the record is read as a `MessageRange`, it points to the oldest
+    block of these messages.
+    """
+
+    #: First sequence number of a block -> how many of its messages are listed here. These messages were never leased,
+    #: and their blocks are in the table BLOCK.
     count_by_block: dict[int, int] = {}
-    #: In the order of turns.
+    #: The scheduled groups by group key, in the order in which they are served.
     groups: dict[bytes, ScheduledGroup] = {}
-    #: Number of groups in the ring.
+    #: Number of further groups that wait in the table ROTATION.
     in_rotation: int = 0
 
     def next_numbers(self, maximum: int) -> list[int]:
-        """Return the first message of each group, then the second of each, and so on, up to one that is in a lane."""
+        """Return up to `maximum` sequence numbers in round-robin order: the first message of each group, then the
+        second of each, and so on. Stop at the first message that is still in a subqueue.
+        """
         offset = self._whole_rounds(maximum)
         found = list(
             chain.from_iterable(
@@ -80,11 +89,13 @@ class FairSchedule(MessageRange, array_like=True, gc=False):
         return found[:maximum]
 
     def _whole_rounds(self, maximum: int) -> int:
-        """Return how many of the next messages each group has here, if the groups have at most that many together."""
+        """Return how many complete round-robin rounds can be served from the listed messages, with at most `maximum`
+        messages in total.
+        """
         return min([maximum // len(self.groups), *[len(scheduled.numbers) for scheduled in self.groups.values()]])
 
     def serve(self, count: int) -> None:
-        """Remove the first messages of `upcoming`."""
+        """Remove the first `count` messages in the order of `next_numbers`, because they were leased."""
         if rounds := self._whole_rounds(count):
             count -= rounds * len(self.groups)
             for group, scheduled in list(self.groups.items()):
@@ -98,12 +109,14 @@ class FairSchedule(MessageRange, array_like=True, gc=False):
                 count -= 1
 
     def rotate(self, group: bytes) -> None:
-        """Move a group that had its turn to the end, if it has more messages."""
+        """Move a group that was just served to the end of the schedule, or drop it if it has no more messages."""
         if (scheduled := self.groups.pop(group)).numbers or scheduled.in_subqueue:
             self.groups[group] = scheduled
 
     def adjust_count(self, message_range: MessageRange, count: int) -> None:
-        """Count messages of a piece that are here from now on, or no longer if `count` is negative."""
+        """Record that `count` messages of the range's block were added to the schedule, or removed if `count` is
+        negative.
+        """
         self.count += count
         self.count_by_block[message_range.block] = self.count_by_block.get(message_range.block, 0) + count
         if not self.count_by_block[message_range.block]:
@@ -115,10 +128,10 @@ decode_schedule = msgspec.msgpack.Decoder(FairSchedule).decode
 
 class FairSchedules:
     def __init__(self, state: State, owner: Feature) -> None:
-        """owner: its `settle` calls `store`."""
+        """`owner` is the feature whose `on_flush` hook calls `flush`."""
         self._txn, self._blocks, self._hooks, self._owner = state.txn, state.blocks, state.hooks, owner
         self._subqueues, self._rotation = state.component(Subqueues), state.component(Rotation)
-        #: Records that were used lately, by their keys, and those that the command has changed.
+        #: Recently used schedules by key, and the schedules that the current command has changed.
         self._cache: dict[bytes, FairSchedule | None] = {}
         self._changed: dict[bytes, FairSchedule] = {}
 
@@ -131,7 +144,7 @@ class FairSchedules:
         return schedule if schedule is not None and (schedule.groups or schedule.in_rotation) else None
 
     def _get_for_update(self, queue: QueueRecord, priority: int) -> FairSchedule:
-        """Return the record, or a new one, to change it."""
+        """Return the schedule of a priority for changes, and create it if needed. `flush` writes it."""
         key = schedule_key(queue, priority)
         schedule = self.get(queue, priority) or FairSchedule(priority, 0, False, 0, 0, 0, 0, 0, 0)
         if not self._changed:
@@ -140,7 +153,7 @@ class FairSchedules:
         return schedule
 
     def flush(self) -> None:
-        """Write what the command has changed."""
+        """Write the schedules that the current command has changed."""
         for key, schedule in self._changed.items():
             if schedule.groups or schedule.in_rotation:
                 schedule.block = schedule.first = min(schedule.count_by_block, default=0)
@@ -152,12 +165,15 @@ class FairSchedules:
         if len(self._cache) > _CACHE_MAX:
             self._cache.clear()
 
-    # Messages that can be leased from now on, or no longer
+    # Adding and removing leasable messages
 
     def add(
         self, queue: QueueRecord, group: bytes, message_range: MessageRange, numbers: Sequence[int], *, is_new: bool
     ) -> None:
-        """Add these messages of a piece. is_new: they are behind all others of their priority."""
+        """Add these messages of a range to their group.
+
+        `is_new` says that they come after all other messages of their priority.
+        """
         count, schedule = len(numbers), self._get_for_update(queue, message_range.priority)
         scheduled = schedule.groups.get(group)
         if scheduled is None and (schedule.in_rotation or len(schedule.groups) >= GROUPS_MAX):
@@ -176,7 +192,7 @@ class FairSchedules:
         scheduled.in_subqueue += count
 
     def on_removed_out_of_turn(self, queue: QueueRecord, group: bytes, priority: int, count: int) -> None:
-        """`count` messages of the group have left its lane, and it was not its turn."""
+        """Update the counts after `count` messages were removed from the group's subqueue outside the group's turn."""
         schedule = self._get_for_update(queue, priority)
         if group not in schedule.groups:
             schedule.in_rotation -= self._rotation.remove(queue.number, priority, group, count)
@@ -186,7 +202,7 @@ class FairSchedules:
             del schedule.groups[group]
 
     def spill_to_subqueues(self, queue: QueueRecord, group: bytes | None = None) -> None:
-        """Move the messages of a group, or of all, into their lanes."""
+        """Move the scheduled messages of a group, or of all groups, back into their subqueues."""
         for head in queue.heads:
             schedule = self.get(queue, head.priority)
             for name, scheduled in () if schedule is None else schedule.groups.items():
@@ -201,10 +217,12 @@ class FairSchedules:
         scheduled.numbers = []
 
     def rebuild(self, queue: QueueRecord, priority: int) -> None:
-        """Count the turns of a priority again, after a lease has reached a surplus turn (see `ring`).
+        """Rebuild the rotation of a priority from the subqueues, after a lease reached a surplus turn (see
+        `fair_rotation`).
 
-        This reads all lanes. It is only needed if `max_leased_per_group` was removed while the ring had surplus turns:
-        the counts of the record are then wrong too."""
+        This reads all subqueues. It is needed only if `max_leased_per_group` was removed while the rotation had surplus
+        turns: the counts in the schedule are then wrong too.
+        """
         schedule = self._get_for_update(queue, priority)
         for group, scheduled in schedule.groups.items():
             self._spill_group(queue, schedule, group, scheduled)
@@ -216,10 +234,10 @@ class FairSchedules:
             self._rotation.add(queue.number, priority, group, count)
         schedule.groups, schedule.in_rotation = {}, len(counts) if queue.settings.max_leased_per_group is None else 0
 
-    # Leases
+    # Leasing
 
     def take(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> None:
-        """Lease the first message of each group, then the second of each, and so on."""
+        """Fill the selection round robin: the first message of each group, then the second of each, and so on."""
         schedule = self._get_for_update(queue, priority)
         while not selection.full and (
             schedule.groups or self._refill_from_rotation(queue, schedule, selection.count_left)
@@ -240,7 +258,10 @@ class FairSchedules:
                 del schedule.groups[group]
 
     def _refill_from_rotation(self, queue: QueueRecord, schedule: FairSchedule, maximum: int) -> bool:
-        """Take the next groups out of the ring: all of them, or at most `most` if there are many."""
+        """Move the next groups from the rotation into the schedule: all of them if they fit, else at most `maximum`.
+
+        Return whether there were any.
+        """
         if schedule.in_rotation < 0:
             self.rebuild(queue, schedule.priority)
         count = schedule.in_rotation if schedule.in_rotation <= GROUPS_MAX else min(maximum, GROUPS_MAX)
@@ -254,7 +275,10 @@ class FairSchedules:
     def _prefetch(
         self, queue: QueueRecord, schedule: FairSchedule, group: bytes, scheduled: ScheduledGroup, maximum: int
     ) -> None:
-        """Move the next messages of a group from its lane to the record, up to one that was leased before."""
+        """Move a group's next messages from its subqueue into the schedule.
+
+        Stop at the first message that was delivered before or is in a side block.
+        """
         wanted = PREFETCH_COUNT * max(maximum // len(schedule.groups), 1)
         for entry in self._subqueues.entries_of_group(queue, group, schedule.priority):
             if len(scheduled.numbers) >= wanted or entry.deliveries or entry.failures or entry.in_side_table:
@@ -305,10 +329,10 @@ class FairSchedules:
             schedule.rotate(group)
         return taken
 
-    # Reads
+    # Read-only queries
 
     def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
-        """Yield the messages in the record from that number on."""
+        """Yield the messages listed in the schedule, in order of sequence number from `number` on."""
         if (schedule := self.get(queue, priority)) is not None:
             numbers = sorted(
                 [
@@ -321,7 +345,7 @@ class FairSchedules:
             yield from (message_range for message_range, _ in self.ranges(queue, schedule, numbers))
 
     def sizes(self, queue: QueueRecord, priority: int) -> dict[bytes, Iterator[int]]:
-        """Return the size of each message in the record, by group."""
+        """Return the sizes of the messages listed in the schedule, by group."""
         if (schedule := self.get(queue, priority)) is None:
             return {}
         firsts = sorted(schedule.count_by_block)
@@ -338,7 +362,7 @@ class FairSchedules:
     def ranges(
         self, queue: QueueRecord, schedule: FairSchedule, numbers: Sequence[int]
     ) -> Iterator[tuple[MessageRange, Block]]:
-        """Yield these messages in their order, with their batch."""
+        """Yield the messages with these sequence numbers as ranges, in the given order, each with its block."""
         firsts, begin = [*sorted(schedule.count_by_block), sys.maxsize], 0
         while begin < len(numbers):
             number, end = numbers[begin], begin + 1

@@ -1,10 +1,10 @@
-"""The lanes of a fair queue: the ready messages of each group in their order.
+"""The subqueues of a fair queue: the ready messages of each group, in order.
 
-A record has the messages of one group in one batch. So a lane with many messages has few records, and a lease reads
-only the first ones.
+One entry covers the messages of one group in one block. So a subqueue with many messages has few entries, and a lease
+reads only the first entries.
 
-Owns the tables LANE, LINED and BEHIND. Invariant: each record in LINED has a key in LANE, and its messages have one
-group key.
+Owns the tables SUBQUEUE, SUBQUEUE_ENTRY and TAIL_POSITION. Invariant: each record in SUBQUEUE_ENTRY has a key in
+SUBQUEUE, and all its messages have the same group key.
 """
 
 from __future__ import annotations
@@ -24,22 +24,26 @@ from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 
-#: queue length group key priority position -> first, or (empty) if that is the position
+#: Table that orders each subqueue: (queue, key length, group key, priority, sort position) -> the entry's first
+#: sequence number, or empty if that equals the sort position.
 SUBQUEUE = table(b"3", cleanup_order=42)
-#: queue priority first -> Lined: ready messages in a lane
+#: Table: (queue, priority, first sequence number) -> SubqueueEntry, for ready messages in a subqueue.
 SUBQUEUE_ENTRY = table(b"4", cleanup_order=43)
-#: queue priority first -> position of a message behind its old place
+#: Table: (queue, priority, first sequence number) -> sort position, for a message that was requeued at the tail of its
+#: subqueue.
 TAIL_POSITION = table(b"6", cleanup_order=45)
 
 _NUMBER_BYTES = 8
 
 
 class SubqueueEntry(MessageRange, array_like=True, gc=False):
-    """Messages of one group in one batch, in a lane. The groups of a batch may alternate.
+    """The messages of one group within one block, as an entry of the group's subqueue. Groups may be interleaved in a
+    block.
 
-    `count` includes those of other groups in between. `bytes` is 0: it would rarely be needed."""
+    `count` includes the messages of other groups in between. `bytes` is always 0, because it would rarely be needed.
+    """
 
-    #: Bitmap of the messages from `first` on. b"": all of them.
+    #: Bitmap of the messages that belong to this entry, starting at `first`. b"" means all of them.
     bits: bytes = b""
 
     def bitmap(self) -> int:
@@ -52,14 +56,17 @@ decode_entry = msgspec.msgpack.Decoder(SubqueueEntry).decode
 class Subqueues:
     def __init__(self, state: State) -> None:
         self._txn, self._blocks = state.txn, state.blocks
-        #: Numbers of the queues that may have records in LINED.
+        #: Numbers of the queues that may have records in SUBQUEUE_ENTRY.
         self.queues = set(queues_in(state.txn, SUBQUEUE_ENTRY))
         self._first_keys = FirstKeyCaches(state.txn, SUBQUEUE_ENTRY)
-        #: Messages that return go behind those that wait now.
+        #: If true, requeued messages go to the tail of their subqueue. Set only while a `NackToTail` is applied.
         self.requeue_at_tail = False
 
     def put(self, queue: QueueRecord, group: bytes, message_range: MessageRange, first: int, bits: int) -> None:
-        """Put messages of a piece into the lane of their group. bits: which ones, from `first` on."""
+        """Add messages of a range to their group's subqueue.
+
+        The bitmap `bits` selects them, starting at sequence number `first`.
+        """
         if not bits:
             return
         self.queues.add(queue.number)
@@ -82,7 +89,8 @@ class Subqueues:
             _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES],
             entry_key[-_NUMBER_BYTES:],
         )
-        if self.requeue_at_tail and message_range.deliveries:  # not a dead letter that this command adds
+        # only nacked messages, not new dead letters that the same command enqueues
+        if self.requeue_at_tail and message_range.deliveries:
             position = queue.next_number.to_bytes(_NUMBER_BYTES, "big")
             queue.next_number += 1
             self._txn.put(TAIL_POSITION + entry_key[1:], position)
@@ -103,7 +111,7 @@ class Subqueues:
     def take(
         self, queue: QueueRecord, group: bytes, entry: SubqueueEntry, selection: LeaseSelection, maximum: int
     ) -> int:
-        """Lease the next messages of a record that follow each other, at most this number. Return how many."""
+        """Move up to `maximum` consecutive messages from the start of the entry into the selection. Return how many."""
         bits, block = entry.bitmap(), self._blocks.block_of(queue.number, entry)
         maximum = min(maximum, (~bits & (bits + 1)).bit_length() - 1)
         if count := selection.count_fitting(block, entry.first - entry.block, maximum):
@@ -113,7 +121,7 @@ class Subqueues:
         return count
 
     def find(self, queue: QueueRecord, group: bytes, priority: int, number: int) -> SubqueueEntry | None:
-        """Return the record that contains a message of the group."""
+        """Return the entry of the group's subqueue that contains this message, or None."""
         entry_key = keys.position_key(SUBQUEUE_ENTRY, queue.number, priority, number)
         low = _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES]
         position = self._txn.get(TAIL_POSITION + entry_key[1:]) or entry_key[-_NUMBER_BYTES:]
@@ -124,7 +132,7 @@ class Subqueues:
         return entry if number >= entry.first and entry.bitmap() >> (number - entry.first) & 1 else None
 
     def remove_message(self, queue: QueueRecord, group: bytes, priority: int, number: int) -> MessageRange | None:
-        """Take out one message."""
+        """Remove one message from its subqueue and return it, or return None if it is not there."""
         entry = self.find(queue, group, priority, number)
         if entry is None:
             return None
@@ -135,23 +143,23 @@ class Subqueues:
         return subrange(entry, number, 1, self._blocks.block_of(queue.number, entry))
 
     def entries_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> Iterator[SubqueueEntry]:
-        """Yield the records of a lane in order."""
+        """Yield the entries of a group's subqueue in order."""
         prefix = keys.position_key(SUBQUEUE_ENTRY, queue.number, priority, 0)[:-_NUMBER_BYTES]
         low = _subqueue_prefix(queue.number, group) + prefix[keys.QUEUE_PREFIX_BYTES :]
         for key, first in self._txn.scan(low, low + b"\xff" * (_NUMBER_BYTES + 1)):
             yield decode_entry(self._txn.get(prefix + (first or key[-_NUMBER_BYTES:])) or b"")
 
     def first(self, queue: QueueRecord, priority: int) -> bytes | None:
-        """Return the first key in LINED."""
+        """Return the first key of a priority in the table SUBQUEUE_ENTRY."""
         return self._first_keys.of(queue.number, priority).get()
 
     def entry_at(self, queue: QueueRecord, key: bytes) -> tuple[bytes, SubqueueEntry]:
-        """Return the record at a key in LINED, and its group."""
+        """Return the group key and the entry at a key in SUBQUEUE_ENTRY."""
         entry = decode_entry(self._txn.get(key) or b"")
         return self._blocks.block_of(queue.number, entry).group(entry.first - entry.block), entry
 
     def counts(self, queue: QueueRecord, priority: int) -> Counter[bytes]:
-        """Return the number of messages in each lane of a priority. It reads all of their records."""
+        """Return the number of messages in each subqueue of a priority. This reads all their entries."""
         found = Counter[bytes]()
         for key in self._txn.keys(*keys.priority_bounds(SUBQUEUE_ENTRY, queue.number, priority)):
             group, entry = self.entry_at(queue, key)
@@ -159,13 +167,14 @@ class Subqueues:
         return found
 
     def ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
-        """Yield the messages of all lanes from that number on."""
+        """Yield the messages of all subqueues in order of sequence number, from `number` on."""
         low, high = keys.priority_bounds(SUBQUEUE_ENTRY, queue.number, priority)
         if (before := floor_key(self._txn, SUBQUEUE_ENTRY, queue.number, priority, number)) is not None:
             low = keys.position_key(
                 SUBQUEUE_ENTRY, queue.number, priority, decode_entry(self._txn.get(before) or b"").block
             )
-        # The messages of the records of one batch may alternate. A record is read only when its first message is next.
+        # The entries of one block may be interleaved, so merge them with a heap. An entry is expanded only when its
+        # first message is next.
         heap: list[tuple[int, MessageRange, Iterator[MessageRange]]] = []
 
         def push(runs: Iterator[MessageRange]) -> None:
@@ -191,7 +200,7 @@ class Subqueues:
             yield subrange(entry, entry.first + start, count, block)
 
     def sizes(self, queue: QueueRecord, group: bytes, priority: int) -> Iterator[int]:
-        """Yield the size of each message of a lane."""
+        """Yield the size of each message in a group's subqueue."""
         for entry in self.entries_of_group(queue, group, priority):
             for message_range in self._runs(queue, entry):
                 yield from self._blocks.block_of(queue.number, message_range).sizes(
@@ -200,14 +209,17 @@ class Subqueues:
 
 
 def subrange(message_range: MessageRange, first: int, count: int, block: Block) -> MessageRange:
-    """Return messages that follow each other, of a piece in this batch."""
+    """Return `count` consecutive messages of a range, starting at sequence number `first`.
+
+    `block` contains the range.
+    """
     size = block.size(first - message_range.block, count)
     block_fields = message_range.priority, message_range.block, message_range.in_side_table, message_range.block_count
     return MessageRange(*block_fields, first, count, size, message_range.deliveries, message_range.failures)
 
 
 def bits_of(numbers: Sequence[int]) -> int:
-    """Return the bitmap of these messages from the first one on."""
+    """Return a bitmap of these sorted sequence numbers, in which bit 0 is the first number."""
     first, count = numbers[0], len(numbers)
     if numbers[-1] - first < count:
         return (1 << count) - 1

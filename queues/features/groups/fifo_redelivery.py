@@ -1,11 +1,12 @@
-"""Messages that returned while later ones of their group are still leased.
+"""Redelivers a message of a FIFO group that was requeued while later messages of its group are still leased.
 
-A `LeaseGroups` can lease several messages of a group. From machine version 7 on, another one can take those that return
-before the others, as on AWS: every message that is before all leased ones of its group. So the order within a group
-stays. Other leases wait until the whole group has returned, to keep `max_leased_per_group`.
+A `LeaseGroups` command can lease several messages of a group. From machine version 7 on, another `LeaseGroups` can take
+the messages that return first, as on AWS: every message that is ahead of all leased messages of its group. So the order
+within a group is preserved. Other leases wait until the whole group has returned, to respect `max_leased_per_group`.
 
-Owns the tables TOGETHER and FRONT. The first of these messages is in FRONT, if the group's limit is 1 and all its
-leased messages are in TOGETHER. Without this, leases do not know which message of a group is the first leased one.
+Owns the tables GROUP_LEASE and RETURNED_HEAD. The first such message of a group, its returned head, is in RETURNED_HEAD
+if the group's limit is 1 and all its leased messages are listed in GROUP_LEASE. Without that list, it is not known
+which message of the group is the first leased one.
 """
 
 from __future__ import annotations
@@ -30,22 +31,22 @@ from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 
-#: From this machine version on, FIFO queues and topics work like those of SQS and SNS.
+#: From this machine version on, FIFO queues and topics behave as in SQS and SNS.
 AWS_VERSION = 7
 
 
 class LeaseGroups(Lease, tag=30):
-    """A lease that goes on with the next messages of each group key that it has begun with.
+    """A lease that, after taking the first message of a group, also takes the following messages of that group.
 
-    `max_leased_per_group` only limits which messages it begins with, and not those that returned before others of their
-    group.
+    `max_leased_per_group` only limits which groups the lease can start, and does not apply to messages that were
+    requeued ahead of the leased messages of their group.
     """
 
     since = 6
 
 
 class LeaseGroupsBy(LeaseGroups, tag=36):
-    """The same, with the name of its worker, see `LeaseBy`."""
+    """A `LeaseGroups` that also records the name of its worker, see `LeaseBy`."""
 
     since = 8
     retry_of = LeaseGroups
@@ -57,27 +58,27 @@ handles(LeaseGroups, LeaseGroupsBy, weight=leases.weight)(leases.lease)
 
 class ReturnedHeads:
     def __init__(self, state: State, owner: Feature) -> None:
-        """owner: its `announce` calls that of this object."""
+        """`owner` is the feature whose `after_command` hook calls `queues_with_new_heads`."""
         self._state, self._txn, self._owner = state, state.txn, owner
         self._rates = state.component(RateLimits)
         self._cluster = state.cluster
         self._first_keys = FirstKeyCaches(state.txn, RETURNED_HEAD)
-        #: Keys in FRONT that the command has changed, and whether they existed before.
+        #: Keys in RETURNED_HEAD that the current command changed -> whether the key existed before the command.
         self._changed: dict[bytes, bool] = {}
 
     def first(self, queue: int, priority: int) -> bytes | None:
-        """Return the first key in FRONT of a priority."""
+        """Return the first key of a priority in the table RETURNED_HEAD."""
         return self._first_keys.of(queue, priority).get()
 
     def first_keys(self, queue: QueueRecord) -> list[bytes]:
-        """Return the first key in FRONT of each priority."""
+        """Return the first key of each priority in the table RETURNED_HEAD."""
         found = [self.first(queue.number, head.priority) for head in queue.heads]
         return [key for key in found if key is not None]
 
     def on_lease(self, group: bytes, ranges: list[MessageRange]) -> None:
-        """Remember the messages that a `LeaseGroups` has taken from a group.
+        """Record the messages that a `LeaseGroups` took from a group.
 
-        Here and below, `group` is the key of the group's record in GROUP.
+        In this and the following methods, `group` is the key of the group's record in the table GROUP.
         """
         if self._cluster.version < AWS_VERSION:
             return
@@ -86,7 +87,7 @@ class ReturnedHeads:
         self._write(group, group_lease)
 
     def on_lease_end(self, group: bytes, message_range: MessageRange) -> None:
-        """The message is no longer leased."""
+        """Remove a message whose lease ended from the group's list of leased messages."""
         group_lease = self._read(group)
         if group_lease is None or _position_of(message_range) not in group_lease.positions:
             return
@@ -96,7 +97,7 @@ class ReturnedHeads:
         self._write(group, group_lease)
 
     def take(self, group: bytes) -> bytes:
-        """Take the group's message out of FRONT. Return the place of the group's first leased message."""
+        """Remove the group's message from RETURNED_HEAD. Return the position of the group's first leased message."""
         group_lease = self._read(group)
         assert group_lease is not None, group
         self._set_head(group, group_lease, b"")
@@ -104,7 +105,7 @@ class ReturnedHeads:
         return group_lease.positions[0]
 
     def update(self, queue: QueueRecord, group: bytes, record: GroupRecord) -> None:
-        """Find the group's message in FRONT again, after any change of the group."""
+        """Recompute the group's entry in RETURNED_HEAD. Call this after any change of the group."""
         group_lease = self._read(group) if record.leased else None
         if group_lease is None:
             return
@@ -149,13 +150,15 @@ class ReturnedHeads:
         self._changed.setdefault(key, existed)
 
     def notify_again(self, queue: QueueRecord) -> None:
-        """Treat the messages of a queue that was resumed as new ones."""
+        """Treat the queue's returned heads as new, so that long polls are woken, for example after the queue was
+        resumed.
+        """
         for key in self.first_keys(queue):
             self._record_change(key, existed=False)
             self._changed[key] = False
 
     def queues_with_new_heads(self) -> Iterator[QueueRecord]:
-        """Yield the queues that got a message in FRONT since the last call."""
+        """Yield the queues that gained a message in RETURNED_HEAD since the last call."""
         found = [keys.queue_of(key) for key, before in self._changed.items() if not before and self._txn.get(key)]
         self._changed.clear()
         for number in dict.fromkeys(found):

@@ -1,19 +1,19 @@
-"""Message groups: a limit on the leased messages of each group key, which are delivered in order.
+"""Message groups: limits the number of leased messages for each group key, and delivers each group in order.
 
-Owns the tables MEMBER, ELIGIBLE and GROUP, for queues with `max_leased_per_group` only. In other queues, group keys
-have no effect. A message with a group key is stored aside. While it is ready, it has a record in MEMBER and one in
-GROUP, in the order of its key. The first messages of each key are also in ELIGIBLE: as many as can be leased now. A
-lease reads only ELIGIBLE, and `LeaseGroups` also FRONT (`fronts`). With a limit of 1, a message that came back with a
-delay counts as leased, so that no later message overtakes it.
+Owns the tables MEMBER, ELIGIBLE and GROUP, only for queues with `max_leased_per_group`. A message with a group key is
+stored in a side block. While it is ready, it has a record in MEMBER, and a record in GROUP that is sorted within its
+group. The first messages of each group are also in ELIGIBLE: as many as can be leased now. A lease reads only ELIGIBLE,
+and `LeaseGroups` also reads RETURNED_HEAD (see `fifo_redelivery`). With a limit of 1, a message that was requeued with
+a delay counts as leased, so that no later message overtakes it.
 
-Invariant, after `settle`: the first (limit - leased) ready messages of each key are eligible, and no others.
-They are those before the `frontier` of the key's record. So the cost of a lease, an ack or a return does not depend on
-how many messages wait behind.
+Invariant, after `on_flush`: the first (limit - leased) ready messages of each group are eligible, and no others. They
+are the messages before the `frontier` of the group's record. So the cost of a lease, an ack or a requeue does not
+depend on how many messages are waiting.
 
-A change of the limit affects every key, so steps of `expiry` apply it key by key. Until then a key is stale: it may
-have too many or too few eligible messages. A command that touches a stale key moves only as many messages as it takes,
-adds or ends itself. A lease respects the new limit at once: it skips stale keys that have reached it, and corrects up
-to `SKIPS_MAX` of their messages.
+A change of the limit affects every group, so `Expire` steps apply it group by group ("regrouping"). Until then a group
+is stale: it may have too many or too few eligible messages. A command that touches a stale group moves only as many
+messages as it takes, adds or settles itself. A lease respects the new limit at once: it skips stale groups that have
+reached it, and corrects up to `SKIPS_MAX` of their messages.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ from raftq.replication.state_machine import Meta
 
 #: Maximum value of a queue's `max_leased_per_group`.
 LEASED_PER_GROUP_MAX = 1_000
-#: Keys and messages that the command changing the limit corrects itself. Steps of `expiry` do the rest.
+#: Number of groups and messages that the command that changes the limit updates itself. `Expire` steps do the rest.
 REGROUPED_MAX = 1_000
-#: Reason to refuse a change of `max_leased_per_group`.
+#: Refusal text for adding or removing `max_leased_per_group` while the queue has messages.
 NOT_EMPTY = (
     "the queue has messages: add or remove max_leased_per_group when its consumers have emptied it, or purge it first, "
     "which deletes them"
@@ -68,10 +68,10 @@ class GroupLimits(Feature):
         self._first_keys = FirstKeyCaches(state.txn, ELIGIBLE)
         self.returned_heads = ReturnedHeads(state, self)
         self._rotation = state.component(Rotation)
-        #: The group whose turn it is has a message leased now.
+        #: True while a message is being leased for the group whose round-robin turn it is.
         self._is_serving_turn = False
-        #: Groups changed since the last `settle`: key in GROUP -> (queue, record, and the number of eligible messages
-        #: and the free room before the change).
+        #: Groups changed since the last `on_flush`: key in GROUP -> (queue, record, number of eligible messages before
+        #: the change, free capacity before the change).
         self._changed: dict[bytes, tuple[QueueRecord, GroupRecord, int, int]] = {}
 
     weight_per_message = 1.0
@@ -79,7 +79,7 @@ class GroupLimits(Feature):
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.settings.max_leased_per_group is not None
 
-    # Settings of queues
+    # Hooks for queue settings
 
     def validate_settings(
         self, queue: QueueRecord | None, settings: QueueSettings, _command: Any
@@ -93,8 +93,8 @@ class GroupLimits(Feature):
 
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         limits = before.max_leased_per_group, queue.settings.max_leased_per_group
-        # While a changed limit is being applied, announce all ready messages: leases may have ended before they reached
-        # them.
+        # If an earlier change of the limit is still being applied, wake long polls for all ready messages: a lease may
+        # have given up before it reached them.
         notify_all = None not in limits and limits[0] != limits[1] and queue.regroup_due_ms is not None
         if None not in limits and limits[0] != limits[1]:
             self._begin_regrouping(queue, meta.wall_ms, queue_count)
@@ -103,13 +103,13 @@ class GroupLimits(Feature):
         return notify_all
 
     def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
-        """Apply them to the first group keys now, and to the others in steps."""
+        """Apply changed rate limits to the first groups now, and to the other groups in later steps."""
         if queue.settings.max_leased_per_group is not None:
             self._begin_regrouping(queue, meta.wall_ms, 1)
         self.returned_heads.notify_again(queue)
 
     def before_clear(self, queue: QueueRecord) -> None:
-        """Stop applying a changed limit."""
+        """Cancel the regrouping that applies a changed limit, if one is running."""
         if queue.regroup_due_ms is not None:
             self._wall_timers.remove(queue.regroup_due_ms, keys.queue_prefix(GROUP, queue.number))
         queue.regroup_due_ms, queue.regroup_cursor = None, b""
@@ -117,10 +117,10 @@ class GroupLimits(Feature):
     def after_command(self, _meta: Meta) -> Iterator[QueueRecord]:
         return self.returned_heads.queues_with_new_heads()
 
-    # Messages that are stored, become ready, and are leased
+    # Hooks for messages that are stored, become ready, and are leased
 
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool | None] | None:
-        """All messages of a batch have group keys, or none has."""
+        """Mark the messages that have a group key, so that they never share a block with messages without one."""
         if queue.settings.max_leased_per_group is None:
             return None
         return [True if group_of(message) else None for message in unpack(part.blob)]
@@ -143,17 +143,19 @@ class GroupLimits(Feature):
         return None if value is None else records.decode_range(value)
 
     def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
-        """Messages in FRONT count as 1 for each priority."""
+        """For a `LeaseGroups`, add 1 for each priority that has messages in RETURNED_HEAD."""
         is_group_lease = kind is not None and issubclass(kind, LeaseGroups)
         return count + len(self.returned_heads.first_keys(queue)) if is_group_lease else count
 
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
-        """Return a key in ELIGIBLE or FRONT, or in MEMBER for a basket that takes messages whatever their group."""
+        """Return a key in ELIGIBLE or RETURNED_HEAD, or in MEMBER if the selection is for retention, which ignores
+        group limits.
+        """
         if selection.enqueued_ms_max is not None:
             return next((key for key, _ in self._txn.scan(*keys.priority_bounds(MEMBER, queue.number, priority))), None)
         is_round_robin = self._rotation.is_active(queue)
         if is_round_robin and self._rotation.first(queue.number, priority) is not None:
-            return None  # a message in FRONT has no turn, and comes after those that have
+            return None  # a returned head has no round-robin turn, so groups that have a turn go first
         first = None if is_round_robin else self._first_keys.of(queue.number, priority).get()
         return (
             keys.earlier(first, self.returned_heads.first(queue.number, priority))
@@ -162,7 +164,10 @@ class GroupLimits(Feature):
         )
 
     def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
-        """A lease of whole groups also takes those that follow the message."""
+        """Move the message at `key` into the selection.
+
+        For a `LeaseGroups`, also take the following messages of its group.
+        """
         fitting = self._state.waiting.ready.count_fitting
         if key[:1] == MEMBER:
             member = records.decode_range(self._txn.get(key) or b"")
@@ -190,12 +195,16 @@ class GroupLimits(Feature):
             self.returned_heads.on_lease(tables.group_record_key(queue.number, group), leased_together)
 
     def take_turn(self, queue: QueueRecord, turn: bytes, group: bytes, selection: LeaseSelection) -> None:
-        """Lease the first message of the group whose turn it is. `turn` is its key in the ring of a priority."""
+        """Lease the first message of the group whose round-robin turn it is.
+
+        `turn` is the group's key in the table ROTATION.
+        """
         key, record = self._key_and_record(queue, group)
         low = key + turn[keys.QUEUE_PREFIX_BYTES : keys.QUEUE_PREFIX_BYTES + 1]
         found = next(iter(self._txn.scan(low, key + record.frontier)), None)
         if found is None or (not found[0].startswith(low) and self._state.cluster.version >= EXACT_TURNS_VERSION):
-            self._rotation.drop(queue.number, keys.position_of(turn)[0], group)  # a surplus turn, see `ring`
+            # a surplus turn without a message, see `fair_rotation`
+            self._rotation.drop(queue.number, keys.position_of(turn)[0], group)
             selection.record_skips(1)
             return
         self._is_serving_turn = True
@@ -209,18 +218,18 @@ class GroupLimits(Feature):
             self.take_ready(queue, key, selection)
 
     def group_key_of(self, queue: QueueRecord, message_range: MessageRange) -> bytes:
-        """Return the group key of the piece's first message, or b"" if the piece has none or the queue has no limit.
+        """Return the group key of the range's first message, or b"" if it has none or the queue does not limit groups.
 
-        All messages of a piece have group keys, or none has.
+        Either all messages of a range have group keys, or none has.
         """
         if not message_range.in_side_table or queue.settings.max_leased_per_group is None:
             return b""
         return self._blocks.block_of(queue.number, message_range).group(message_range.first - message_range.block)
 
     def _eligible_keys(self, queue: QueueRecord, groups: Iterable[str]) -> Iterator[bytes]:
-        """Yield the keys in ELIGIBLE of all messages with these group keys, in order of delivery.
+        """Yield the ELIGIBLE keys of all leasable messages of these groups, in delivery order.
 
-        The caller may lease the messages meanwhile.
+        The caller may lease the messages while it iterates.
         """
         prefix = keys.queue_prefix(ELIGIBLE, queue.number)
         for position in merge(*[self._before_frontier(queue, group.encode()) for group in dict.fromkeys(groups)]):
@@ -234,7 +243,7 @@ class GroupLimits(Feature):
                 yield member[len(key) :]
 
     def next_of_group(self, queue: QueueRecord, group: bytes, priority: int) -> MessageRange | None:
-        """Return the first ready message of the group and the priority."""
+        """Return the group's first ready message of this priority."""
         key = tables.group_record_key(queue.number, group)
         member = keys.position_key(MEMBER, queue.number, priority, 0)
         low = tables.position_in_group(member)
@@ -243,18 +252,21 @@ class GroupLimits(Feature):
         return None
 
     def count_leasable(self, queue: QueueRecord, groups: Iterable[str]) -> int:
-        """Return how many messages of these group keys can be leased."""
+        """Return how many messages of these groups can be leased."""
         found = [tables.group_record_key(queue.number, group.encode()) for group in dict.fromkeys(groups)]
         known = [(key, record) for key in found if (record := self._read(key)) is not None]
         return sum(min(record.eligible, self._capacity(queue, key, record)) for key, record in known)
 
     def count_ready(self, queue: QueueRecord, group: str) -> int:
-        """Return how many messages of this group key are ready, whether or not they can be leased."""
+        """Return how many messages of this group are ready, whether or not they can be leased."""
         record = self._read(tables.group_record_key(queue.number, group.encode()))
         return 0 if record is None else record.eligible + record.blocked
 
     def next_group(self, queue: QueueRecord, group: str | None) -> tuple[str, GroupRecord] | None:
-        """Return the next group key after `group` with its record, or the first one. Short keys come first."""
+        """Return the key and record of the group after `group`, or of the first group if `group` is None.
+
+        Short keys come first.
+        """
         low = keys.queue_prefix(GROUP, queue.number)
         if group is not None:
             low = tables.group_record_key(queue.number, group.encode()) + GROUP_END
@@ -266,7 +278,7 @@ class GroupLimits(Feature):
         return None if value is None else decode_group(value)
 
     def get_for_update(self, queue: QueueRecord, group: bytes) -> GroupRecord:
-        """Return the group's record for changes. `settle` writes it."""
+        """Return the group's record for changes. `on_flush` writes it."""
         return self._key_and_record(queue, group)[1]
 
     def _key_and_record(self, queue: QueueRecord, group: bytes) -> tuple[bytes, GroupRecord]:
@@ -281,7 +293,7 @@ class GroupLimits(Feature):
         return key, record
 
     def _add(self, queue: QueueRecord, message_range: MessageRange, group: bytes) -> None:
-        """Add one ready message."""
+        """Add one ready message to its group, as eligible or as blocked."""
         member = keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
         self._txn.put(member, records.encode(message_range))
         key, record = self._key_and_record(queue, group)
@@ -317,9 +329,10 @@ class GroupLimits(Feature):
         record.eligible -= 1
 
     def _lookup(self, queue: QueueRecord, eligible: bytes, skips_max: int) -> MessageRange | int:
-        """Return the message at this key of ELIGIBLE or FRONT, or a number if its group has reached a lowered limit.
+        """Return the message at this key of ELIGIBLE or RETURNED_HEAD, or an int if its group has reached a lowered
+        limit.
 
-        The number is how many messages were moved out of ELIGIBLE, at least 1 and at most `passed_max`.
+        The int is the number of messages that were moved out of ELIGIBLE, at least 1 and at most `skips_max`.
         """
         group = self._txn.get(eligible)
         if group is None:
@@ -334,10 +347,10 @@ class GroupLimits(Feature):
         return max(self._rebalance(queue, key, record, 0, skips_max), 1)
 
     def _lease(self, queue: QueueRecord, eligible: bytes) -> tuple[bytes, bytes]:
-        """Lease the message at this key of ELIGIBLE or FRONT. Return its group key, and the place in the group before
-        which the lease may take more.
+        """Lease the message at this key of ELIGIBLE or RETURNED_HEAD. Return its group key, and the position in the
+        group before which the same lease may take more messages.
 
-        Call `end_leases` when the lease ends.
+        `on_lease_end` updates the group when the lease ends.
         """
         group = self._txn.get(eligible)
         assert group is not None, eligible
@@ -352,8 +365,9 @@ class GroupLimits(Feature):
         return group, GROUP_END
 
     def _next_blocked(self, queue: QueueRecord, group: bytes, end: bytes) -> MessageRange | None:
-        """Return the first message before `end` that waits for others of its group, once none of the group is
-        eligible."""
+        """Return the group's first blocked message before the position `end`, provided that the group has no eligible
+        message left.
+        """
         key, record = self._key_and_record(queue, group)
         if record.eligible or not record.blocked or not self._rates.allowed(queue, 1, group):
             return None
@@ -363,7 +377,7 @@ class GroupLimits(Feature):
         return None
 
     def _lease_blocked(self, queue: QueueRecord, group: bytes, message_range: MessageRange) -> None:
-        """Lease a message that `next_blocked` returned."""
+        """Lease a message that `_next_blocked` returned."""
         key, record = self._key_and_record(queue, group)
         self._remove_blocked(
             queue, key, record, keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
@@ -379,13 +393,13 @@ class GroupLimits(Feature):
         queue.blocked -= 1
 
     def _remove(self, queue: QueueRecord, key: bytes, record: GroupRecord, member: bytes) -> None:
-        """Remove an eligible message."""
+        """Remove an eligible message from its group."""
         self._txn.delete(member)
         self._txn.delete(key + tables.position_in_group(member))
         self._unmark_eligible(queue, record, member, tables.group_of(key))
 
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
-        """Remove a ready message from its group and return it, or None if it is not in one."""
+        """Remove a ready message from its group and return it, or return None if the message is in no group."""
         member = keys.position_key(MEMBER, queue.number, priority, number)
         value = None if queue.settings.max_leased_per_group is None else self._txn.get(member)
         if value is None:
@@ -394,7 +408,8 @@ class GroupLimits(Feature):
         key, record = self._key_and_record(queue, self.group_key_of(queue, message_range))
         if tables.position_in_group(member) < record.frontier:
             if record.blocked and queue.key in self._rotation.fair_queues:
-                self._promote(queue, key, record)  # before the group could lose its turn
+                # promote first, or the group could become empty and lose its round-robin turn
+                self._promote(queue, key, record)
             self._remove(queue, key, record, member)
             return message_range
         self._remove_blocked(queue, key, record, member)
@@ -408,14 +423,14 @@ class GroupLimits(Feature):
                 self.returned_heads.on_lease_end(key, message_range)
 
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
-        """Only messages delivered before count."""
+        """Count delayed messages that hold back their group. Only messages that were delivered before do so."""
         if message_range.deliveries and (group := self.group_key_of(queue, message_range)):
             self.get_for_update(queue, group).held_back += change
 
     def on_flush(self) -> None:
-        """Restore the invariant for the changed groups.
+        """Write the changed groups, after making exactly as many messages eligible as each group's limit allows.
 
-        It is done at the end of each command, and before anything counts the messages that can be leased.
+        This runs at the end of each command, and before anything counts the leasable messages.
         """
         for key, (queue, record, eligible, capacity_before) in self._changed.items():
             capacity = self._capacity(queue, key, record)
@@ -429,7 +444,7 @@ class GroupLimits(Feature):
     def _rebalance(
         self, queue: QueueRecord, key: bytes, record: GroupRecord, capacity: int, count_max: int | None = None
     ) -> int:
-        """Promote or demote messages until as many are eligible as there is room for. Return how many were moved.
+        """Promote or demote messages until `capacity` messages of the group are eligible. Return how many were moved.
 
         `count_max` limits the number of moved messages.
         """
@@ -449,11 +464,12 @@ class GroupLimits(Feature):
             return
         self._txn.delete(key)
         if queue.regroup_due_ms is not None and self._state.cluster.version >= EXACT_TURNS_VERSION:
-            # The turns of a stale group are not updated, and `regroup` only visits groups that have a record.
+            # Remove the group's round-robin turns now: the turns of a stale group are not updated, and `regroup` visits
+            # only groups that have a record.
             self._rotation.clear(queue.number, tables.group_of(key))
 
     def _promote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
-        """Make the first blocked message eligible."""
+        """Make the group's first blocked message eligible."""
         found, _ = next(iter(self._txn.scan(key + record.frontier, key + GROUP_END)))
         position = found[len(key) :]
         self._mark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
@@ -462,7 +478,7 @@ class GroupLimits(Feature):
         queue.blocked -= 1
 
     def _demote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
-        """Make the last eligible message blocked."""
+        """Make the group's last eligible message blocked."""
         found, _ = next(iter(self._txn.scan(key + b"\0", key + record.frontier, reverse=True)))
         position = found[len(key) :]
         self._unmark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
@@ -471,7 +487,7 @@ class GroupLimits(Feature):
         queue.blocked += 1
 
     def _capacity(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> int:
-        """Return how many more messages of the group may be leased. `key` is that of its record in GROUP."""
+        """Return how many more messages of the group may be leased. `key` is the key of the group's record in GROUP."""
         limit = queue.settings.max_leased_per_group
         assert limit is not None, queue
         capacity = max(limit - record.leased - (record.held_back if limit == 1 else 0), 0)
@@ -480,9 +496,9 @@ class GroupLimits(Feature):
         )
 
     def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
-        """Apply a new limit to the first group keys now, and to the others in steps.
+        """Apply a new limit to the first groups now, and to the other groups in later steps.
 
-        `per_queue_tables` is the number of queues whose limit this command changes.
+        `queue_count` is the number of queues whose limit this command changes. They share the budget.
         """
         self.before_clear(queue)
         queue.regroup_cursor = b"\0"
@@ -491,9 +507,9 @@ class GroupLimits(Feature):
         self.regroup(queue, max(REGROUPED_MAX // queue_count, 1))
 
     def regroup(self, queue: QueueRecord, count_max: int) -> int:
-        """Apply the new limit to the next group keys.
+        """Apply the new limit to the next groups.
 
-        Return the number of keys and moved messages, at most `count_max`.
+        Return the work done: the number of groups and moved messages, at most `count_max`.
         """
         self.on_flush()
         prefix, end = keys.queue_prefix(GROUP, queue.number), keys.queue_prefix(GROUP, queue.number + 1)
@@ -514,7 +530,10 @@ class GroupLimits(Feature):
         return count_max - max(budget, 0)
 
     def _rebuild_turns(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> int:
-        """Put a group into the ring, or take it out, after the order of the queue has changed. Return the work."""
+        """Add a group to the round-robin rotation, or remove it, after the queue became fair or stopped being fair.
+
+        Return the number of messages visited.
+        """
         group = tables.group_of(key)
         self._rotation.clear(queue.number, group)
         if queue.key not in self._rotation.fair_queues:
@@ -526,19 +545,23 @@ class GroupLimits(Feature):
 
 
 def _is_stale(queue: QueueRecord, key: bytes) -> bool:
-    """Return whether a changed limit has not reached this group yet. `key` is that of its record in GROUP."""
+    """Return whether a changed limit has not been applied to this group yet.
+
+    `key` is the key of the group's record in GROUP.
+    """
     return queue.regroup_due_ms is not None and key[keys.QUEUE_PREFIX_BYTES :] >= queue.regroup_cursor
 
 
 def _is_group_lease(selection: LeaseSelection) -> bool:
-    """Return whether the messages are for a lease of whole groups."""
+    """Return whether the selection is for a `LeaseGroups` command."""
     return selection.kind is not None and issubclass(selection.kind, LeaseGroups)
 
 
 def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-    """Apply a changed limit to more groups.
+    """Apply a changed limit to more groups, within one `Expire` step.
 
-    At the end, announce all ready messages: meanwhile a lease may have ended before it reached them.
+    After the last group, wake long polls for all ready messages: in the meantime a lease may have given up before it
+    reached them.
     """
     step.before_change(queue)
     step.budget -= max(step.state.component(GroupLimits).regroup(queue, step.budget), 1)
@@ -547,7 +570,7 @@ def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
 
 
 def _slide_rate_window(step: ExpiryStep, key: bytes) -> None:
-    """Let more messages be leased, because some left the window of a rate limit."""
+    """Handle the timer of a rate limit: older leases have left the sliding window, so more messages can be leased."""
     step.budget -= 1
     groups, rates = step.state.component(GroupLimits), step.state.component(RateLimits)
     queue, group = step.state.queues.get(rates.queue_of(key)), tables.group_of(key)
@@ -559,7 +582,7 @@ def _slide_rate_window(step: ExpiryStep, key: bytes) -> None:
         groups.get_for_update(queue, group)
     moved = rates.slide_window(key)
     if group:
-        step.budget -= moved  # as many may become eligible
+        step.budget -= moved  # up to this many messages of the group become eligible, which costs work
     else:
         groups.returned_heads.notify_again(queue)
         step.always_notify(queue)

@@ -1,4 +1,4 @@
-"""Reads of group keys: how many messages of each wait, and for how long."""
+"""Read-only queries about message groups: how many messages of each group are waiting, and for how long."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from raftq.queues.features.groups.tables import GroupRecord
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord
 
-#: A queue with more groups has no `LargestGroup`.
+#: `largest_group` reports nothing for a queue with more groups than this.
 _GROUPS_MAX = 500
 
 
 def _sort_key(group: str) -> tuple[int, bytes]:
-    """Sort group keys as the tables do."""
+    """Return a sort key that orders group keys as the tables do: by length, then by bytes."""
     key = group.encode()
     return len(key), key
 
 
 class LargestGroup(NamedTuple):
-    """The group with most of a queue's ready messages."""
+    """The group that has more than half of a queue's ready messages."""
 
     group: str
     ready: int
@@ -40,9 +40,11 @@ class GroupReads(Reads):
         return sum(self._state.component(GroupLimits).count_ready(queue, group) for queue in self._queue_records(key))
 
     def groups(self, key: str, limit: int, after: str | None = None) -> list[tuple[str, GroupRecord]]:
-        """Return the counts of the group keys after that one, short keys first. In a fair queue without
-        `max_leased_per_group`, they are only those of ready messages, with "" for those without a group. Empty if group
-        keys have no effect."""
+        """Return the counts of up to `limit` groups after the group `after`, short keys first.
+
+        For a fair queue without `max_leased_per_group`, only ready messages are counted, and "" stands for messages
+        without a group. The list is empty if the queue ignores group keys.
+        """
         found: list[tuple[str, GroupRecord]] = []
         queue = self._state.queues.peek(key)
         if queue is not None and queue.settings.max_leased_per_group is None:
@@ -64,14 +66,19 @@ class GroupReads(Reads):
         return sorted(found.items(), key=lambda item: _sort_key(item[0]))[:limit]
 
     def oldest_of_group(self, key: str, group: str) -> int | None:
-        """Return when the next ready message of a group key started to age: of several priorities, the oldest one."""
+        """Return when the group's next ready message started to age.
+
+        With several priorities, return the earliest time.
+        """
         queue = self._state.queues.peek(key)
         if queue is None:
             return None
         return min(self._next_start_times(queue, group.encode()), default=None)
 
     def _next_start_times(self, queue: QueueRecord, group: bytes) -> Iterator[int]:
-        """Yield when the next messages started to age, in each place."""
+        """Yield when the group's next message started to age, for each priority and each structure that holds ready
+        messages.
+        """
         groups, fair, blocks = self._state.component(GroupLimits), self._state.component(FairQueues), self._state.blocks
         for head in queue.heads:
             for message_range in (
@@ -87,8 +94,9 @@ class GroupReads(Reads):
             )
 
     def largest_group(self, key: str) -> LargestGroup | None:
-        """Return the group with more than half of the ready messages of a fair queue, if there is one next to
-        others."""
+        """Return the group that has more than half of the ready messages of a fair queue, provided that other groups
+        are waiting too.
+        """
         queue = self._state.queues.peek(key)
         if queue is None or not self._state.component(Rotation).is_active(queue):
             return None

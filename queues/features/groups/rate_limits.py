@@ -1,11 +1,12 @@
-"""Rate limits: how many messages of a queue, and of each of its group keys, may be leased in any window of time.
+"""Rate limits: how many messages of a queue, and of each of its groups, may be leased in a sliding window of time.
 
-Owns the table RECENT. A record has the leases of the last window by lease time, in at most `PARTS` parts. Each part
-counts at its latest time, so a message counts up to 1% longer than the window, and never shorter. Invariant: a record
-has exactly one moment in DEADLINE, at which its first part leaves the window. The part counts until a step of `expiry`
-removes it. So the tables alone say what can be leased.
+Owns the table RATE_WINDOW. A record counts the leases of the current window, by lease time, in at most `BUCKETS`
+buckets. Each bucket has the time of its latest lease, so a message counts for up to 1% longer than the window, and
+never shorter. Invariant: a record has exactly one timer in DEADLINE, at which its first bucket leaves the window. The
+bucket counts until an `Expire` step removes it. So the tables alone determine what can be leased.
 
-A purge keeps the records: they are stored under the queue's first number. A change of the window begins a new one.
+A purge keeps the records, because they are stored under the queue's original number. A change of the window's length
+starts a new window.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from raftq.queues.hooks import Feature
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 
-#: Number of parts of a window.
+#: Number of buckets into which the sliding window is divided.
 BUCKETS: Final = 100
 
 
 class RateLimits(Feature):
-    """In each method, `group` is a group key, or b"" for the whole queue."""
+    """Enforces rate limits. In each method, `group` is a group key, or b"" for the whole queue."""
 
     def __init__(self, state: State) -> None:
         self._txn = state.txn
         self._cluster = state.cluster
         self._deadlines = state.deadlines
-        #: The queues with a limit, by key. All others need none of this.
+        #: The rate limits by queue key. Queues without an entry skip this feature.
         self.limits = state.component(QueueOptions).rate_limits
 
     def applies_to(self, queue: QueueRecord) -> bool:
@@ -42,7 +43,7 @@ class RateLimits(Feature):
         return self.allowed(queue, count)
 
     def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:
-        """Return how many of `count` messages may be leased now."""
+        """Return how many of `count` messages the rate limit allows to be leased now."""
         limits = self.limits.get(queue.key)
         if limits is None or (rate := limits.per_group if group else limits.per_queue) is None:
             return count
@@ -51,7 +52,7 @@ class RateLimits(Feature):
         return max(min(count, rate - used), 0)
 
     def on_lease(self, queue: QueueRecord, count: int, group: bytes = b"") -> None:
-        """Count messages that were leased now."""
+        """Count newly leased messages against the rate limit."""
         limits = self.limits.get(queue.key)
         if limits is None or (limits.per_group if group else limits.per_queue) is None:
             return
@@ -68,11 +69,14 @@ class RateLimits(Feature):
         return window if window is not None and window.window_ms == limits.window_ms else None
 
     def queue_of(self, key: bytes) -> str:
-        """Return the key of the queue that the record at `key` belongs to. It may have been deleted."""
+        """Return the key of the queue that the record at `key` belongs to. The queue may have been deleted."""
         return decode_rate_window(self._txn.get(key) or b"").queue
 
     def slide_window(self, key: bytes) -> int:
-        """Remove from the record at `key` what has left the window. Return the number of messages."""
+        """Remove the buckets that have left the window from the record at `key`.
+
+        Return how many messages they counted.
+        """
         window = decode_rate_window(self._txn.get(key) or b"")
         begins_ms = self._cluster.lease_ms - window.window_ms
         freed = sum([taken for ms, taken in window.buckets if ms <= begins_ms])

@@ -1,4 +1,4 @@
-"""The tables of group keys and of rate limits."""
+"""The tables, keys and records of group limits and rate limits."""
 
 from __future__ import annotations
 
@@ -6,28 +6,31 @@ import msgspec
 
 from raftq.queues.keys import QUEUE_PREFIX_BYTES, queue_prefix, table
 
-#: queue priority number -> Piece: ready message with a group key, if the queue limits groups
+#: Table: (queue, priority, sequence number) -> MessageRange, for each ready message with a group key in a queue that
+#: limits groups.
 MEMBER = table(b"m", cleanup_order=14)
-#: queue priority number -> group key: the same, only those that can be leased now
+#: Table: (queue, priority, sequence number) -> group key, for the ready messages that their group's limit allows to be
+#: leased now.
 ELIGIBLE = table(b"e", cleanup_order=15)
-#: queue length group key -> GroupRecord
-#: queue length group key priority number -> (empty): the ready messages of a group key in order
+#: Table with two kinds of records. (queue, key length, group key) -> GroupRecord. The same key followed by (priority,
+#: sequence number) -> empty: the group's ready messages in order.
 GROUP = table(b"j", cleanup_order=16)
-#: queue length group key -> TogetherRecord: leased messages of a group key that one lease has taken together
+#: Table: (queue, key length, group key) -> GroupLeaseRecord, the messages of a group that one lease took together.
 GROUP_LEASE = table(b"J", cleanup_order=17)
-#: queue priority number -> group key: ready message before all leased ones of its group key
+#: Table: (queue, priority, sequence number) -> group key, for a ready message that is ahead of all leased messages of
+#: its group.
 RETURNED_HEAD = table(b"E", cleanup_order=18)
-#: queue length group key -> RecentRecord: messages of a group key, or without one of the whole queue, that were leased
-#: lately, if there is a rate limit
+#: Table: (queue, key length, group key) -> RateWindowRecord, the recent leases that count towards a group's rate limit.
+#: An empty group key stands for the whole queue.
 RATE_WINDOW = table(b"D", cleanup_order=22, survives_purge=True)
-#: Follows a group key in GROUP: sorts after all messages of the key.
+#: Appended to a group's key in the table GROUP, this byte sorts after all messages of the group.
 GROUP_END = b"\xff"
 
 
 def group_record_key(queue: int, group_key: bytes) -> bytes:
     """Return the key of a group's record. The group key has at most 255 bytes.
 
-    Followed by `position_in_group`, it is the key of one of the group's messages.
+    Appending the result of `position_in_group` gives the key of one of the group's messages.
     """
     return b"%b%c%b" % (queue_prefix(GROUP, queue), len(group_key), group_key)
 
@@ -37,33 +40,38 @@ def rate_window_key(queue: int, group_key: bytes) -> bytes:
 
 
 def group_of(key: bytes) -> bytes:
-    """Return the group key in a key made by `group` or `recent`."""
+    """Return the group key within a key made by `group_record_key` or `rate_window_key`."""
     return key[QUEUE_PREFIX_BYTES + 1 :]
 
 
 def position_in_group(position_key: bytes) -> bytes:
-    """Return the end of a key made by `place`, which sorts the messages of a group."""
+    """Return the (priority, sequence number) suffix of a key made by `keys.position_key`, which orders the messages of
+    a group.
+    """
     return position_key[QUEUE_PREFIX_BYTES:]
 
 
 class GroupRecord(msgspec.Struct, array_like=True, gc=False):
-    """Counts of one group key. It exists while any of them is above 0."""
+    """The message counts of one group. The record exists while any count is above 0."""
 
     leased: int = 0
-    #: Messages that came back with a delay.
+    #: Number of messages that were requeued with a delay, and are still delayed.
     held_back: int = 0
-    #: Ready messages that can be leased now, and those that cannot.
+    #: Number of ready messages that can be leased now, and number that the group's limit blocks.
     eligible: int = 0
     blocked: int = 0
-    #: Eligible messages have places (`keys.in_group`) before the frontier, blocked ones do not.
+    #: Boundary within the group: messages whose `position_in_group` is lower are eligible, and the others are blocked.
     frontier: bytes = b"\0"
 
 
 class GroupLeaseRecord(msgspec.Struct, array_like=True, gc=False):
-    """Leased messages of one group key, as places (`keys.in_group`) in order. It exists while there are any."""
+    """The messages of one group that were leased together, as sorted values of `position_in_group`.
+
+    The record exists while any of them is leased.
+    """
 
     positions: list[bytes]
-    #: Place of the group's message in FRONT, or b"".
+    #: Position of the group's message in the table RETURNED_HEAD, or b"".
     returned_head: bytes = b""
 
 
@@ -71,17 +79,17 @@ decode_group_lease = msgspec.msgpack.Decoder(GroupLeaseRecord).decode
 
 
 class RateWindowRecord(msgspec.Struct, array_like=True, gc=False):
-    """How many messages of a queue, or of one of its group keys, were leased in the last window of its rate limit."""
+    """The sliding window of a rate limit: how many messages of a queue, or of one group, were leased recently."""
 
     #: Key of the queue.
     queue: str
     window_ms: int
-    #: (lease time, number of messages), the earliest first. It is never empty.
+    #: (lease time, number of messages leased) for each bucket, the earliest first. Never empty.
     buckets: list[tuple[int, int]]
 
     @property
     def slides_ms(self) -> int:
-        """Lease time at which the first of them leave the window."""
+        """Lease time at which the oldest bucket leaves the window."""
         return self.buckets[0][0] + self.window_ms
 
 
