@@ -1,7 +1,8 @@
-"""The dashboard: `/` for browsers, and the files of that page.
+"""Serves the web dashboard: the HTML page at `/`, and its scripts and styles.
 
-The page holds no data, so it needs no token. It asks for one, and sends it with its requests. It has no inline script
-or style, as its content security policy demands, and asks nobody but the nodes of this cluster.
+The page contains no data, so loading it needs no token. It prompts the user for a token, and sends that token with its
+API requests. Its content security policy forbids inline scripts and styles, and allows requests only to the nodes of
+this cluster.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ _PAGE_POLICY = (
     "base-uri 'none'; form-action {0}; frame-ancestors 'none'"
 )
 _NO_REFERRER = ("Referrer-Policy", "no-referrer")
-#: With this, a browser says which page has sent a form.
+#: Referrer policy that makes the browser send the `Origin` header with a form, so the receiving node can check which
+#: page posted it.
 _ORIGIN_REFERRER = ("Referrer-Policy", "strict-origin")
 _HANDOVER_POLICY = "default-src 'none'; script-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 _HANDOVER_PAGE = """<!doctype html>
@@ -46,7 +48,7 @@ async def read(ctx: RequestContext) -> Response:
     """GET /: Open the dashboard in a browser. Other clients get a text that says what this is."""
     if "text/html" not in ctx.request.headers.get(hdrs.ACCEPT, ""):
         return await cluster.welcome(ctx)
-    # When this node dies, the page looks for another one.
+    # Allow the page to connect to the other nodes, so that it can fail over when this node dies.
     host, status = ctx.request.headers.get(hdrs.HOST), ctx.node.replica.status()
     own_urls = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(peer.api_url, own_urls, host) for peer in status.peers]
@@ -58,14 +60,16 @@ async def read(ctx: RequestContext) -> Response:
 
 
 async def arrive(ctx: RequestContext) -> Response:
-    """POST /dashboard/arrival: Take over the token of another node's dashboard, whose node does not answer.
+    """POST /dashboard/arrival: Take over the token from the dashboard of another node that no longer responds.
 
-    No address has the token, so neither logs nor the browser's history keep it. Pages that are not of this cluster
-    cannot sign a user in."""
+    The token is never part of a URL, so neither logs nor the browser's history keep it. Pages from outside this cluster
+    cannot sign a user in.
+    """
     text = parse_qs((await ctx.read(_FORM_BYTES_MAX)).decode("ascii", "replace")).get("token", [""])[0]
     token = token_format.parse(text)
     if token is None or not _is_cluster_origin(ctx, ctx.request.headers.get(hdrs.ORIGIN, "")):
-        return Response(status=303, content_type="", headers=[("Location", "../")])  # the browser keeps the fragment
+        # the browser keeps the URL fragment across the redirect
+        return Response(status=303, content_type="", headers=[("Location", "../")])
     page = _HANDOVER_PAGE.format(token_format.text(token)).encode()
     return Response(
         page,
@@ -97,7 +101,7 @@ def _file_names() -> frozenset[str]:
 
 @cache
 def _index_page() -> bytes:
-    """Return the page with links to all modules, so that the browser loads them at once."""
+    """Return index.html with a preload link for each script, so that the browser loads all modules in parallel."""
     modules = sorted(name for name in _file_names() if name.endswith(".js"))
     links = "\n".join(f'<link rel="modulepreload" href="dashboard/{name}">' for name in modules)
     return _file_content("index.html").replace(b"<!-- modules -->", links.encode())

@@ -1,7 +1,8 @@
-"""Actions on single messages, such as cancels: one row counts those of a token on a queue within a minute.
+"""Aggregates per-message actions, such as cancels, in the activity log: one row per token, queue and minute.
 
-Programs cancel thousands of jobs, and what operators did must stay known. Minutes are those of the cluster's time, so
-the rows of several nodes can be added. Invariant: a row never counts an action twice, also after a restart.
+Programs cancel thousands of jobs, which would otherwise push the operators' actions out of the log. Minutes are in
+cluster time, so the rows of several nodes can be added up. Invariant: a row never counts an action twice, even after a
+restart.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from msgspec.structs import replace
 
 from raftq.api.http.response_schemas import Action
 
-#: Actions that are counted: `changes` has the number of messages.
+#: Actions that are aggregated. Their `changes` field has the number of messages.
 AGGREGATED_ACTIONS: Final = frozenset(
     {"messages cancelled", "messages deleted", "messages made ready", "messages redriven", "leases ended"}
 )
 _MINUTE_MS: Final = 60_000
 
-#: Fields that all actions of a row share.
+#: The fields that identify a row: minute, action, token, client, namespace and queue.
 _RowKey = tuple[Any, ...]
 
 
 class ActionAggregator:
     def __init__(self, rows_max: int) -> None:
-        """most: number of rows that are kept."""
+        """rows_max: number of rows to keep. Older rows are evicted."""
         self._rows_max = rows_max
-        #: The latest row at the end.
+        #: Aggregated rows in order of creation, newest last.
         self._rows: dict[_RowKey, Action] = {}
         self._changed: dict[_RowKey, Action] = {}
 
@@ -42,7 +43,7 @@ class ActionAggregator:
         return changed.values()
 
     def set(self, row: Action) -> None:
-        """Replace what is known of a row."""
+        """Store a row, replacing any row with the same key instead of adding to it."""
         self._rows[_row_key(row)] = row
         if len(self._rows) > self._rows_max:
             oldest = next(iter(self._rows))
@@ -54,7 +55,7 @@ class ActionAggregator:
 
 
 def merge_actions(actions: Iterable[Action]) -> list[Action]:
-    """Return the actions of several nodes, with one row for what each of them has counted."""
+    """Merge the actions of several nodes, adding up aggregated rows that have the same key."""
     rows, others = ActionAggregator(rows_max=10**9), []
     for action in actions:
         if action.did in AGGREGATED_ACTIONS:

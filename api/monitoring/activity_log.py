@@ -1,7 +1,8 @@
-"""The last actions of operators on this node: who deleted, purged, paused or changed what, and when.
+"""The activity log: recent operator actions on this node, that is who deleted, purged, paused or changed what, and
+when.
 
-`request.audit` adds them. Invariant: the last pause of a queue stays known until the queue is resumed or deleted
-through this node, however many other actions follow.
+`request.audit` adds the actions. Invariant: the last pause of a queue stays in the log until the queue is resumed or
+deleted through this node, however many other actions follow.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring.action_aggregation import AGGREGATED_ACTIONS, ActionAggregator
 from raftq.api.monitoring.peer_client import query_peers
 
-#: Actions that a node keeps, and rows of counted ones.
+#: Maximum number of actions that a node keeps. The same limit applies separately to aggregated rows.
 ACTIONS_MAX = 1000
-#: Queues whose last pause is kept longer than that.
+#: Maximum number of queues whose last pause is kept after it has dropped out of the recent actions.
 _PAUSES_MAX = 10_000
-#: Number of lines from which the file is replaced by one with only the actions that are still known.
+#: Above this number of lines, the file is rewritten with only the actions that are still in memory.
 _LINES_MAX = 5000
-#: Counts that grow are written after this time.
+#: Delay before changed aggregated rows are written to the file.
 _FLUSH_DELAY_SECONDS = 2.0
 
 _log = structlog.get_logger("raftq.api")
@@ -35,12 +36,12 @@ _log = structlog.get_logger("raftq.api")
 
 class ActivityLog:
     def __init__(self, folder: Path | None) -> None:
-        """folder: has the file that keeps the actions. None: they are lost when the process ends."""
+        """folder: the data folder, in which the log is persisted. With None, the log is lost when the process exits."""
         self._recent: deque[Action] = deque(maxlen=ACTIONS_MAX)
-        #: Queue key -> the action that paused it, the latest at the end.
+        #: Queue key -> the action that paused the queue. The most recent pause is last.
         self._pauses: dict[str, Action] = {}
         self._aggregated = ActionAggregator(ACTIONS_MAX)
-        #: Writes counts that have grown.
+        #: Pending timer that writes the changed aggregated rows to the file.
         self._flush_timer: asyncio.TimerHandle | None = None
         self._file = None if folder is None else ActivityFile(folder / "activity.jsonl", self.all)
         for action in [] if self._file is None else self._file.read():
@@ -84,7 +85,7 @@ class ActivityLog:
         return sorted([*pauses, *self._recent, *self._aggregated.all()], key=lambda action: action.at_ms)
 
     def recent(self, limit: int, queue: str | None = None) -> list[Action]:
-        """Return the last actions, the newest first; with a queue key, those about that queue."""
+        """Return the most recent actions, newest first. With a queue key, return only actions about that queue."""
         matching = (action for action in reversed(self.all()) if queue is None or _is_about(action, queue))
         return list(islice(matching, limit))
 
@@ -93,7 +94,10 @@ class ActivityLog:
         return self._pauses.get(queue)
 
     def pauses(self, queues: Iterable[str]) -> dict[str, Action]:
-        """Return `pause_of` each queue for which it is known. `query_last_pauses` asks the other nodes, too."""
+        """Return the last pause of each queue for which this node knows one.
+
+        `query_last_pauses` also queries the other nodes.
+        """
         return {queue: self._pauses[queue] for queue in queues if queue in self._pauses}
 
     async def close(self) -> None:
@@ -106,10 +110,12 @@ class ActivityLog:
 
 
 async def query_last_pauses(node: Node, activity: ActivityLog, queues: Iterable[str]) -> dict[str, Action]:
-    """Return queue key -> the last action that paused this queue, through any node that answers. The pause of a queue
-    with partitions counts for each partition. Queues for which no such action is known are missing.
+    """Return queue key -> the last action that paused the queue, on any node that responds.
 
-    activity: that of this node."""
+    The pause of a partitioned queue applies to each of its partitions. Queues without a known pause are omitted.
+
+    activity: the activity log of this node.
+    """
     view = node.replica.stale()
     names = {queue: view.names(queue) for queue in queues}
     wanted = sorted({name for candidates in names.values() for name in candidates})
@@ -134,20 +140,20 @@ def _is_about(action: Action, queue: str) -> bool:
 
 
 class ActivityFile:
-    """Keeps the activity of a node in a file of its data folder, one JSON object a line.
+    """Persists a node's activity log in a file in its data folder, one JSON object per line.
 
-    The file is only for people: a node runs without it, and so do older versions. Threads write it, never the event
-    loop. Invariant: no error of the disk reaches a request or the start of the node. After one, the next write replaces
-    the file.
+    The file is only informational: a node runs without it, and so do older versions. Writes run in threads, never on
+    the event loop. Invariant: a disk error never fails a request or the start of the node. After an error, the next
+    write rewrites the whole file.
     """
 
     def __init__(self, path: Path, all_actions: Callable[[], Sequence[Action]]) -> None:
-        """known: returns all actions that the file should have."""
+        """all_actions: returns the actions that the file should contain when it is rewritten."""
         self._path, self._all_actions = path, all_actions
         self._pending: list[Action] = []
         self._writer: asyncio.Task[None] | None = None
         self._lines = 0
-        #: The file has all that was written, and ends with a complete line.
+        #: True if no write was lost and the file ends with a complete line. If false, the next write rewrites the file.
         self._is_intact = True
 
     def read(self) -> list[Action]:
@@ -169,13 +175,13 @@ class ActivityFile:
         return actions
 
     def add(self, action: Action) -> None:
-        """Write the action soon."""
+        """Schedule the action to be written in the background."""
         self._pending.append(action)
         if self._writer is None or self._writer.done():
             self._writer = asyncio.create_task(self._write())
 
     async def close(self) -> None:
-        """Return once everything is written."""
+        """Wait until all pending actions are written."""
         if self._writer is not None:
             await self._writer
 
@@ -199,7 +205,7 @@ class ActivityFile:
         temporary.replace(self._path)
 
     def _on_error(self, error: OSError) -> None:
-        if self._is_intact:  # one line is enough while the disk is full
+        if self._is_intact:  # warn once, not on every write to a full disk
             _log.warning("the activity is not kept on disk", file=str(self._path), reason=error.strerror)
         self._is_intact = False
 

@@ -1,4 +1,7 @@
-"""Say why work is stuck, and mute what a queue is meant to be like."""
+"""Routes behind `raftq why`: report why work is stuck, and mute causes that are intended for a queue.
+
+Followers query the leader for the causes, and search locally if there is no leader or it does not respond.
+"""
 
 from __future__ import annotations
 
@@ -31,15 +34,15 @@ from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.view import View
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
-#: How long the leader may take to answer. Its first search through 100,000 queues takes minutes on a busy machine.
+#: How long to wait for the leader's response. Its first search through 100,000 queues takes minutes on a busy machine.
 SEARCH_TIMEOUT_SECONDS = 600.0
-#: How often a follower that waits for the answer looks whether the node still leads.
+#: While a follower waits for the leader's response, it checks this often whether the leader has changed.
 _LEADER_POLL_SECONDS = 1.0
-#: Causes in one answer.
+#: Maximum number of causes in one response.
 CAUSES_MAX = 10_000
-#: Causes that are sorted at once. Then these parts are merged.
+#: Number of causes that are sorted in one scan step. The sorted chunks are then merged.
 _SORT_CHUNK = 500
-#: The note of a queue that names its muted types, separated by spaces.
+#: Key of the queue metadata entry that lists the muted cause types, separated by spaces.
 _MUTED_KEY = "raftq.muted"
 
 
@@ -50,7 +53,7 @@ class CauseList(ResponseStruct):
 
 
 class MutedResponse(ResponseStruct):
-    """Types of causes that are as you want them in a queue, and so are not listed."""
+    """Types of causes that are intended in a queue, and so are not listed."""
 
     muted: list[CauseType]
 
@@ -69,8 +72,10 @@ MUTED: Final = Schema(MuteRequest)
 
 
 async def of_all(ctx: RequestContext) -> Response:
-    """GET /v1/causes: Say why work is stuck, in all queues of the namespace and on the nodes. The answer has the 10,000
-    worst causes."""
+    """GET /v1/causes: Say why work is stuck, in all queues of the namespace and on the nodes.
+
+    The response has the 10,000 worst causes.
+    """
     client = identifiers.namespace(), ctx.token
     data = await _query_leader_for_client(ctx, "worst-causes", client)
     causes = (
@@ -98,14 +103,17 @@ async def of_queue(ctx: RequestContext) -> Response:
 
 
 async def _query_leader_for_client(ctx: RequestContext, name: str, arguments: object) -> bytes | None:
-    """Return the same as `query_leader`. Raises ConnectionResetError when the client has left."""
+    """Call `query_leader` on behalf of a client. Raises ConnectionResetError if the client disconnects meanwhile."""
     return await ctx.cancel_on_disconnect(
         asyncio.ensure_future(query_leader(ctx.node, name, msgspec.msgpack.encode(arguments)))
     )
 
 
 async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
-    """Return the leader's answer. None: this node leads, or does not get one, and looks for the causes itself."""
+    """Send a request to the leader, and return its response.
+
+    Return None if this node is the leader or gets no response: the caller then uses local data.
+    """
     leader = node.replica.status().leader
     if node.leads() or leader is None:
         return None
@@ -121,7 +129,7 @@ async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
 
 
 async def find_locally(shared: MonitoringState, keys: Sequence[str] | None) -> list[Finding]:
-    """Return the causes as this node sees them, without muted ones. Raises NotLeader."""
+    """Return the unmuted causes of these queues (None: of all), computed on this node. Raises NotLeader."""
     findings = await (shared.causes.find_all() if keys is None else shared.causes.find_for_queues(keys))
     return await shared.scanner.map_in_steps(findings, partial(_without_muted, shared.node))
 
@@ -152,7 +160,10 @@ def _muted_types(view: View, key: str) -> list[CauseType]:
 
 
 def _visible_causes(node: Node, namespace: str, token: TokenRecord | None, findings: Sequence[Finding]) -> list[Cause]:
-    """Return what a client with this token may see, the worst first."""
+    """Return the causes that a client with this token may see, worst first.
+
+    Without the scope `read` they are redacted.
+    """
     causes = []
     for finding in findings:
         if finding.key is None:
@@ -169,19 +180,21 @@ def _visible_causes(node: Node, namespace: str, token: TokenRecord | None, findi
 
 
 def _sort_key(cause: Cause) -> tuple[bool, bool, bool, int | None]:
-    """Return the place of a cause among others. The worst is first."""
+    """Return a key that sorts the worst cause first."""
     return cause.headline is None, cause.level != "stuck", cause.since_ms is None, cause.since_ms
 
 
 async def current_causes(shared: MonitoringState) -> list[PastCause]:
-    """Return what the past will have of the causes that the leader knows, or those that this node sees without one.
-    Raises NotLeader."""
+    """Return the current causes as rows for the cause history: from the leader, or computed locally without a leader.
+
+    Raises NotLeader.
+    """
     data = await query_leader(shared.node, "current-causes", b"")
     return await current_causes_locally(shared) if data is None else msgspec.msgpack.decode(data, type=list[PastCause])
 
 
 async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
-    """Raises NotLeader."""
+    """Return the current causes as rows for the cause history, computed on this node. Raises NotLeader."""
     now_ms = shared.node.replica.wall_ms()
 
     def look(chunk: Sequence[Finding]) -> list[PastCause]:
@@ -191,7 +204,9 @@ async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
 
 
 async def mute(ctx: RequestContext) -> Response:
-    """PUT /v1/queues/{queue}/muted: Name the types of causes that are as you want them in this queue."""
+    """PUT /v1/queues/{queue}/muted: Name the types of causes that are intended in this queue, so that they are not
+    listed.
+    """
     types = sorted(set((await ctx.decode(MUTED)).types))
     check_version(ctx, commands.DefineQueueWithMetadata.since, "Muted causes")
     metadata = {_MUTED_KEY: " ".join(types) or None}
@@ -204,12 +219,14 @@ async def mute(ctx: RequestContext) -> Response:
     return ctx.respond(MutedResponse(types))
 
 
-# For metrics.
+# Summaries of the causes, for the Prometheus metrics.
 
 
 async def cause_labels(shared: MonitoringState, wait_seconds: float) -> list[CauseLabels] | None:
-    """Return where the causes are that the leader knows, or those that this node sees without one. None: they are not
-    known within `wait_seconds`."""
+    """Return the metric labels of all causes: from the leader, or computed locally without a leader.
+
+    Return None if they are not known within `wait_seconds`.
+    """
 
     async def find() -> list[CauseLabels]:
         data = await query_leader(shared.node, "cause-places", b"")
@@ -229,7 +246,7 @@ def _decode_labels(encoded: Sequence[Raw]) -> list[CauseLabels]:
 
 
 async def cause_labels_locally(shared: MonitoringState) -> list[CauseLabels]:
-    """Raises ReplicaError."""
+    """Return the metric labels of all causes, computed on this node for a follower. Raises ReplicaError."""
     labels = await shared.cause_summary.get(lambda: _find_labels(shared), SEARCH_TIMEOUT_SECONDS)
     if labels is None:
         raise ChangeRefused("this node is still looking for causes")

@@ -1,7 +1,8 @@
-"""Finds the changes of queues and of the cluster for those who watch `/v1/events`.
+"""Detects changes of queues and of the cluster, and publishes them to the watchers of `/v1/events`.
 
-While a client watches, it compares the queues that changed with what it read the last time. Several changes of a queue
-between two comparisons become one event. Comparisons take at most a twentieth of the event loop's time.
+While at least one client watches, `EventSource` polls the changed queues and compares them with their previous state.
+Several changes of a queue between two comparisons become one event. Comparisons take at most a twentieth of the event
+loop's time.
 """
 
 from __future__ import annotations
@@ -23,10 +24,11 @@ from raftq.queues.commands import QueueSettings
 from raftq.queues.views.view import QueueInfo
 from raftq.replication.replica import NotLeader, PeerStatus
 
-#: Minimum pause between two comparisons: in seconds, and in multiples of the last comparison's duration.
+#: Minimum pause between two comparisons: in seconds, and as a multiple of the last comparison's duration.
 PAUSE_SECONDS = 0.25
 _PAUSE_FACTOR = 4
-#: How long the queues are remembered after the last watcher has left: who comes back need not wait for all of them.
+#: How long queue states stay cached after the last watcher has left, so that a reconnecting client need not wait for a
+#: full scan.
 _CACHE_SECONDS = 300.0
 
 _log = structlog.get_logger("raftq.api")
@@ -34,21 +36,21 @@ _log = structlog.get_logger("raftq.api")
 
 class Watcher(Protocol):
     def offer(self, event: dict[str, Any]) -> None:
-        """Take an event. Its `queue` is the queue's key."""
+        """Receive an event. The event's `queue` field is a queue key, not yet a name."""
 
     def end(self, code: int, reason: str) -> None: ...
 
 
-#: The totals of a queue that events have.
+#: The counters of a queue that events include.
 TOTALS = ("enqueued", "delivered", "acked", "nacked", "expired", "dead_lettered")
-#: The settings of a queue that events have.
+#: The settings of a queue that events include.
 SETTINGS = ("paused", "dead_letter_queue", "max_messages", "max_bytes")
 
 
 class _QueueState(NamedTuple):
-    """The part of a queue whose changes are events."""
+    """The state of a queue that is compared between polls. A change of any field causes an event."""
 
-    #: Tells a queue from an earlier one with the same name.
+    #: Log index at which the queue was created. Distinguishes it from an earlier queue with the same name.
     created_index: int
     settings: QueueSettings
     ready: int
@@ -80,18 +82,18 @@ class EventSource:
         self._node = node
         self._scanner = scanner
         self._watchers: set[Watcher] = set()
-        #: Result of the last comparison. None before the first.
+        #: Queue key -> state at the last comparison. None before the first comparison.
         self._queues: dict[str, _QueueState] | None = None
-        #: Number of the last change that it includes.
+        #: Number of the last queue change that `_queues` includes.
         self._last_change = 0
         self._nodes: dict[str, dict[str, Any]] = {}
-        #: The first comparison has ended, and the watchers know the cluster.
+        #: True once the first comparison has finished and the watchers have received the `cluster` event.
         self._has_baseline = False
         self._poll_task: asyncio.Task[None] | None = None
         self._clear_timer: asyncio.TimerHandle | None = None
 
     def subscribe(self, watcher: Watcher) -> None:
-        """The watcher's first event describes the cluster; every later change follows."""
+        """Add a watcher. Its first event describes the cluster, and every later change follows."""
         self._watchers.add(watcher)
         if self._has_baseline:
             watcher.offer(self._cluster_event())
@@ -130,7 +132,7 @@ class EventSource:
         return list(self._queues or ())
 
     def describe_queues(self, keys: Iterable[str]) -> list[dict[str, Any]]:
-        """Return all that events say of these queues, without those that are gone."""
+        """Return the counts and settings of these queues for a `queues` event. Deleted queues are omitted."""
         queues = self._queues or {}
         states = [(key, queues[key]) for key in keys if key in queues]
         return [
@@ -138,7 +140,7 @@ class EventSource:
         ]
 
     async def _compare(self) -> None:
-        """Compare the queues that changed, or all if that is unknown."""
+        """Publish events for changed queues and nodes. Compare all queues if it is unknown which have changed."""
         newest, changed = self._node.replica.stale().changes(self._last_change)
         if self._queues is None or changed is None:
             await self._compare_all()
@@ -167,7 +169,8 @@ class EventSource:
                 self._publish({"event": "queue-deleted", "queue": key})
 
     async def _compare_all(self) -> None:
-        # A copy: the last watcher may leave meanwhile, and the next one goes on with what was known.
+        # Work on a copy: this task is cancelled if the last watcher leaves, and the next watcher needs the old states
+        # intact.
         previous, states = None if self._queues is None else dict(self._queues), dict[str, _QueueState]()
         cursor: str | None = None
         while True:
@@ -185,7 +188,7 @@ class EventSource:
     def _compare_page(
         self, previous: dict[str, _QueueState] | None, states: dict[str, _QueueState], cursor: str | None
     ) -> str | None:
-        """Move the queues that still exist from `before` to `found`. Return the cursor of the next page."""
+        """Compare one page of queues, moving each from `previous` to `states`. Return the cursor of the next page."""
         page, cursor = self._node.replica.stale().queues(None, "", RECORDS_PER_STEP, cursor)
         for info in page:
             states[info.key] = current = _queue_state(info)
@@ -230,7 +233,7 @@ class EventSource:
 
     def _publish(self, event: dict[str, Any]) -> None:
         if not self._has_baseline:
-            return  # What changed before the first watcher came is no event.
+            return  # Changes from before the first watcher subscribed are not published.
         for watcher in self._watchers:
             watcher.offer(event)
 

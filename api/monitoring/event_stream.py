@@ -1,8 +1,8 @@
-"""GET /v1/events: the changes of queues and of the cluster, as this node sees them.
+"""GET /v1/events: a WebSocket that streams the changes of queues and of the cluster, as this node sees them.
 
-Any node answers from its own tables, also while the cluster elects a leader. A watcher that reads too slowly loses
-events: in their place it gets an event with the number of events lost. With `queues=true` it gets all queues at the
-start, and again after it has lost events.
+Any node serves the stream from its own tables, even while the cluster elects a leader. If a watcher reads too slowly,
+events are dropped, and it gets a `lagged` event with the number dropped. With `queues=true` the watcher gets a list of
+all queues at the start, and again after events were dropped.
 """
 
 from __future__ import annotations
@@ -23,18 +23,19 @@ from raftq.api.streams import websocket
 from raftq.api.streams.frames import FORMATS, FrameFormat
 from raftq.api.streams.websocket import UpgradedResponse, WebSocket
 
-#: Events that may wait for one watcher.
+#: Maximum number of unsent events buffered for one watcher.
 PENDING_EVENTS_MAX = 1000
-#: Queues in one `queues` event.
+#: Maximum number of queues in one `queues` event.
 _QUEUES_MAX = 250
-#: A watcher sends only control frames.
+#: Size limit of incoming frames. It is small because a watcher sends only control frames.
 _FRAME_BYTES_MAX = 1024
 
 
 async def watch(ctx: RequestContext) -> Response:
     """GET /v1/events?prefix=&queues=&namespace=: Open a WebSocket, to see the changes of queues and of the cluster as
     they come."""
-    if "namespace" in ctx.query:  # Browsers cannot set a header. `_may_see` checks the token for each event.
+    # Browsers cannot set headers on a WebSocket. `_may_see` checks the token for each event.
+    if "namespace" in ctx.query:
         identifiers.set_namespace(ctx.query["namespace"])
     prefix, with_queues = ctx.query.get("prefix", ""), bool_parameter(ctx, "queues")
     if prefix:
@@ -66,16 +67,19 @@ class EventSocket(WebSocket):
         self._pending: list[dict[str, Any]] = []
         self._dropped = 0
         self._has_pending = asyncio.Event()
-        #: Set when everything was sent.
+        #: Set each time the pending events have been written to the socket.
         self._flushed = asyncio.Event()
         self._with_queues = with_queues
         self._listing_task: asyncio.Task[None] | None = None
-        #: Partitions that the token may see. Once their queue is deleted, its grant no longer covers them.
+        #: Partitions that the token was allowed to see. Needed for their `queue-deleted` events, because the token's
+        #: grant no longer covers them once their queue is deleted.
         self._partitions: set[str] = set()
 
     def offer(self, event: dict[str, Any]) -> None:
-        """Send an event of the cluster, or of a queue with the prefix that the token may see. Drop it when too many
-        events wait."""
+        """Buffer an event for sending, unless it is about a queue outside the prefix or the token's grants.
+
+        Drop the event if the buffer is full.
+        """
         key = event.get("queue")
         if key is not None:
             was_visible = event["event"] == "queue-deleted" and key in self._partitions
@@ -96,7 +100,7 @@ class EventSocket(WebSocket):
             self._restart_listing()
 
     def _with_reachable_url(self, node: dict[str, Any]) -> dict[str, Any]:
-        """Return the node with the URL at which the watcher can reach it."""
+        """Return the node's description with the URL at which this watcher can reach the node."""
         return node | {"api_url": advertised_urls.url_for_client(node["api_url"], self._own_urls, self._host)}
 
     def _may_see(self, key: str) -> bool:
@@ -116,7 +120,10 @@ class EventSocket(WebSocket):
             self._listing_task = self.run(self._send_queues())
 
     async def _send_queues(self) -> None:
-        """Send all queues in parts. Each part is as new as the events around it."""
+        """Send the list of all queues in chunks.
+
+        Each chunk is read just before it is sent, so it is as current as the events around it.
+        """
         keys = [key for key in self._source.all_keys() if self._may_see(key)]
         for start in range(0, len(keys) or 1, _QUEUES_MAX):
             chunk = self._source.describe_queues(keys[start : start + _QUEUES_MAX])
@@ -127,7 +134,7 @@ class EventSocket(WebSocket):
             await self._flushed.wait()
 
     async def serve(self) -> None:
-        """Return when the WebSocket has ended."""
+        """Stream events until the WebSocket closes."""
         self.open_sockets.add(self)
         reader, writer = self.run(self._read()), self.run(self._write())
         try:

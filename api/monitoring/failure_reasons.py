@@ -1,7 +1,7 @@
-"""Counts the reasons for which messages of a queue have failed.
+"""Counts the failure reasons of the messages in a queue, usually a dead-letter queue.
 
-Texts that differ only in numbers and ids have the same shape, and count as one reason. A count reads the first messages
-of a queue in steps (`walks`), so it is as old as its first step.
+Texts that differ only in numbers and ids are normalized to one reason. A count scans the first messages of the queue in
+steps, so the result may be as old as its first step.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
 from raftq.queues import message_format
 from raftq.queues.views.view import PeekedMessage, View
 
-#: Messages of a queue that are looked at.
+#: Maximum number of messages that are scanned per queue.
 MESSAGES_MAX: Final = 10_000
 #: Maximum number of different reasons.
 REASONS_MAX: Final = 1_000
-#: Part of a text that is compared. What follows often depends on the message.
+#: Only this many characters of a reason are compared. What follows often depends on the message.
 _COMPARED_CHARACTERS: Final = 200
 
 _REJECTED: Final = "rejected: "
-#: Ids in quotes; UUIDs, hexadecimal numbers and long words with digits; and all other numbers.
+#: Matches the variable parts of a reason: quoted ids; UUIDs, hexadecimal numbers and long words with digits; and all
+#: other numbers.
 _IDS: Final = re.compile(
     r"""
     (['"`]) (?=[^\s'"`]*[\d@]) [^\s'"`]+ \1
@@ -43,25 +44,25 @@ _IDS: Final = re.compile(
 class ReasonCount(ResponseStruct):
     """A reason for which messages have failed."""
 
-    #: The text of the first message.
+    #: The reason's text in the first message that has it.
     reason: str
-    #: Number of messages.
+    #: Number of messages with this reason.
     count: Count
-    #: When the first and the last of them came into the queue.
+    #: When the first and the last message with this reason were enqueued.
     first_at_ms: Milliseconds
     last_at_ms: Milliseconds
-    #: The texts of the others differ, in numbers and ids.
+    #: True if the texts of these messages differ in numbers or ids.
     varies: bool = False
 
 
 class ReasonList(ResponseStruct):
     """Why messages of a queue have failed."""
 
-    #: The most frequent first, 1,000 at most.
+    #: Most frequent first, at most 1,000.
     reasons: list[ReasonCount]
-    #: Number of messages that were looked at, also those that have not failed.
+    #: Number of messages that were scanned, including messages that have not failed.
     messages: Count
-    #: The queue has more messages.
+    #: True if the queue has more messages than were scanned.
     more: bool
 
 
@@ -91,15 +92,17 @@ def failure_reason(message: PeekedMessage) -> str | None:
 
 @lru_cache(1_000)
 def normalize(text: str) -> str:
-    """Return the beginning of the text without its numbers and ids."""
+    """Return the beginning of the text, with numbers and ids replaced by `#`."""
     return _IDS.sub("#", text[: 2 * _COMPARED_CHARACTERS])[:_COMPARED_CHARACTERS]
 
 
 async def count_reasons(
     scanner: Scanner, view: Callable[[], View], queue: str, messages_max: int = MESSAGES_MAX
 ) -> ReasonList:
-    """Count the reasons of the first messages of the queue. Raises KeyError for an unknown queue, and what `view`
-    raises."""
+    """Count the failure reasons of the queue's first messages.
+
+    Raises KeyError for an unknown queue, and whatever `view` raises.
+    """
     counts: dict[str, ReasonCount] = {}
     cursor: str | None = None
     scanned = 0

@@ -1,4 +1,4 @@
-"""Say how many messages each group key of a queue has, and which worker holds the first one."""
+"""Lists the group keys of a queue, with each group's message counts and the worker that holds its oldest lease."""
 
 from __future__ import annotations
 
@@ -16,29 +16,32 @@ from raftq.queues.active_leases import LeasedMessageInfo
 from raftq.queues.features.groups.tables import GroupRecord
 from raftq.queues.views.view import View
 
-#: Leased messages that are read to find those of the listed groups.
+#: Maximum number of leased messages that are scanned to find the leases of the listed groups.
 _LEASED_MAX: Final = 10_000
-#: A cursor is one of these letters, and the last group key: the list has the blocked groups, then the others.
+#: A cursor is a phase letter followed by the last group key. Blocked groups are listed first, then the others.
 _BLOCKED, _OTHERS = "b", "o"
 
-#: Group key, its counts, and when its next ready message was enqueued.
+#: Group key, the group's counts, and when its next ready message was enqueued.
 _GroupRow = tuple[str, GroupRecord, int | None]
 
 
 class Group(ResponseStruct):
-    """The messages of one group key, or in a fair queue, under "", of those without one. Of those that wait, `ready`
-    counts all, and `blocked` those that cannot be leased before others of the group are done."""
+    """The messages of one group key.
+
+    In a fair queue, "" stands for the messages without a key. `ready` counts all waiting messages, and `blocked` the
+    part that cannot be leased before other messages of the group are done.
+    """
 
     group: str
     ready: Count
     blocked: Count
     leased: Count
-    #: Messages that came back with a delay, and wait for their next attempt.
+    #: Number of messages that were returned with a delay, and wait for their next attempt.
     delayed: Count
-    #: When its next ready message was enqueued. null if none is ready.
+    #: When the group's next ready message was enqueued. null if none is ready.
     oldest_ready_ms: Milliseconds | None
-    #: Id of the leased message that was leased first, its worker, since when, and when the lease expires. null if none
-    #: is leased, or the worker is unknown.
+    #: The group's oldest lease: message id, worker, start and deadline. null if no message is leased, or the worker is
+    #: unknown.
     message: str | None
     worker: str | None
     leased_at_ms: Milliseconds | None
@@ -46,17 +49,18 @@ class Group(ResponseStruct):
 
 
 class GroupPage(ResponseStruct):
-    """The group keys of a queue. Those of which no message can be leased come first."""
+    """The group keys of a queue. Groups in which no message can be leased come first."""
 
     groups: list[Group]
-    #: Gets the next page. null on the last page.
+    #: Cursor of the next page. null on the last page.
     cursor: str | None
 
 
 async def of_queue(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/groups?limit=&cursor=&consistency=: List the group keys of a queue with `fair` or
-    `max_leased_per_group`. Those of which no message can be leased come first. A page ends after some thousand keys,
-    and may be empty although there are more: go on with its cursor."""
+    `max_leased_per_group`. Groups in which no message can be leased come first. A page ends after a few thousand keys,
+    and may be empty although there are more: continue with its cursor.
+    """
     queue, replica = ctx.queue, ctx.node.replica
     limit, cursor = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX), _parse_cursor(ctx)
     view = _require_groups(await requested_view(ctx), queue)
@@ -74,7 +78,7 @@ async def of_queue(ctx: RequestContext) -> Response:
 
 
 def _parse_cursor(ctx: RequestContext) -> str:
-    """Raises Problem 422."""
+    """Return the request's cursor. Raises Problem 422 if it is invalid."""
     cursor = ctx.query.get("cursor") or _BLOCKED
     if cursor[0] not in (_BLOCKED, _OTHERS):
         raise invalid("query.cursor", "give the cursor of an earlier page, unchanged")
@@ -84,7 +88,9 @@ def _parse_cursor(ctx: RequestContext) -> str:
 
 
 def _require_groups(view: View, queue: str) -> View:
-    """Raises Problem 404, and 409 for a queue that does not limit groups."""
+    """Return the view. Raises Problem 404 for an unknown queue, and 409 for a queue in which group keys
+    have no effect.
+    """
     info = require_unpartitioned_queue(view, queue)
     if info.settings.max_leased_per_group is None and "fair" not in info.options:
         detail = (
@@ -102,7 +108,7 @@ def _read_page(view: View, queue: str, count: int, cursor: str) -> tuple[list[_G
     for group, record in page:
         if _is_blocked(record) == (phase == _BLOCKED):
             rows.append((group, record, view.oldest_of_group(queue, group)))
-            if len(rows) >= count and group:  # a cursor cannot name the messages without a group
+            if len(rows) >= count and group:  # a page cannot end on the empty group key, which a cursor cannot express
                 return rows, phase + group
     if len(page) == RECORDS_PER_STEP:
         return rows, phase + page[-1][0]
@@ -110,13 +116,13 @@ def _read_page(view: View, queue: str, count: int, cursor: str) -> tuple[list[_G
 
 
 def _is_blocked(group: GroupRecord | Group) -> bool:
-    """Return whether messages wait, and none of them can be leased."""
+    """Return whether the group has waiting messages, and none of them can be leased."""
     ready = group.eligible if isinstance(group, GroupRecord) else group.ready - group.blocked
     return group.blocked > 0 and not ready
 
 
 async def _oldest_leased(ctx: RequestContext, groups: set[str]) -> dict[str, LeasedMessageInfo]:
-    """Return the message of each group that was leased first, if a known worker holds it."""
+    """Return group key -> the group's earliest leased message, if its worker is known."""
     oldest: dict[str, LeasedMessageInfo] = {}
     after, scanned = (0, -1), 0
     with ctx.shared.scanner.permit(ctx):

@@ -1,4 +1,4 @@
-"""The history of queues, and the last actions of operators."""
+"""Routes for the statistics history of queues (`/history`) and for the log of operator actions (`/v1/activity`)."""
 
 from __future__ import annotations
 
@@ -28,13 +28,14 @@ from raftq.api.request.reads import (
 )
 
 _MS_MAX = 10**13
-#: Last actions of a queue among which its history looks for pauses.
+#: Number of a queue's recent actions that are searched for pause and resume marks.
 _ACTIONS_MAX = 200
 
 
 class HistoryResponse(ResponseStruct):
-    """The last hour as the answering node saw it: a value for each minute, the last one for `until_ms`. null stands for
-    a time that this node does not know, because it did not run or the queue did not exist."""
+    """The last hour as the responding node saw it: one value per minute, the last one for `until_ms`. null stands for a
+    time for which the node has no data, because it was down or the queue did not exist.
+    """
 
     until_ms: Milliseconds
     #: Number of messages in each state.
@@ -46,16 +47,16 @@ class HistoryResponse(ResponseStruct):
     acked: list[Count | None]
     failed: list[Count | None]
     dead_lettered: list[Count | None]
-    #: With `range`: the time from one value to the next, and what happened within the range.
+    #: Only with `range`: the time between two values, and the events within the range.
     step_seconds: Count | UnsetType = UNSET
     marks: list[HistoryMark] | UnsetType = UNSET
 
 
 class ActivityResponse(ResponseStruct):
-    """The last actions of operators, the newest first."""
+    """The most recent actions of operators, newest first."""
 
     actions: list[Action]
-    #: Nodes that did not answer. Their actions are missing.
+    #: Nodes that did not respond. Their actions are missing.
     silent_nodes: list[str]
 
 
@@ -96,7 +97,7 @@ def _respond(ctx: RequestContext, samples: Samples, **extra: Any) -> Response:
 
 
 def _pause_mark(action: Action) -> HistoryMark | None:
-    """Return the mark of an action that paused or resumed a queue."""
+    """Return a history mark if the action paused or resumed a queue, else None."""
     if "paused" not in action.changes:
         return None
     return HistoryMark(action.at_ms, "pause" if action.changes["paused"] else "resume", by=action.by)
@@ -123,7 +124,7 @@ async def activity(ctx: RequestContext) -> Response:
 
 
 def _time_parameter_ms(ctx: RequestContext, name: str, default: int) -> int:
-    """Return a parameter that is a wall time. Raises Problem 422."""
+    """Return a query parameter that is a wall time in milliseconds. Raises Problem 422."""
     text = ctx.query.get(name)
     if text is None:
         return default
@@ -133,7 +134,7 @@ def _time_parameter_ms(ctx: RequestContext, name: str, default: int) -> int:
 
 
 def _node_action(mark: HistoryMark) -> Action | None:
-    """Return a new leader, or the start of a node, as an action that nobody did."""
+    """Convert a leader change or a node's restart to an activity row that has no actor."""
     if mark.node is None:
         return None
     did, changes = ("became leader", {"before": mark.before}) if mark.kind == "leader" else ("started", {})
@@ -141,7 +142,10 @@ def _node_action(mark: HistoryMark) -> Action | None:
 
 
 async def _query_actions(shared: MonitoringState, limit: int, queue: str | None) -> ActivityResponse:
-    """Return the last actions on all nodes that answer, the newest first; with a queue key, those about that queue."""
+    """Return the recent actions of all nodes that respond, newest first.
+
+    With a queue key, return only actions about that queue.
+    """
     responses = await query_peers(shared.node, "activity", msgspec.msgpack.encode((queue, limit)))
     actions = shared.activity.recent(limit, queue)
     for data in responses.payloads:

@@ -1,4 +1,6 @@
-"""Story of one message: its sender, its attempts, its dead letters and redrives, and its end."""
+"""Serves the history of one message: who enqueued it, each attempt, its moves as a dead letter or by a redrive, and its
+outcome.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage
 
-#: Maximum number of searches for a message that moves meanwhile.
+#: Maximum number of lookups for a message that keeps moving between queues during the request.
 _LOOKUPS_MAX: Final = 10
 
 # fmt: off
@@ -30,7 +32,7 @@ _EventType = Literal[
     "leased", "expires", "delayed", "removed",
 ]
 # fmt: on
-#: Reason for which a message died -> what to say of it.
+#: Reason for which a message was removed without success -> the text that describes it.
 _REMOVAL_TEXTS: Final = {
     "cancelled": "cancelled",
     "deleted": "deleted",
@@ -41,43 +43,45 @@ _REMOVAL_TEXTS: Final = {
 
 
 class MessageEvent(ResponseStruct):
-    """Something that has happened to a message."""
+    """One event in the history of a message."""
 
-    #: For `expires` and `delayed`, when its lease expires, or it becomes ready.
+    #: When the event happened. For `expires` and `delayed`, when the lease will expire or the message will become
+    #: ready.
     at_ms: Milliseconds
     did: _EventType
-    #: The same in words.
+    #: The event, described in words.
     text: str
-    #: The queue that it was in, and its id there.
+    #: The queue that the message was in, and its id there.
     queue: str
     id: str
-    #: The worker of an attempt, or the token that has enqueued or cancelled the message. null if it is unknown.
+    #: The worker of an attempt, or the token that enqueued or cancelled the message. null if unknown.
     by: str | None = None
     #: When the attempt began.
     began_at_ms: Milliseconds | UnsetType = UNSET
-    #: Why it failed, died or was rejected. It has at most 300 characters.
+    #: Why the message failed, was given up or was rejected. At most 300 characters.
     reason: str | UnsetType = UNSET
 
 
 class MessageHistory(ResponseStruct):
-    """Events of a message, the oldest first."""
+    """The history of a message, oldest event first."""
 
     id: str
     state: Literal["ready", "delayed", "leased", "acked", "dead"]
-    #: How it is now, in words.
+    #: The message's current state, in words.
     text: str
-    #: The queue that it is in, or ended in, and its id there.
+    #: The queue that the message is in, or was last in, and its id there.
     queue: str
     now_id: str
-    #: Attempts that are no longer known: a story keeps the last ten.
+    #: Number of attempts that are no longer listed: only the last ten are kept.
     earlier_attempts: Count
     events: list[MessageEvent]
 
 
 async def read_story(ctx: RequestContext) -> Response:
     """GET /v1/messages/{id}/story?consistency=: Tell what has happened to a message: which token sent it, each attempt
-    with its worker and error, its dead letters and redrives, and who cancelled it. Each id that it has had finds it. Of
-    a message that has ended, a queue keeps this for its `result_seconds`."""
+    with its worker and error, its dead letters and redrives, and who cancelled it. Any id that the message has had
+    finds it. After a message has ended, its queue keeps this history for `result_seconds`.
+    """
     view, position = await requested_view(ctx), identifiers.parse_message_id(ctx.parameters[0])
     key = None if position is None else view.key_of(position[0])
     if position is None or key is None or not _may_read(ctx, key):
@@ -85,11 +89,11 @@ async def read_story(ctx: RequestContext) -> Response:
     requested_id = identifiers.message_id(*position)
     for _ in range(_LOOKUPS_MAX):
         view = ctx.node.replica.stale()
-        if view.key_of(position[0]) != key:  # purged, or another queue of that name
+        if view.key_of(position[0]) != key:  # the queue was purged, or replaced by another with the same name
             break
         end, location = view.outcome(position), (key, position)
         if (moved := view.moved_to(position)) is not None:
-            if end is None:  # without a kept end, only readers of that queue see the message
+            if end is None:  # with no stored outcome in this queue, the client needs `read` on the destination queue
                 auth.require(ctx, "read", identifiers.queue_name(moved[0]))
             location = moved
         live = await job_status.find(ctx, *location)
@@ -101,7 +105,7 @@ async def read_story(ctx: RequestContext) -> Response:
 
 
 def _may_read(ctx: RequestContext, key: str) -> bool:
-    """A client without that right does not learn that there is such a queue."""
+    """Return whether the client may read the queue. A client that may not must not learn that the queue exists."""
     namespace, name = identifiers.split_key(key)
     if namespace != identifiers.namespace():
         return False
@@ -115,7 +119,7 @@ def _live_history(
     record, dead = view.history(position), extension.dead
     entries = record.entries
     if dead is not None and not any(isinstance(entry, Move) for entry in entries):
-        entries = [Move(dead), *entries]  # it moved before the cluster kept stories
+        entries = [Move(dead), *entries]  # the message moved before the cluster recorded message histories
     events = _to_events(entries, key, position, live.enqueued_at_ms, extension.sender)
     queue, now_id = identifiers.queue_name(key), identifiers.message_id(*position)
     if live.leased_at_ms is not None:
@@ -126,7 +130,7 @@ def _live_history(
         events.append(MessageEvent(live.deadline_ms, "expires", text, queue, now_id))
     if live.due_ms is not None:
         events.append(MessageEvent(live.due_ms, "delayed", "becomes ready", queue, now_id))
-    events.sort(key=lambda event: event.at_ms)  # a cancellation comes after the lease that it concerns
+    events.sort(key=lambda event: event.at_ms)  # puts a cancellation after the lease that it concerns
     known = sum(isinstance(entry, Attempt) for entry in entries) + (live.state == "leased")
     deliveries = live.deliveries + sum(entry.origin.deliveries for entry in entries if isinstance(entry, Move))
     earlier = max(record.dropped_attempts, deliveries - known)
@@ -182,7 +186,9 @@ def _completed_history(
 
 
 def _cancelled_by(events: list[MessageEvent]) -> str | None:
-    """Return the name of the token that cancelled the message, "" if it had none, and None if nobody did."""
+    """Return the name of the token that cancelled the message: "" if no token was used, None if it was
+    not cancelled.
+    """
     return next((event.by or "" for event in events if event.did == "cancelled"), None)
 
 
@@ -193,7 +199,7 @@ def _by_text(name: str | None) -> str:
 def _to_events(
     entries: list[Entry], key: str, position: MessagePosition, enqueued_at_ms: int, sender: str | None
 ) -> list[MessageEvent]:
-    """key, place: where the message is now."""
+    """Convert stored history entries to events, oldest first. `key` and `position` say where the message is now."""
     location = identifiers.queue_name(key), identifiers.message_id(*position)
     events: list[MessageEvent] = []
     for entry in reversed(entries):
@@ -212,7 +218,10 @@ def _to_events(
 
 
 def _move_event(origin: DeadLetter, destination: str, queue: str, message_id: str) -> MessageEvent:
-    """to: the next queue that the story knows. Between them, it may have dropped some."""
+    """Return the event for a dead-lettering or a redrive.
+
+    destination: the next queue in the stored history. Moves in between may have been dropped from the history.
+    """
     if origin.reason == REDRIVEN:
         text = "redriven" if destination == queue else f"redriven to {destination}"
         return MessageEvent(origin.dead_at_ms, "redriven", text, queue, message_id)

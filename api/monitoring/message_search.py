@@ -1,8 +1,8 @@
-"""Looks at messages without leasing them, in one queue or in all that a client may read.
+"""Lists and searches messages without leasing them, in one queue or in all queues that a client may read.
 
-In a search through all queues, small ones do not wait for large ones: a page looks at the first messages of each queue,
-and has the cursor with which the list of a larger queue goes on. Invariant: a page is bounded, whatever the number of
-queues and messages.
+In a search across queues, small queues do not wait for large ones: a page covers only the first messages of each queue,
+and includes a cursor to continue in each larger queue. Invariant: the work for one page is bounded, whatever the number
+of queues and messages.
 """
 
 from __future__ import annotations
@@ -38,31 +38,34 @@ from raftq.requests import REASON_BYTES_MAX
 
 TEXT_CHARACTERS_MAX = 200
 STATES = ("ready", "delayed", "leased", "any")
-#: Messages of one queue that are searched before it is the turn of the next one.
+#: In a search across queues, the number of messages searched in one queue before moving on to the next.
 _MESSAGES_PER_QUEUE_MAX = 1000
-#: Records after which a page of one queue, and one of all queues, ends, whatever it holds.
+#: A page ends after reading this many records, even if it has no matches: for one queue, and for a whole namespace.
 _QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
-#: Size of the part of a message that one step searches. It takes 5 ms at worst.
+#: Bytes of a large message that are searched in one step. A step takes 5 ms at worst.
 _STEP_BYTES = 512 * 1024
 
 _State = MessageState | Literal["any"]
 
 
 class QueueMatches(MessagePage):
-    """Messages found in one queue. The cursor gets the others from the list of its messages with `state=any`. null: all
-    were searched."""
+    """Messages found in one queue.
+
+    To search the rest of the queue, pass the cursor to its message list with `state=any`. The cursor is null if all
+    messages were searched.
+    """
 
     queue: str
 
 
 class SearchResponse(ResponseStruct):
-    """Messages of several queues."""
+    """One page of a search across queues."""
 
-    #: Queues in which messages were found, or that have more to search.
+    #: Queues in which messages were found, or that have more messages to search.
     queues: list[QueueMatches]
     #: Number of queues that this page has searched.
     searched: Count
-    #: Goes on with the next queues. null after the last one.
+    #: Cursor that continues the search with the next queues. null after the last queue.
     cursor: str | None
 
 
@@ -75,15 +78,16 @@ class _Hit(NamedTuple):
 
 async def peek(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/messages?state=&text=&filter=&reason=&limit=&cursor=&consistency=: Look at messages
-    without leasing them. A page of up to 25 shows one moment. With `text`, `filter` or `reason`, a page ends after some
-    thousand messages, and may be empty although there are more: go on with its cursor."""
+    without leasing them. A page of up to 25 shows one point in time. With `text`, `filter` or `reason`, a page ends
+    after a few thousand messages, and may be empty although there are more: continue with its cursor.
+    """
     queue, replica = ctx.queue, ctx.node.replica
     state = ctx.query.get("state", "ready")
     if state not in STATES:
         raise problems.invalid("query.state", f"give one of {', '.join(STATES)}")
     limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
     page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
-    # The leases of a queue may be too many for one step.
+    # A small, unfiltered page is read in one step. Not so for leased messages: a queue may have too many leases.
     is_atomic = limit <= RECORDS_PER_STEP and page.matches_all and state != "leased"
     bytes_max = PAGE_BYTES_MAX if is_atomic else view.PAGE_BYTES_MAX
     result: list[_Hit] = []
@@ -108,11 +112,14 @@ async def peek(ctx: RequestContext) -> Response:
 
 
 async def _scan(ctx: RequestContext, reads: Iterator[int]) -> None:
-    """Do the reads in steps. Each yields how many records it had; large messages count as several. Raises Problem 429,
-    and ConnectionResetError when the client has left."""
+    """Run the generator `reads` in scan steps.
+
+    Each item is the number of records just read; a large message counts as several. Raises Problem 429, and
+    ConnectionResetError if the client has disconnected.
+    """
 
     def step() -> bool:
-        """Return False after the last read."""
+        """Read one step's worth of records. Return False when `reads` is exhausted."""
         left = RECORDS_PER_STEP
         while left > 0:
             if (read := next(reads, None)) is None:
@@ -131,7 +138,7 @@ def _size(hit: _Hit) -> int:
 
 
 async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[PeekedMessage]:
-    """Return the messages for the answer."""
+    """Convert the hits to their form in the response."""
     bodies = large_json.BodyConverter(ctx.response_type)
     return [
         message_responses.peeked_message(
@@ -143,8 +150,9 @@ async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[Peek
 
 async def find(ctx: RequestContext) -> Response:
     """GET /v1/messages?text=&filter=&reason=&limit=&cursor=&consistency=: Find messages in any state, in all queues of
-    the namespace that the token may read. A page ends after some thousand messages, and may be empty although there are
-    more: go on with its cursor."""
+    the namespace that the token may read. A page ends after a few thousand messages, and may be empty although there
+    are more: continue with its cursor.
+    """
     page = _NamespacePage(ctx, int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX))
     reads = page.read(name_parameter(ctx, "cursor"))
     view = await requested_view(ctx)
@@ -170,7 +178,7 @@ class _QueueHits(msgspec.Struct):
 
     key: str
     messages: list[_Hit] = []
-    #: Behind the messages that were searched. None: there are no others.
+    #: Position after the last searched message. None if the queue has no more messages.
     cursor: str | None = None
 
     async def describe(self, ctx: RequestContext) -> QueueMatches:
@@ -178,13 +186,13 @@ class _QueueHits(msgspec.Struct):
 
 
 class _Page:
-    """The messages that an answer shows: `limit` at most."""
+    """Searches messages for one response, within its budget: at most `limit` matches, and limited bytes and records."""
 
     def __init__(self, ctx: RequestContext, limit: int, records: int) -> None:
         self._ctx, self._matcher = ctx, _Matcher(ctx)
-        #: Messages and bytes that still fit, and records that may still be read.
+        #: Remaining budget: messages and bytes that still fit into the response, and records that may still be read.
         self._messages_left, self._bytes_left, self._records_left = limit, PAGE_BYTES_MAX, records
-        #: Whether every message matches.
+        #: True if the request has no search conditions, so that every message matches.
         self.matches_all = self._matcher.matches_all
 
     @property
@@ -192,19 +200,21 @@ class _Page:
         return min(self._messages_left, self._bytes_left, self._records_left) <= 0
 
     def charge(self, records: int) -> int:
-        """Return the number of records that were read, for the walk."""
+        """Subtract `records` from the page's read budget. Return `records`, for the caller to yield to the scan."""
         self._records_left -= records
         return records
 
     def search_next(
         self, queue: str, state: _State, cursor: str | None, bytes_max: int = view.PAGE_BYTES_MAX
     ) -> Generator[int, None, tuple[list[_Hit], list[Peeked], str | None]]:
-        """Search the next messages of a queue. Return those that match, all that were searched, and the next cursor.
+        """Search the next messages of a queue.
 
-        Raises KeyError for an unknown queue, ValueError for an invalid cursor, and Problem 429."""
+        Return the matches, all messages that were searched, and the next cursor. Raises KeyError for an unknown queue,
+        ValueError for an invalid cursor, and Problem 429.
+        """
         view = self._ctx.node.replica.stale()
         scanned, cursor = view.peek(queue, state, min(RECORDS_PER_STEP, self._messages_left), cursor, bytes_max)
-        number = view.number_of(queue)  # before the search, which may take several steps
+        number = view.number_of(queue)  # read it now: matching may take several steps, in which the queue can change
         hits = []
         for message in scanned:
             if self.matches_all or (yield from self._matcher.matches(number, message)):
@@ -223,7 +233,7 @@ class _NamespacePage(_Page):
         self.hits: list[_QueueHits] = []
         #: Number of queues that were searched.
         self.searched = 0
-        #: Name of the last queue that was searched. None: no other queue follows.
+        #: Name of the last queue that was searched. None if no other queue follows.
         self.cursor: str | None = None
 
     def may_read(self, key: str) -> bool:
@@ -232,7 +242,7 @@ class _NamespacePage(_Page):
         return is_readable and namespace == self._namespace
 
     def read(self, after: str | None) -> Iterator[int]:
-        """Search the queues behind that name."""
+        """Search the queues whose names sort after `after`, until the page is full."""
         self.cursor = after
         while True:
             queues, after = self._ctx.node.replica.stale().counters_page(
@@ -259,7 +269,7 @@ class _NamespacePage(_Page):
         while seen < min(count, _MESSAGES_PER_QUEUE_MAX) and not self.is_full:
             try:
                 hits, scanned, cursor = yield from self.search_next(queue.key, "any", cursor)
-            except KeyError:  # it was deleted
+            except KeyError:  # the queue was deleted
                 return
             result.messages += hits
             seen += len(scanned)
@@ -271,7 +281,10 @@ class _NamespacePage(_Page):
 
 
 class _Matcher:
-    """Tells which messages the query parameters `text`, `filter` and `reason` ask for. Raises Problem 422."""
+    """Matches messages against the query parameters `text`, `filter` and `reason`.
+
+    The constructor raises Problem 422.
+    """
 
     def __init__(self, ctx: RequestContext) -> None:
         text, filter_text, reason = ctx.query.get("text", ""), ctx.query.get("filter", "{}"), ctx.query.get("reason")
@@ -284,20 +297,22 @@ class _Matcher:
         except ValueError as error:
             raise problems.invalid("query.filter", str(error)) from None
         self._view = ctx.node.replica.stale
-        #: Place of the message whose id the text is: a dead letter is found by the id that it had.
+        #: Set if the search text is a message id. A dead letter then matches by its id in the original queue.
         self._message_position = identifiers.parse_message_id(text)
-        #: The text as it is, and as JSON strings may hold it: bodies keep the form in which they came.
+        #: Search for the plain text and its JSON-escaped forms, because bodies are stored exactly as they were sent.
         forms = text.encode("utf-8", "replace"), msgspec.json.encode(text)[1:-1], _ascii_escaped(text)
         self._texts = {form.lower() for form in forms if form}
-        #: Bytes of the next part of a body in which a match may end.
+        #: Chunks of a large body overlap by this many bytes, so that a match across a chunk boundary is found.
         self._overlap = max(map(len, self._texts), default=1) - 1
-        #: Whether every message matches.
+        #: The wanted failure reason, without numbers and ids. None if any reason matches.
         self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
         self.matches_all = self._filter.matches_all and not self._texts and reason is None
 
     def matches(self, queue_number: int, peeked: Peeked) -> Generator[int, None, bool]:
-        """Return whether the message matches. Letters from A to Z match in upper and lower case. Yield ROWS after each
-        step of a large message."""
+        """Return whether the message matches, ignoring the case of ASCII letters.
+
+        Yield RECORDS_PER_STEP between the chunks of a large message, which ends the scan step.
+        """
         if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
             failure_reasons.failure_reason(peeked) or ""
         ):
@@ -323,7 +338,7 @@ class _Matcher:
 
 
 def _ascii_escaped(text: str) -> bytes:
-    """Return the text within a JSON string that has escapes for all but ASCII."""
+    """Return the text as it appears inside a JSON string in which all non-ASCII characters are escaped."""
     units = msgspec.json.encode(text)[1:-1].decode().encode("utf-16-be", "surrogatepass")
     pairs = [int.from_bytes(units[offset : offset + 2], "big") for offset in range(0, len(units), 2)]
     return b"".join(b"%c" % unit if unit < 128 else b"\\u%04x" % unit for unit in pairs)

@@ -1,7 +1,7 @@
-"""The metrics of `/metrics`, and where their values come from.
+"""Defines the Prometheus metrics of `/metrics`: their names, help texts, and where their values come from.
 
-`make docs` writes these tables into the manual. The values are sums that the state machine and the API keep, so an
-answer costs the same for any number of queues.
+`make docs` writes these tables into the manual. The values are running totals that the state machine and the API
+maintain, so a scrape costs the same for any number of queues.
 """
 
 from __future__ import annotations
@@ -23,18 +23,19 @@ from raftq.replication.stage_metrics import BOUNDS, Histogram
 
 
 class Scrape(NamedTuple):
-    """The data of one answer of `/metrics`."""
+    """The data from which one `/metrics` response is rendered."""
 
     shared: SharedState
     status: Status
-    #: `View.sums`, and the age of the oldest ready message. None while a snapshot replaces the tables.
+    #: Counters summed over all queues, and the age of the oldest ready message. None while a snapshot replaces the
+    #: tables.
     sums: dict[str, int] | None
     oldest_seconds: float | None
-    #: (type, level) -> number of causes. None: they are unknown.
+    #: (type, level) -> number of causes of stuck work. None if the causes are unknown.
     causes: Mapping[tuple[CauseType, Level], int] | None
 
 
-#: Settings whose limits are counted when they are met.
+#: Limit settings for which `raftq_limits_met_total` counts how often they were hit.
 LIMITS = (
     "connections_max",
     "connections_per_client_max",
@@ -53,7 +54,7 @@ LIMITS = (
     "idle_seconds_max",
 )
 
-#: (values of the labels, value)
+#: (label values, value)
 Sample = tuple[tuple[str, ...], Any]
 
 
@@ -65,7 +66,7 @@ class Family(NamedTuple):
     labels: tuple[str, ...] = ()
 
     def collect(self, scrape: Scrape) -> Metric | None:
-        """Return None when the metric has no samples."""
+        """Return the metric with its current samples, or None if it has no samples."""
         samples = list(self.samples(scrape))
         if not samples:
             return None
@@ -89,7 +90,7 @@ def _buckets(histogram: Histogram) -> list[tuple[str, int]]:
 
 
 def _unlabelled(value: Callable[[Scrape], Any]) -> Callable[[Scrape], Iterator[Sample]]:
-    """Return a function that makes one sample without labels, or none when `value` returns None."""
+    """Wrap `value` in a function that yields one sample without labels, or no sample if `value` returns None."""
 
     def samples(scrape: Scrape) -> Iterator[Sample]:
         sample = value(scrape)
@@ -149,7 +150,7 @@ def _cluster_sum(name: str) -> Callable[[Scrape], Iterator[Sample]]:
     return _unlabelled(lambda scrape: None if scrape.sums is None else scrape.sums[name])
 
 
-#: Counts of a queue, and of all queues together: name in the tables -> (metric, help).
+#: Gauges that exist per queue and for all queues together: counter name in the tables -> (metric name, help).
 QUEUE_COUNTS = {
     "ready": (
         "raftq_queue_messages_ready",
@@ -270,16 +271,16 @@ def _queue_families() -> Iterator[Family]:
 
 
 def _causes(scrape: Scrape) -> Iterator[Sample]:
-    """Yield the number of causes of each type, with 0 for those that are absent."""
+    """Yield the number of causes of each type, with 0 for types that have none."""
     if scrape.causes is not None:
         counts = dict.fromkeys(((kind, template.level) for kind, template in TEMPLATES.items()), 0)
         yield from {**counts, **scrape.causes}.items()
 
 
-#: Name and help, here and for each queue.
+#: Name and help of the causes metric, used by both `/metrics` and `/metrics/detailed`.
 CAUSES = ("raftq_causes", "Causes why work is stuck, or deserves a look: `raftq why` says them in words.")
 
-#: The metrics of `/metrics`, without those of the node (`Node.measures`) and of the process.
+#: The metrics of `/metrics`, except those that the node measures itself (such as disk space) and the process metrics.
 FAMILIES = (
     *_node_families(),
     *_raft_families(),
@@ -289,7 +290,10 @@ FAMILIES = (
 
 
 def render(shared: SharedState, causes: Mapping[tuple[CauseType, Level], int] | None) -> bytes:
-    """Return the answer of `/metrics`. causes: (type, level) -> their number, or None if they are unknown."""
+    """Return the body of `/metrics`.
+
+    causes: (type, level) -> number of causes, or None if they are unknown.
+    """
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_NodeCollector(shared, causes))
     ProcessCollector(registry=registry)

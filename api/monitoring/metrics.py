@@ -1,4 +1,7 @@
-"""GET /metrics and GET /metrics/detailed, for Prometheus. The second reads every queue, in small steps."""
+"""Serves GET /metrics and GET /metrics/detailed for Prometheus.
+
+The detailed route scans every queue, in small steps.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +33,11 @@ from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.views.view import QueueCounters, View
 from raftq.replication.replica import NotLeader, Replica
 
-#: Maximum number of queues in one answer of `/metrics/detailed`.
+#: Maximum number of queues in one response of `/metrics/detailed`.
 QUEUES_MAX = 10_000
-#: How long a scrape waits for the causes. Then it has those of the scrape before it.
+#: How long a scrape waits for a search for causes. After that, it reports the causes of the previous scrape.
 _CAUSES_TIMEOUT_SECONDS = 0.25
-#: Lines written in one step.
+#: Number of output lines that are rendered in one scan step.
 _LINES_PER_STEP = 1_000
 _TYPE_AND_LEVEL = attrgetter("type", "level")
 
@@ -60,7 +63,7 @@ async def _render(shared: MonitoringState) -> bytes:
     return await shared.scanner.step(partial(metric_families.render, shared, counts))
 
 
-# `/metrics/detailed`. It does not use prometheus-client, which cannot write the text in steps.
+# `/metrics/detailed` formats its text itself, because prometheus-client cannot render in steps.
 
 
 class _Row(NamedTuple):
@@ -68,13 +71,13 @@ class _Row(NamedTuple):
     values: tuple[float, ...]
 
 
-#: (metric, kind, help) for each value of a row.
+#: (metric name, kind, help) for each element of `_Row.values`.
 DETAILED = (
     *((name, "gauge", text) for name, text in QUEUE_COUNTS.values()),
     *((total_name(total), "counter", text) for total, text in QUEUE_TOTALS.items()),
     (OLDEST[0], "gauge", OLDEST[1]),
 )
-#: Added after the counts. Causes have the labels `type` and `level`, too.
+#: Metrics that follow the per-queue counts in the output. Causes also have the labels `type` and `level`.
 CAUSES = (metric_families.CAUSES[0], "gauge", metric_families.CAUSES[1])
 TRUNCATED = ("raftq_detailed_cut", "gauge", f"1 when the answer has only the first {QUEUES_MAX:,} queues.")
 
@@ -106,13 +109,13 @@ async def scrape_detailed(ctx: RequestContext) -> Response:
             for chunk in chunks:
                 async with asyncio.timeout(ctx.node.limits.read_seconds):
                     await response.send(chunk)
-        except Exception as error:  # Part of the body was sent, so it is too late for a problem.
+        except Exception as error:  # Part of the body was already sent, so it is too late for an error response.
             _log.warning("a scrape was not sent whole", reason=str(error) or type(error).__name__)
     return response
 
 
 async def _render_detailed(shared: MonitoringState, prefix: str, queue: str | None) -> list[bytes]:
-    """Return the text in pieces, ordered by metric."""
+    """Return the body of `/metrics/detailed` in chunks, ordered by metric."""
     replica, scanner = shared.node.replica, shared.scanner
     async with scanner.exclusive():
         if queue is None:
@@ -136,18 +139,18 @@ async def _render_detailed(shared: MonitoringState, prefix: str, queue: str | No
 
 
 def _metric_lines(name: str, column: int, rows: list[_Row]) -> bytes:
-    # No character of a queue's name needs an escape.
+    # Queue names contain no character that needs escaping in a label.
     return "".join([f'{name}{{queue="{queue}"}} {values[column]}\n' for queue, values in rows]).encode()
 
 
 def _filter_causes(key_prefix: str, queues: Container[str], causes: Iterable[CauseLabels]) -> list[CauseLabels]:
-    """Return the causes of these queues. inside: the beginning of the keys in their namespace."""
+    """Return the causes that concern `queues`, which are names within the namespace that `key_prefix` selects."""
     in_namespace = [cause for cause in causes if cause.queue is not None and cause.queue.startswith(key_prefix)]
     return [cause for cause in in_namespace if identifiers.queue_name(cause.queue or "") in queues]
 
 
 def _cause_lines(causes: Iterable[CauseLabels]) -> bytes:
-    """Return a line for each type of cause of each queue."""
+    """Return one metric line for each combination of queue, cause type and level."""
     return "".join(
         f'{CAUSES[0]}{{queue="{identifiers.queue_name(cause.queue or "")}",type="{cause.type}",level="{cause.level}"}} {count}\n'
         for cause, count in Counter(causes).items()
@@ -164,7 +167,7 @@ def _read_one_queue(replica: Replica[View], queue: str, prefix: str) -> list[_Ro
 
 
 async def _read_queues(replica: Replica[View], scanner: Scanner, prefix: str) -> tuple[list[_Row], bool]:
-    """Return the first rows, and whether there are more."""
+    """Return the rows of up to `QUEUES_MAX` queues, and whether there are more queues."""
     rows: list[_Row] = []
     cursor: str | None = None
     while len(rows) < QUEUES_MAX:

@@ -1,4 +1,6 @@
-"""The objects that the requests of people and monitoring systems share, beside those of all requests."""
+"""Extends the API's shared state with the long-lived monitoring objects: activity log, event source, history and cause
+finder.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from raftq.api.request.shared_state import SharedState
 
 
 class MonitoringState(SharedState):
-    """The shared objects of a running API."""
+    """The state that all requests of a running API share, including the monitoring objects."""
 
     def __init__(self, node: Node) -> None:
         self.activity = ActivityLog(node.folder)

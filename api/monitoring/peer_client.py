@@ -1,4 +1,4 @@
-"""Asks the APIs of all other nodes the same question. `monitoring.between_nodes` answers it."""
+"""Sends one monitoring request to all other nodes in parallel. `peer_handlers` handles it on each node."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from typing import NamedTuple
 from raftq.api.interfaces import Node
 from raftq.replication.replica import ReplicaError
 
-#: How long another node may take.
+#: How long to wait for another node's response.
 TIMEOUT_SECONDS = 2.0
 
 
 class PeerResponses(NamedTuple):
     payloads: list[bytes]
-    #: Nodes that did not answer, or cannot: their version may be older.
+    #: Nodes that did not respond, or that do not support the request because their version is older.
     silent: list[str]
 
 

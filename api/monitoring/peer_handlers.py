@@ -1,5 +1,6 @@
-"""Questions between the APIs of two nodes: consumers of a queue, the version and disk space of a node, and what
-operators did."""
+"""Handles monitoring requests from other nodes: consumers and producers of queues, causes of stuck work, operator
+activity, and this node's version and disk space. `peer_client` sends these requests.
+"""
 
 from __future__ import annotations
 
@@ -19,30 +20,32 @@ from raftq.api.request.context import RequestContext
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
-#: Sent with the question `node` by nodes that accept fields which they do not know. Older ones send nothing, and ignore
-#: what is sent.
+#: Payload of the `node` request from nodes that tolerate unknown fields in the response. Older nodes send an empty
+#: payload, and ignore the payload that they receive.
 _ALL_FIELDS = b"all"
 
 
 class NodeInfo(ResponseStruct, forbid_unknown_fields=False):
-    """One node, as it sees itself. Nodes send it to each other, so later versions may add fields.
+    """The version, progress and disk space that a node reports about itself. Nodes send it to each other, so later
+    versions may add fields.
 
-    Version 0.2.0 refuses fields that it does not know: see `between_nodes`."""
+    Version 0.2.0 refuses unknown fields, so it is sent only the fields that it knows.
+    """
 
     id: str
     version: str
     applied_index: Count
     disk_free_bytes: Count
     disk_used_bytes: Count
-    #: Size of the whole disk. Nodes of older versions leave out this and what follows.
+    #: Size of the whole disk. Nodes of older versions omit this field and the following ones.
     disk_size_bytes: Count | UnsetType = UNSET
-    #: Entries that this node has committed as the leader since it started, and how long they took together.
+    #: Number of entries that this node has committed as the leader since it started, and their total commit time.
     commits: Count | UnsetType = UNSET
     commit_seconds: float | UnsetType = UNSET
 
 
 async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -> bytes:
-    """Raises ReplicaError."""
+    """Handle the peer request called `name`, and return the response as msgpack. Raises ReplicaError."""
     match name:
         case "asked":
             return msgspec.msgpack.encode(
@@ -93,7 +96,10 @@ def _without_new_fields(node: NodeInfo) -> NodeInfo:
 
 
 async def read_node(ctx: RequestContext) -> Response:
-    """GET /v1/cluster/nodes/{node}: Read the version and the disk space of a node. Any other node asks that one."""
+    """GET /v1/cluster/nodes/{node}: Read the version and the disk space of a node.
+
+    Any other node forwards the request to that node.
+    """
     status, name = ctx.node.replica.status(), identifiers.checked_name("node", ctx.parameters[0])
     if name == status.node_id:
         return ctx.respond(_describe_node(ctx.node))

@@ -1,4 +1,4 @@
-"""The parts that a batch waits for: their queues, message ids and workers."""
+"""Lists the jobs (parts) that a batch workflow still waits for, with their queues, message ids and workers."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from raftq.queues.features.batches import part_reads
 
 #: Maximum number of parts in a response.
 _PARTS_MAX: Final = 10
-#: Maximum number of queues and of records that a request scans, and of the records in one step.
+#: Limits of one request: queues scanned, records scanned in total, and records scanned per step.
 _QUEUES_MAX: Final = 100
 RECORDS_MAX: Final = 20_000
 _STEP_RECORDS: Final = 200
 
 
 class PendingPart(ResponseStruct):
-    """A part that has not ended."""
+    """A part of a batch that has not completed."""
 
     queue: str
     id: str
@@ -41,11 +41,11 @@ class PendingPart(ResponseStruct):
 
 
 class PendingParts(ResponseStruct):
-    """Up to 10 parts that have not ended: leased ones first, then dead letters."""
+    """Up to 10 parts that have not completed: leased parts first, then dead letters."""
 
     parts: list[PendingPart]
-    #: false: there may be more parts, also in queues that the token has no scope on. If true, the other parts that
-    #: are `left` follow other messages, and were not sent yet.
+    #: false: there may be more parts, also in queues that the token has no scope on. If true, any other parts that the
+    #: batch counts in `left` are chained after other messages, and were not sent yet.
     complete: bool
 
 
@@ -81,7 +81,7 @@ def _is_visible(ctx: RequestContext, queue: str) -> bool:
 async def _scan_queue(
     ctx: RequestContext, batch: int, queue: str, records_max: int
 ) -> tuple[list[part_reads.PendingPart], bool]:
-    """Return the first parts in a queue, and whether these are all."""
+    """Return the first pending parts of the batch in one queue, and whether the scan reached the end of the queue."""
     found: list[part_reads.PendingPart] = []
 
     def read(cursor: bytes | None) -> tuple[list[part_reads.PendingPart], bytes | None]:
@@ -97,7 +97,7 @@ async def _scan_queue(
 
 
 async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> PendingPart | None:
-    """Return None if the part has ended since the search."""
+    """Build the response entry for a pending part. Return None if the part has completed since the scan."""
     if ctx.node.replica.stale().key_of(part.place[0]) != part.queue:
         return None
     message = await job_status.find(ctx, part.queue, part.place)

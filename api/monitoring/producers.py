@@ -1,4 +1,4 @@
-"""The programs that have enqueued most in the last hour."""
+"""Lists the producers that enqueued the most messages in the last hour, merged from all nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.request.shared_state import SharedState
 from raftq.api.state.producer_records import Producer
 
-#: Programs in one answer.
+#: Maximum number of producers in one response.
 _PRODUCERS_MAX = 1_000
 
 
@@ -23,24 +23,24 @@ class ProducerInfo(ResponseStruct):
     """A program that enqueues messages into a queue."""
 
     queue: str
-    #: The name in its header `Raftq-Worker`. Without that header, its token or address.
+    #: The name in the program's `Raftq-Worker` header. Without that header, its token or address.
     worker: str
-    #: Name of its token. null: it needs none.
+    #: Name of the program's token. null if no token is required.
     token: str | None
-    #: Messages in the last hour.
+    #: Number of messages enqueued in the last hour.
     messages: Count
 
 
 class ProducerList(ResponseStruct):
-    """The programs that enqueued in the last hour, the most busy one first."""
+    """The programs that enqueued in the last hour, busiest first."""
 
     producers: list[ProducerInfo]
-    #: Nodes that did not answer. What was sent through them is missing.
+    #: Nodes that did not respond. Messages that were sent through them are not counted.
     silent_nodes: list[str]
 
 
 def local_producers(shared: SharedState, namespace: str) -> list[tuple[Producer, int]]:
-    """Return what this node knows."""
+    """Return the producers that enqueued through this node in the last hour, with their message counts."""
     return list(shared.producers.last_hour(namespace, shared.node.replica.wall_ms()))
 
 

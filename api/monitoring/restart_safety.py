@@ -1,4 +1,7 @@
-"""Which nodes can be restarted now: without the node, a majority must answer and be nearly as far as the leader."""
+"""Reports which nodes can safely be restarted now.
+
+A restart is safe if, without the node, a majority is reachable and nearly caught up with the leader.
+"""
 
 from __future__ import annotations
 
@@ -14,11 +17,11 @@ from raftq.restart_safety import why_needed
 
 
 class Restart(ResponseStruct):
-    """Whether a node can be restarted now. Orderly stops hand leadership over first."""
+    """Whether a node can be restarted now. A graceful shutdown hands over leadership first."""
 
     node: str
     safe: bool
-    #: Why not. Empty if it is safe.
+    #: Why the restart is not safe. Empty if it is safe.
     reason: str
 
 
@@ -37,13 +40,16 @@ async def read(ctx: RequestContext) -> Response:
 
 
 def check_all_nodes(status: Status) -> list[Restart]:
-    """status: as the leader sees it. Other nodes do not know how far each one is."""
+    """Return for each node whether it can be restarted.
+
+    `status` must be the leader's: only the leader knows each node's progress.
+    """
     blockers = [(peer.id, restart_blocker(status, peer.id)) for peer in status.peers]
     return [Restart(node, not reason, reason) for node, reason in blockers]
 
 
 def restart_blocker(status: Status, node: str) -> str:
-    """Return why the cluster needs this node now, as its leader sees it, or "" if it does not."""
+    """Return why `node` must not be restarted now, or "" if a restart is safe. `status` must be the leader's."""
     return why_needed(node, {peer.id: _entries_behind(status, peer) for peer in status.peers if peer.voter})
 
 

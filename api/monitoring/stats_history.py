@@ -1,7 +1,8 @@
-"""The last day of each queue, and of all together, with the moments that explain a change.
+"""Records the last day of message counts and rates, per queue and for the whole cluster, with marks for events such as
+leader changes.
 
-This node notes the sums every 5 seconds, and the queues that changed every minute. So memory and work depend on how
-many queues are in use. A file keeps the history when the node restarts.
+This node samples the cluster totals every 5 seconds, and the changed queues every minute. So memory and work depend on
+how many queues are in use. A file preserves the history across restarts.
 """
 
 from __future__ import annotations
@@ -26,15 +27,15 @@ from raftq.replication.replica import NotLeader
 MINUTE_MS = 60_000
 QUEUE_RESOLUTION = Resolution(MINUTE_MS, 15 * MINUTE_MS)
 CLUSTER_RESOLUTION = Resolution(5_000, 5 * MINUTE_MS)
-#: How far into a step its row is written. Otherwise a timer that is early would write two rows for one step.
+#: Sample this long after a step begins. Otherwise a timer that fires early would write two rows for one step.
 _SAMPLE_OFFSET_MS = 500
-#: Pause between two looks whether the node has caught up.
+#: Interval for polling whether the node has caught up with the leader.
 _CATCH_UP_POLL_SECONDS = 0.2
-#: Queues with a history, about 2 KB each. Beyond that, those that changed least recently have none.
+#: Maximum number of queues with a history, at about 2 KB each. The least recently changed queues are evicted.
 _QUEUES_MAX = 8_000
 _MARKS_MAX = 500
 _RUNS_MAX = 100
-#: The file is written at most every minute, and with at most this speed.
+#: Throttles saving: the file is written at most once a minute, and on average at most at this rate.
 _WRITE_BYTES_PER_SECOND = 50_000
 
 _COUNTER_INDEX = {name: offset for offset, name in enumerate(COUNTS + TOTALS)}
@@ -42,28 +43,28 @@ _STATE_FIELDS = 3
 
 
 class HistoryMark(ResponseStruct):
-    """A moment that may explain why the figures changed."""
+    """An event that may explain a change in the history's values."""
 
     at_ms: Milliseconds
-    #: A node became the leader, a node started again, or the queue was paused or resumed.
+    #: A node became the leader, a node restarted, or the queue was paused or resumed.
     kind: Literal["leader", "restart", "pause", "resume"]
     #: The new leader, or the node that started.
     node: str | None = None
-    #: The leader before.
+    #: The previous leader.
     before: str | None = None
     #: Name of the token that paused or resumed the queue, or the address of the client.
     by: str | None = None
 
 
 class SavedHistory(msgspec.Struct):
-    """The history of the last day, as the file has it."""
+    """Contents of the history file."""
 
-    #: Times in which nodes ran on this folder, in milliseconds.
+    #: (start, end) in milliseconds of each period in which a node ran on this data folder.
     runs: list[tuple[int, int]]
-    #: Index of the last entry that the last rows include.
+    #: Index of the last log entry that the saved rows include.
     index: int
     leader: str | None
-    #: Node id -> how often it has started.
+    #: Node id -> number of times that the node has started.
     starts: dict[str, int]
     marks: list[HistoryMark]
     sums: Series
@@ -73,12 +74,12 @@ class SavedHistory(msgspec.Struct):
 class Samples(NamedTuple):
     until_ms: int
     step_ms: int
-    #: Field -> a value for each step up to `until_ms`. None: unknown.
+    #: Field name -> one value for each step up to `until_ms`. None means unknown.
     values: dict[str, list[int | None]]
 
 
 class QueueCounts(Protocol):
-    """A queue, with what it holds now."""
+    """A queue's identity and current message counts."""
 
     @property
     def key(self) -> str: ...
@@ -97,14 +98,14 @@ class StatsHistory:
         self._node, self._scanner = node, scanner
         self._file = None if node.folder is None else MonitoringFile(node.folder / "history.msgpack", SavedHistory)
         saved = self._file.read() if self._file is not None else None
-        #: Queue key -> its rows, the queue that changed last at the end.
+        #: Queue key -> time series. The most recently changed queue is last.
         self._series: OrderedDict[str, Series] = OrderedDict(saved.queues if saved else ())
         self._cluster_series = saved.sums if saved else None
-        #: Number of the last change that was noted. 0 before the first.
+        #: Number of the last queue change that was sampled. 0 before the first sample.
         self._last_change = 0
-        #: Index of the entry after which the queues were noted last.
+        #: Applied log index at the last sample of the queues.
         self._sampled_index = saved.index if saved else 0
-        #: Times in which earlier nodes ran on this folder, and when this one noted the sums first and last.
+        #: Periods of earlier runs on this data folder, and the times of the first and last sample of this run.
         self._runs = saved.runs if saved else []
         self._since_ms: int | None = None
         self._until_ms = 0
@@ -113,7 +114,7 @@ class StatsHistory:
         self.marks = deque(saved.marks if saved else (), maxlen=_MARKS_MAX)
         #: Commit index when this node found a leader for the first time.
         self._first_index: int | None = None
-        #: The minute in which `start` noted the queues last.
+        #: The minute (since 1970) in which `start` last sampled the queues.
         self._sampled_minute: int | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._sample_task: asyncio.Task[None] | None = None
@@ -121,9 +122,11 @@ class StatsHistory:
         self._next_save_ms = 0
 
     def start(self) -> None:
-        """Note the sums now and at each of their steps, and the queues at the beginning of each minute.
+        """Sample the cluster totals now and at every step, and the queues at the beginning of each minute.
 
-        The steps are of cluster time, which may run at half speed. Begin once the node knows again what it knew."""
+        Steps are in cluster time, which may run at half speed. Sampling begins only when the node has caught up after
+        its start.
+        """
         if not self._has_caught_up():
             self._timer = asyncio.get_running_loop().call_later(_CATCH_UP_POLL_SECONDS, self.start)
             return
@@ -190,7 +193,7 @@ class StatsHistory:
         self._last_change, self._sampled_index = newest, index
 
     def sample_cluster(self) -> None:
-        """Add a row to the sums, and look which nodes have started. Raises NotLeader."""
+        """Add a row to the cluster's series, and add a mark for each node that has restarted. Raises NotLeader."""
         now_ms, sums = self._node.replica.wall_ms(), self._node.replica.stale().sums()
         values = [sums[name] for name in _COUNTER_INDEX]
         series = self._cluster_series or empty_series(0, _series_totals(values))
@@ -235,7 +238,7 @@ class StatsHistory:
         series = self._series.get(key)
         if series is None or series.created_index != created_index:
             replica, growth = self._node.replica, dict[str, int]()
-            if self._last_change:  # else this is the first look, which counts nothing
+            if self._last_change:  # the first sample after a start is only a baseline, and counts no growth
                 growth, _ = replica.stale().growth(key, MINUTE_MS, replica.wall_ms())
             series = empty_series(
                 created_index,
@@ -247,12 +250,15 @@ class StatsHistory:
             self._series.popitem(last=False)
 
     def cluster_samples(self, range_ms: int, step_ms: int = 0) -> Samples:
-        """Return the values of all queues together. `step_ms` 0: as exactly as the range allows."""
+        """Return the history of all queues together.
+
+        With `step_ms` 0, use the finest resolution that the range allows.
+        """
         step_ms = step_ms or _finest_step_ms(CLUSTER_RESOLUTION, range_ms)
         return self._resample(self._cluster_series, CLUSTER_RESOLUTION, range_ms, step_ms)
 
     def queue_samples(self, queue: QueueCounts, range_ms: int, step_ms: int = 0) -> Samples:
-        """Return the values of a queue. It has none from before it was created."""
+        """Return the history of one queue. Values from before the queue was created are None."""
         series = self._series.get(queue.key)
         if series is None or series.created_index != queue.created_index:
             is_new = queue.created_index > self._sampled_index
@@ -262,7 +268,7 @@ class StatsHistory:
         )
 
     def changed_recently(self, queue: QueueCounts) -> bool:
-        """Return whether the queue changed in this or the last minute. This is faster than `of_queue`."""
+        """Return whether the queue changed in this or the previous minute. This is faster than `queue_samples`."""
         series = self._series.get(queue.key)
         return series is not None and series.last_step >= self._node.replica.wall_ms() // MINUTE_MS - 1
 
@@ -276,7 +282,7 @@ class StatsHistory:
         return Samples(until * step_ms, step_ms, values)
 
     def _steps_down(self, small_ms: int, step: int) -> int:
-        """Return for how many steps up to this one no node ran on this folder."""
+        """Return for how many consecutive steps, up to `step`, the node was down. 0 if it was running at `step`."""
         last_up = 0
         for since_ms, until_ms in self._runs:
             if since_ms // small_ms <= step <= until_ms // small_ms:
@@ -291,7 +297,9 @@ def _finest_step_ms(resolution: Resolution, range_ms: int) -> int:
 
 
 def _series_totals(values: Sequence[int]) -> tuple[int, ...]:
-    """Return what the last of `FIELDS` count, from COUNTS and TOTALS."""
+    """Convert a queue's raw counters (COUNTS + TOTALS) to the series' totals: enqueued, acked, failed,
+    dead-lettered.
+    """
     failed = values[_COUNTER_INDEX["nacked"]] + values[_COUNTER_INDEX["expired"]]
     return (
         values[_COUNTER_INDEX["enqueued"]],

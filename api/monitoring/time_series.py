@@ -1,7 +1,7 @@
-"""The figures of one queue over a day, packed: small steps in the last hour, large ones before.
+"""A compact time series of one queue's statistics over a day: fine resolution for the last hour, coarse before that.
 
-A series has a row only for a step in which its queue changed. Invariant: a series never changes, another one replaces
-it. So a thread can write it to disk meanwhile.
+A series has a row only for steps in which its queue changed. Invariant: a series is immutable, and an update returns a
+new series. So a thread can write it to disk while sampling continues.
 """
 
 from __future__ import annotations
@@ -17,15 +17,16 @@ import msgspec
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
-#: Numbers of messages in each state at the end of a step, and what was counted within it.
+#: The fields of a row: the number of messages in three states at the end of a step, then four counts of events within
+#: the step.
 FIELDS = ("ready", "leased", "delayed", "enqueued", "acked", "failed", "dead_lettered")
 _STATE_FIELDS = 3
 _COUNTER_FIELDS = len(FIELDS) - _STATE_FIELDS
 _ROW_WIDTH = 1 + len(FIELDS)
 
-#: The number of a step since 1970, and the values of FIELDS at its end.
+#: The step's number (counted from 1970), followed by the values of FIELDS.
 Row = tuple[int, ...]
-#: The values of FIELDS. None: the node was away.
+#: The values of FIELDS for one period. None means that the node was down.
 Values = list[int | None]
 
 _totals = Struct(f"<{_COUNTER_FIELDS}Q")
@@ -34,7 +35,7 @@ _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
 class Resolution(NamedTuple):
-    """How many milliseconds a step takes: in the last hour, and before."""
+    """Length of a step in milliseconds: `small_ms` within the last hour, `large_ms` for older data."""
 
     small_ms: int
     large_ms: int
@@ -45,34 +46,35 @@ class Resolution(NamedTuple):
 
 
 class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    #: Index of the entry that created the queue. It tells a queue from an earlier one with the same name.
+    #: Log index at which the queue was created. Distinguishes it from an earlier queue with the same name.
     created_index: int
-    #: Totals behind the last of FIELDS at the last row.
+    #: Running totals of the four event counters at the last row, packed. The next row stores the increase.
     totals: bytes
-    #: Step of the last row.
+    #: Step number of the last row.
     last_step: int = 0
-    #: Numbers in msgpack, row after row: the steps since the row before it, and the fields.
+    #: Rows of the last hour as concatenated msgpack integers. Each row has the steps since the previous row, then the
+    #: fields.
     rows: bytes = b""
     row_count: int = 0
-    #: Rows from before the last hour, compressed. They count small steps, too.
+    #: Rows from before the last hour, compressed. Their step numbers are also in units of small steps.
     old_rows: bytes = b""
 
     def with_row(self, resolution: Resolution, step: int, states: Sequence[int], totals: Sequence[int]) -> Series:
-        """Return the series with another row."""
+        """Return a copy of the series with one more row."""
         previous, step = _totals.unpack(self.totals), max(step, self.last_step)
         counts = [max(now - then, 0) for now, then in zip(totals, previous, strict=True)]
-        # Not all queues at once, because this takes longer than the rest.
+        # Downsampling is slower than appending, so `created_index` staggers it across the queues.
         is_due = (step + self.created_index) // resolution.ratio != (
             self.last_step + self.created_index
         ) // resolution.ratio
         base = self._downsampled(resolution, step) if is_due else self
         row = _encode_items((step - base.last_step, *states, *counts))
-        # A node that has just started may still lack entries that it had applied before.
+        # Totals never decrease: a node that has just started may still lack entries that it had applied before.
         new_totals = _totals.pack(*map(max, totals, previous))
         return Series(self.created_index, new_totals, step, base.rows + row, base.row_count + 1, base.old_rows)
 
     def _downsampled(self, resolution: Resolution, now: int) -> Series:
-        """Return the series with large steps for the rows that are older than an hour."""
+        """Return a copy of the series in which rows older than an hour are merged into large steps."""
         rows = self._decode_recent()
         cutoff = (now - HOUR_MS // resolution.small_ms) // resolution.ratio * resolution.ratio
         old_count = sum(row[0] <= cutoff for row in rows)
@@ -89,11 +91,12 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
             recent[-1][0] if recent else 0,
             _encode_items([*chain(*_delta_encode(recent))]),
             len(recent),
-            zlib.compress(_encode([*chain(*zip(*_delta_encode([*old.values()]), strict=True))]), 1),  # fields together
+            # transposed, so that the values of each field are adjacent
+            zlib.compress(_encode([*chain(*zip(*_delta_encode([*old.values()]), strict=True))]), 1),
         )
 
     def _decode_recent(self) -> list[Row]:
-        header = b"\xdd" + (self.row_count * _ROW_WIDTH).to_bytes(4)  # of an array with that length in msgpack
+        header = b"\xdd" + (self.row_count * _ROW_WIDTH).to_bytes(4)  # msgpack header of an array with this length
         numbers = iter(_decode(header + self.rows))
         return _delta_decode(zip(*[numbers] * _ROW_WIDTH, strict=True))
 
@@ -107,10 +110,12 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
         )
 
     def resample(self, stride: int, until: int, count: int, steps_down: Callable[[int], int]) -> list[Values]:
-        """Return the values in `count` periods of `every` small steps. The last one ends with the step `until`.
+        """Return the values of `count` periods of `stride` small steps each. The last period ends with the step
+        `until`.
 
-        missed: returns for how many steps up to this one the node was away. What was counted in that time is spread
-        evenly over it."""
+        steps_down: returns for how many steps, up to a given step, the node was down. Events that were counted after a
+        downtime are spread evenly over that downtime.
+        """
         begin, rows = until - count * stride, self._decode_recent()
         if not rows or rows[0][0] > begin:
             rows = self._decode_old() + rows
@@ -144,24 +149,29 @@ def constant_series(states: Sequence[int]) -> Series:
 
 
 def _encode_items(numbers: Sequence[int]) -> bytes:
-    """Return numbers in msgpack, without the head of an array. The slice also gives back what `encode` reserves."""
+    """Encode numbers as msgpack without the array header.
+
+    Slicing also frees the spare capacity that `encode` allocates.
+    """
     return _encode(numbers)[1 if len(numbers) < 16 else 3 :]
 
 
 def _delta_encode(rows: Sequence[Row]) -> list[Row]:
-    """Return rows with the steps since the row before them."""
+    """Replace each row's step number with the number of steps since the previous row."""
     return [(row[0] - previous, *row[1:]) for row, previous in zip(rows, [0, *(row[0] for row in rows)], strict=False)]
 
 
 def _delta_decode(rows: Iterable[Row]) -> list[Row]:
-    """Reverse `_differences`."""
+    """Restore absolute step numbers: the inverse of `_delta_encode`."""
     deltas = list(rows)
     return [(step, *row[1:]) for row, step in zip(deltas, accumulate(row[0] for row in deltas), strict=True)]
 
 
 def _merge_periods(rows: Iterable[Row], stride: int) -> dict[int, Row]:
-    """Return one row for each period of `every` steps, under its last step: the later states, and the sums of what was
-    counted."""
+    """Merge rows into one row per period of `stride` steps, keyed by the period's last step.
+
+    A merged row has the latest state counts and the sums of the event counts.
+    """
     periods: dict[int, Row] = {}
     for row in rows:
         end = -(-row[0] // stride) * stride
@@ -174,7 +184,7 @@ def _merge_periods(rows: Iterable[Row], stride: int) -> dict[int, Row]:
 
 
 def _spread_counts(values: list[Values], periods_down: int) -> None:
-    """Divide what the last period counted among itself and the `away` periods before it."""
+    """Spread the event counts of the last period evenly over it and the `periods_down` periods before it."""
     last = values[-1]
     for offset in range(_STATE_FIELDS, len(FIELDS)):
         total = last[offset] or 0

@@ -1,4 +1,6 @@
-"""The workers of a queue, or of all queues that a client may see: what each holds, and which are silent."""
+"""Lists the workers of one queue, or of all queues that a client may see, with their leases and whether they have gone
+silent.
+"""
 
 from __future__ import annotations
 
@@ -20,50 +22,51 @@ from raftq.api.state import consumer_records
 from raftq.api.state.scans import RECORDS_PER_STEP
 from raftq.queues.active_leases import ActiveLease
 
-#: Workers in one answer.
+#: Maximum number of workers in one response.
 _WORKERS_MAX = 1000
-#: Leases that are read for one answer.
+#: Maximum number of leases that are read for one response.
 _LEASES_MAX = 10_000
 
 
 class Consumer(ResponseStruct):
     """A worker that leases messages of a queue."""
 
-    #: The name in its header `Raftq-Worker`. Without that header, its token or address.
+    #: The name in the worker's `Raftq-Worker` header. Without that header, its token or address.
     worker: str
-    #: It waits for a message now.
+    #: True if the worker is waiting for a message now.
     waiting: bool
-    #: Messages that it has leased from this leader.
+    #: Number of messages that the worker has leased from this leader.
     leased: Count
-    #: When it last asked for messages.
+    #: When the worker last requested messages.
     asked_at_ms: Milliseconds
-    #: Messages that it holds now, and since when it holds the oldest one. null: none.
+    #: Number of messages that the worker holds now, and when it leased the oldest one (null if it holds none).
     holds: Count
     holds_since_ms: Milliseconds | None
 
 
 class ConsumerList(ResponseStruct):
-    """The workers that hold messages, or asked for some in the last ten minutes, the last one first."""
+    """The workers that hold messages or requested some in the last ten minutes, most recent request first."""
 
     consumers: list[Consumer]
 
 
 class QueueConsumer(Consumer):
-    """A worker of one of the queues."""
+    """A worker, with the queue that it consumes."""
 
     queue: str
-    #: It holds messages, and has long not given a sign of life.
+    #: True if the worker holds messages, and has not given a sign of life for a long time.
     silent: bool
 
 
 class AllConsumers(ResponseStruct):
-    """The workers that hold messages, or asked for some in the last ten minutes: silent ones first, then those that
-    hold messages."""
+    """The workers that hold messages or requested some in the last ten minutes: silent workers first, then workers that
+    hold messages.
+    """
 
     consumers: list[QueueConsumer]
-    #: false: there are more workers or leases than one answer has.
+    #: false: there are more workers or leases than fit into one response.
     complete: bool
-    #: Nodes that did not answer. Their workers may be missing, and none counts as silent.
+    #: Nodes that did not respond. Their workers may be missing, and no worker is then marked as silent.
     silent_nodes: list[str]
 
 
@@ -117,14 +120,17 @@ def _without_queue(row: QueueConsumer) -> Consumer:
 
 
 class _WorkerTable:
-    """Joins what the nodes and the tables know of each worker. A partition counts as its queue."""
+    """Merges the nodes' request records and the stored leases into one row per queue and worker.
+
+    Partitions count as their parent queue.
+    """
 
     def __init__(self, ctx: RequestContext, visible: Mapping[str, str] = {}) -> None:
-        """known: the names of queues that the client may see."""
+        """visible: key -> name of queues that the client is already known to have access to."""
         self._ctx = ctx
-        #: Queue key -> name of the queue, or None if it was deleted or the client may not see it.
+        #: Cache of queue key -> queue name, or None if the queue was deleted or the client may not see it.
         self._names: dict[str, str | None] = {**visible}
-        #: (queue, worker) -> what is known of it.
+        #: (queue name, worker) -> the worker's row in the response.
         self.rows: dict[tuple[str, str], QueueConsumer] = {}
 
     def _visible_name(self, key: str) -> str | None:
@@ -164,13 +170,15 @@ class _WorkerTable:
             row = self._row(queue, lease.worker)
             row.holds += lease.messages
             row.holds_since_ms = min(row.holds_since_ms or lease.since_ms, lease.since_ms)
-            # Nodes forget who has asked them.
+            # A lease proves a request, even if the nodes no longer have a record of that request.
             row.leased, row.asked_at_ms = max(row.leased, row.holds), max(row.asked_at_ms, lease.since_ms)
             if may_be_silent and not row.waiting:
                 row.silent = row.silent or is_silent(lease, row.asked_at_ms, now_ms)
 
     def sorted(self) -> list[QueueConsumer]:
-        """Return silent workers, then those that hold messages, the longest first, then the last one to ask."""
+        """Return the rows in this order: silent workers, workers with leases (oldest lease first), the rest (latest
+        request first).
+        """
         return sorted(
             self.rows.values(),
             key=lambda row: (

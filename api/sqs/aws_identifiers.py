@@ -1,7 +1,8 @@
-"""Names of the SQS API: queue URLs, ARNs, message ids and receipt handles.
+"""Builds and parses the identifiers of the SQS API: queue URLs, ARNs, message ids and receipt handles.
 
-An account is a namespace. SDKs and tools expect an account of 12 digits, so the namespace `default` is `000000000000`.
-Any other account of 12 digits stands for it too: programs that come from AWS have URLs with such accounts.
+An AWS account corresponds to a namespace. SDKs and tools expect an account of 12 digits, so the namespace `default` is
+`000000000000`. Any other account of 12 digits also maps to `default`, because programs that migrate from AWS have URLs
+with such accounts.
 """
 
 from __future__ import annotations
@@ -21,12 +22,13 @@ DEFAULT_ACCOUNT = "000000000000"
 #: Region of a request without a signature.
 DEFAULT_REGION = "us-east-1"
 
-#: Characters of a group id, a deduplication id and the id of a receive.
+#: Valid form of a MessageGroupId, MessageDeduplicationId or ReceiveRequestAttemptId.
 _ID = re.compile("[!-~]{1,128}")
-#: Receipt with the number of its queue, priority and number of the message, and its deliveries.
+#: Format of a receipt handle, joined by dots: the receipt (which starts with the queue number), the message's priority
+#: and sequence number, and optionally its delivery count.
 _HANDLE = re.compile(r"(([0-9]+)\.[^.]*\.[^.]*)\.([0-9]+)\.([0-9]+)(?:\.([0-9]{1,18}))?")
 _MS_BITS, _QUEUE_BITS, _NUMBER_BITS = 48, 32, 42
-#: Maximum length of a queue URL. `parse_url` and `urlsplit` keep the last ones in memory.
+#: Maximum length of a queue URL. Limited because `parse_url` and `urlsplit` cache recent URLs.
 _URL_CHARACTERS_MAX = 2048
 
 
@@ -39,13 +41,13 @@ def namespace_of(account: str) -> str:
 
 
 def queue_url(base_url: str, name: str) -> str:
-    """Return the URL of a queue in the namespace of this context. `base` is the URL that the client has used."""
+    """Return the URL of a queue in the current request's namespace. `base_url` is the URL that the client has used."""
     return f"{base_url}/{account_of(identifiers.namespace())}/{name}"
 
 
 @lru_cache(1024)
 def parse_url(text: str) -> tuple[str | None, str]:
-    """Return the namespace and the name of a queue URL. A name alone has no namespace. Raises SqsError."""
+    """Return the namespace and the name in a queue URL. For a bare name, the namespace is None. Raises SqsError."""
     if len(text) > _URL_CHARACTERS_MAX:
         raise unknown_queue()
     try:
@@ -62,7 +64,7 @@ def queue_arn(region: str, name: str) -> str:
 
 
 def parse_arn(parameter: str, text: str) -> str:
-    """Return the name of the queue. Raises SqsError, also for a queue of another namespace."""
+    """Return the queue name in an ARN. Raises SqsError if the ARN is invalid or belongs to another namespace."""
     parts = text.split(":")
     if len(parts) != 6 or parts[0] != "arn" or parts[2] != "sqs" or not identifiers.is_name(parts[5]):
         raise invalid(parameter, text, "It is not the ARN of a queue.")
@@ -72,7 +74,10 @@ def parse_arn(parameter: str, text: str) -> str:
 
 
 def is_same_queue(first: str, second: str) -> bool:
-    """Return whether two ARNs name the same queue. The region means nothing, and several accounts are one namespace."""
+    """Return whether two ARNs name the same queue.
+
+    The region is ignored, and different accounts can map to one namespace.
+    """
     return _namespace_and_name(first) == _namespace_and_name(second)
 
 
@@ -82,7 +87,7 @@ def _namespace_and_name(arn: str) -> tuple[str, str]:
 
 
 def check_id(parameter: str, text: str) -> None:
-    """Raises SqsError for an invalid group id, deduplication id or id of a receive."""
+    """Raises SqsError for an invalid MessageGroupId, MessageDeduplicationId or ReceiveRequestAttemptId."""
     if not _ID.fullmatch(text):
         rule = "can only include alphanumeric and punctuation characters. 1 to 128 in length."
         raise invalid(parameter, text, f"{parameter} {rule}")
@@ -98,7 +103,10 @@ def format_uuid(digits: str) -> str:
 
 
 def message_id(enqueued_at_ms: int, queue_number: int, number: int) -> str:
-    """Return a UUID of version 7: the same when the message is sent and received, and never used again."""
+    """Return the SQS message id, a version 7 UUID.
+
+    It is the same when the message is sent and received, and is never reused.
+    """
     value = enqueued_at_ms & ((1 << _MS_BITS) - 1)
     rest = (queue_number & ((1 << _QUEUE_BITS) - 1)) << _NUMBER_BITS | (number & ((1 << _NUMBER_BITS) - 1))
     high, low = rest >> 62, rest & ((1 << 62) - 1)
@@ -111,9 +119,11 @@ def seeded_uuid(seed: str) -> str:
 
 
 def sequence_number(queue_number: int, number: int) -> str:
-    """Return a number of 20 digits that grows with each message of a queue, through purges and new queues too.
+    """Return the 20-digit SequenceNumber of a FIFO message. It increases with each message of a queue, even across
+    purges and when the queue is created again.
 
-    In a restored cluster, message numbers have up to 16 digits, and carry over into the digits of the queue number."""
+    In a restored cluster, message numbers have up to 16 digits, and carry over into the digits of the queue number.
+    """
     return f"{queue_number * 10**10 + number:020d}"
 
 
@@ -123,10 +133,10 @@ class ReceiptHandle(Struct, gc=False):
     #: Receipt of the lease.
     receipt: str
     queue_number: int
-    #: Place of the message, to find it after its lease has expired.
+    #: Position of the message in its queue, to find the message after its lease has expired.
     priority: int
     number: int
-    #: Deliveries of the message, including this one. 0 in a handle from before machine version 10.
+    #: Delivery count of the message, including this delivery. 0 in a handle from before machine version 10.
     deliveries: int = 0
 
     def __str__(self) -> str:
@@ -135,7 +145,7 @@ class ReceiptHandle(Struct, gc=False):
 
 
 def parse_handle(text: str) -> ReceiptHandle:
-    """Raises SqsError."""
+    """Parse a receipt handle. Raises SqsError if it is malformed."""
     parts = _HANDLE.fullmatch(text)
     position = None if parts is None else identifiers.parse_message_id("-".join(parts.group(2, 3, 4)))
     if parts is None or position is None:

@@ -1,4 +1,4 @@
-"""Batches: up to ten requests in one, with an outcome for each."""
+"""Helpers for SQS batch operations, which carry up to ten entries in one request and report an outcome for each."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def check_entries(entries: Sequence[E], kind: type[E]) -> None:
-    """Raises SqsError for a batch that is refused as a whole."""
+    """Check the number of entries and their ids. Raises SqsError, which refuses the whole request."""
     if not entries:
         raise SqsError("EmptyBatchRequest", f"There should be at least one {kind.__name__} in the request.")
     if len(entries) > _ENTRIES_MAX:
@@ -36,7 +36,10 @@ def check_entries(entries: Sequence[E], kind: type[E]) -> None:
 def prepare_entries(
     entries: Iterable[E], prepare: Callable[[E], T]
 ) -> tuple[list[tuple[str, T]], list[tuple[str, SqsError]]]:
-    """Return the id and the outcome of each entry, and the id and the error of the others."""
+    """Call `prepare` on each entry.
+
+    Return (id, result) for the entries that succeeded, and (id, error) for the entries that raised SqsError.
+    """
     prepared, failed = [], []
     for entry in entries:
         try:
@@ -47,7 +50,7 @@ def prepare_entries(
 
 
 def error_entries(failed: Iterable[tuple[str, SqsError]]) -> list[BatchResultErrorEntry] | None:
-    """Return what the answer says about entries that have failed, or None if none has."""
+    """Return the `Failed` list of a batch response, or None if no entry failed."""
     return [
         BatchResultErrorEntry(entry_id, error.is_sender_fault, error.code, error.message) for entry_id, error in failed
     ] or None

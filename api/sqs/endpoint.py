@@ -1,6 +1,8 @@
-"""The SQS API on every node, and the part of SNS that sends to queues: one request from its head to its answer.
+"""Handles a request to the SQS-compatible API, or to the part of SNS that delivers to queues: authenticates and decodes
+it, calls the operation's handler, and encodes the response.
 
-AWS clients send all operations to one path. They name the operation in a header, or in a form or a query.
+Every node serves this API. AWS clients send all operations to one path, and name the operation in a header, a form or
+the query string.
 """
 
 from __future__ import annotations
@@ -96,13 +98,13 @@ OPERATIONS: Final = {
     "TagQueue": Operation(shapes.TagQueueRequest, queue_operations.tag_queue, RouteActivity("changed", "queue")),
     "UntagQueue": Operation(shapes.UntagQueueRequest, queue_operations.untag_queue, RouteActivity("changed", "queue")),
 }
-#: Operations that concern no queue: AWS refuses them at the URL of one.
+#: Operations that are not about an existing queue. AWS refuses them at a queue's URL.
 _ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
 _DECODERS: Final = {name: msgspec.json.Decoder(one.input_type, strict=False) for name, one in OPERATIONS.items()}
 
 
 class _Protocol:
-    """Reads a request, and writes its answer."""
+    """An AWS wire protocol: decodes one request and encodes its response."""
 
     #: The operations that the protocol has.
     operations: Mapping[str, Operation] = OPERATIONS
@@ -128,7 +130,8 @@ class _JsonProtocol(_Protocol):
         return Response(body, 200, _JSON, [("x-amzn-RequestId", self.request_id)])
 
     def respond_error(self, error: SqsError) -> Response:
-        # An SDK with this header still shows the codes of the query protocol. Others take a client error for 400.
+        # SDKs that send this header expect the statuses and codes of the query protocol. Other SDKs expect 400 for
+        # every client error.
         knows_codes = self._headers.get("x-amzn-query-mode", "").lower() == "true"
         status = error.status if knows_codes or error.status >= 500 else 400
         fault = "Sender" if error.is_sender_fault else "Receiver"
@@ -140,7 +143,7 @@ class _JsonProtocol(_Protocol):
 class _QueryProtocol(_Protocol):
     def __init__(self, ctx: RequestContext, pairs: list[tuple[str, str]]) -> None:
         super().__init__(ctx, next((value for name, value in pairs if name == "Action"), ""))
-        #: The client reads JSON, with the names of this protocol. API gateways do.
+        #: True if the client wants the query protocol's response as JSON instead of XML, as API gateways do.
         self._accepts_json = self._headers.get(hdrs.ACCEPT) == JSON
         self._pairs = pairs
         may_be_sns = ("Version", sns.VERSION) in pairs or self.operation not in OPERATIONS
@@ -148,7 +151,10 @@ class _QueryProtocol(_Protocol):
         self.operations = SNS_OPERATIONS if self._is_sns else OPERATIONS
 
     def decode(self, path: str) -> msgspec.Struct:
-        """path: of the request. Some clients name the queue only there."""
+        """Decode the form into the operation's input.
+
+        `path` is the request's path: some clients name the queue only there.
+        """
         pairs = self._pairs if path == "/" or self._is_sns else [("QueueUrl", path), *self._pairs]
         return query_protocol.decode(pairs, self.operations[self.operation].input_type, nested=self._is_sns)
 
@@ -188,7 +194,7 @@ class _QueryProtocol(_Protocol):
 
 
 async def handle(ctx: RequestContext) -> Response:
-    """Answer any request for which `is_aws_request`."""
+    """Handle a request from an AWS client, as recognised by `route.is_aws_request`."""
     headers = ctx.request.headers
     is_get, has_target = ctx.request.method == "GET", TARGET_HEADER in headers
     target = headers.get(TARGET_HEADER, "").removeprefix(_TARGET_PREFIX)
@@ -210,7 +216,7 @@ async def handle(ctx: RequestContext) -> Response:
                     return Response(b"<UnknownOperationException/>", 404, _XML)
                 if is_get or not has_target:
                     return Problem("not-found", f"There is nothing at {path[:200]}.").response()
-                protocol = _JsonProtocol(ctx, target)  # curl says of every body that it is a form
+                protocol = _JsonProtocol(ctx, target)  # curl labels every body as a form by default, even JSON
         operation = protocol.operations.get(protocol.operation)
         at_queue = isinstance(protocol, _QueryProtocol) and path.count("/") == 2
         if operation is None or (at_queue and protocol.operation in _ACCOUNT_OPERATIONS):
@@ -220,11 +226,12 @@ async def handle(ctx: RequestContext) -> Response:
         ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
         try:
             ctx.node.replica.stale()
-        except NotLeader as error:  # a snapshot replaces the tables of this node, which the handlers read
+        except NotLeader as error:  # a snapshot is replacing this node's tables: wait, because the handlers read them
             await leader_retries.retry(ctx, partial(_local_view, ctx), error)
         region = DEFAULT_REGION if signed is None else signed.scope.region
         request = SqsRequest(ctx, region, reads_xml=isinstance(protocol, _QueryProtocol))
-        if operation.audit is not None:  # definitions decide by the tables, in which a follower may be behind
+        # management operations decide from the tables, so a follower must catch up first
+        if operation.audit is not None:
             await up_to_date_view(ctx)
         result = await operation.handler(request, decoded)
         response = protocol.respond(result)
@@ -234,7 +241,7 @@ async def handle(ctx: RequestContext) -> Response:
         problem = error if isinstance(error, Problem) else problems.from_replica_error(error)
         response = protocol.respond_error(from_problem(problem))
         if problem.retry_after is not None:
-            milliseconds = problem.retry_after * 1000  # which newer SDKs obey
+            milliseconds = problem.retry_after * 1000  # for x-amz-retry-after, which newer SDKs obey
             wait = [("Retry-After", str(problem.retry_after)), ("x-amz-retry-after", str(milliseconds))]
             response.headers = [*response.headers, *wait]
         response.close = problem.close
@@ -247,7 +254,7 @@ async def handle(ctx: RequestContext) -> Response:
 
 
 async def _authenticate(ctx: RequestContext, signed: signature.Signature | None) -> None:
-    """Find the token that has signed the request, and enter its namespace. Raises SqsError and Problem."""
+    """Verify the request's signature, and adopt its token and the token's namespace. Raises SqsError and Problem."""
     token = await signature.identify(ctx, signed)
     assert signed is not None
     signature.verify(ctx, signed, token, await ctx.read(ctx.node.limits.batch_bytes))
@@ -256,12 +263,16 @@ async def _authenticate(ctx: RequestContext, signed: signature.Signature | None)
 
 
 def _refuse_cross_site(ctx: RequestContext, signed: signature.Signature | None) -> None:
-    """Raises SqsError for a GET that the page of another site may have sent, with an image or a link: it could delete
-    queues. Such a page can also make up a signature, which is not verified where no token is required."""
+    """Guard against cross-site request forgery.
+
+    Raises SqsError for a GET that a page of another site may have triggered with an image or a link, because a GET can
+    delete queues. Such a page can also make up a signature, since signatures are not verified where no token is
+    required.
+    """
     if signed is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign a GET, or send a POST.")
     headers = ctx.request.headers
-    # Browsers do not name the site to an address that is neither local nor HTTPS.
+    # Browsers omit Sec-Fetch-Site for addresses that are neither local nor HTTPS, so a browser without it is refused.
     site = headers.get(FETCH_SITE, "unknown" if "Mozilla/" in headers.get(hdrs.USER_AGENT, "") else "none")
     if site not in ("none", "same-origin"):
         detail = "A web page of another site may have sent this. Require tokens, or send it without a browser."
@@ -269,7 +280,7 @@ def _refuse_cross_site(ctx: RequestContext, signed: signature.Signature | None) 
 
 
 async def _local_view(ctx: RequestContext) -> View:
-    """Raises NotLeader while a snapshot replaces the tables of this node."""
+    """Return a view of this node's tables. Raises NotLeader while a snapshot replaces them."""
     return ctx.node.replica.stale()
 
 

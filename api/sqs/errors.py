@@ -1,4 +1,7 @@
-"""The errors of the SQS and SNS APIs: each has a name, the code that older SDKs know it by, and a status."""
+"""The errors of the SQS and SNS APIs, and their mapping from raftq's own errors.
+
+Each error has a name, a code by which older SDKs know it, and an HTTP status.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from typing import Final
 from raftq.api.http.problems import Problem
 
 _CODE_PREFIX: Final = "AWS.SimpleQueueService."
-#: Name -> (code of the query protocol, status).
+#: Error name -> (code in the query protocol, HTTP status).
 ERRORS: Final = {
     "AccessDeniedException": ("AccessDenied", 403),
     "BatchEntryIdsNotDistinct": (_CODE_PREFIX + "BatchEntryIdsNotDistinct", 400),
@@ -41,7 +44,7 @@ ERRORS: Final = {
     "ValidationException": ("ValidationError", 400),
     "UnsupportedOperation": (_CODE_PREFIX + "UnsupportedOperation", 400),
 }
-#: Name -> code in SNS, where it differs by more than the prefix.
+#: Error name -> its code in SNS, where that differs from the SQS code by more than the prefix.
 _SNS_CODES: Final = {
     "AccessDeniedException": "AuthorizationError",
     "InternalFailure": "InternalError",
@@ -51,13 +54,13 @@ _SNS_CODES: Final = {
     "QueueDoesNotExist": "InvalidParameter",
     "UnsupportedOperation": "InvalidParameter",
 }
-#: Reason of a conflict -> name of the error, where there is a special one.
+#: `reason` of a conflict Problem -> SQS error name, for reasons that have a specific error.
 _CONFLICT_ERRORS: Final = {
     "too_many_subscriptions": "SubscriptionLimitExceededException",
     "too_many_topics": "TopicLimitExceededException",
     "version": "ServiceUnavailable",
 }
-#: Kind of a problem -> name of the error that says the same.
+#: Kind of a raftq Problem -> name of the equivalent SQS error.
 _PROBLEM_ERRORS: Final = {
     "conflict": "UnsupportedOperation",
     "forbidden": "AccessDeniedException",
@@ -75,7 +78,7 @@ _PROBLEM_ERRORS: Final = {
 
 
 class SqsError(Exception):
-    """Answers an SQS request. `name` is one of `ERRORS`."""
+    """An error response of the SQS or SNS API. `name` is a key of `ERRORS`."""
 
     def __init__(self, name: str, message: str) -> None:
         super().__init__(message)
@@ -84,13 +87,15 @@ class SqsError(Exception):
 
     @property
     def is_sender_fault(self) -> bool:
-        """The same request would fail again."""
+        """True for a client error: retrying the same request would fail again."""
         return self.status < 500
 
 
 def from_problem(problem: Problem) -> SqsError:
-    """Return the error that says what the problem says. SDKs repeat a request only after 500, 502, 503 and 504: so an
-    overload, a full queue and an unknown outcome are all 503."""
+    """Convert a raftq Problem to the equivalent SQS error.
+
+    SDKs retry only after 500, 502, 503 and 504, so overload, a full queue and an unknown outcome all become 503.
+    """
     if problem.kind == "unknown-queue":
         return unknown_queue()
     if problem.kind in ("unknown-topic", "unknown-subscription"):
@@ -103,14 +108,14 @@ def from_problem(problem: Problem) -> SqsError:
 
 
 def sns_code(error: SqsError, operation: str) -> str:
-    """Return the code of SNS for an error of this operation."""
+    """Return the code that SNS uses for this error in this operation."""
     if error.name == "InvalidParameterValueException" and operation.startswith("Publish"):
         return "ParameterValueInvalid"
     return _SNS_CODES.get(error.name, error.code.removeprefix(_CODE_PREFIX))
 
 
 def invalid(parameter: str, value: object, reason: str) -> SqsError:
-    """Return the error for an invalid value, in the words of AWS."""
+    """Return the error for an invalid parameter value, with the same wording as AWS."""
     text = f"Value {value!s:.200} for parameter {parameter} is invalid. Reason: {reason}"
     return SqsError("InvalidParameterValueException", text)
 

@@ -1,8 +1,9 @@
-"""SQS messages as raftq stores them, and back.
+"""Converts between SQS messages and raftq's stored message format, and computes SQS checksums.
 
-The body is a JSON text. Message attributes become attributes: a String a text, a Number a number, Binary base64. So
-native consumers and the filters of topics see them. What cannot be read from that is in one more attribute, `AWS.sqs`,
-and what SNS adds in `AWS.sns`. SQS forbids its users names that begin so.
+The body is stored as a JSON string. SQS message attributes become raftq attributes: a String as a string, a Number as a
+number, Binary as base64. So native consumers and topic filters can read them. Data that this mapping would lose is in
+one extra attribute, `AWS.sqs`, and the data of SNS is in `AWS.sns`. SQS forbids user attributes that begin with `AWS.`,
+so the names cannot collide.
 """
 
 from __future__ import annotations
@@ -20,48 +21,51 @@ from raftq.api.sqs.shapes import MessageAttributeValue
 from raftq.queues import message_format
 
 ATTRIBUTES_MAX: Final = 10
-#: Maximum size of stored attributes: their length takes two bytes.
+#: Maximum size of the encoded attributes, because their length is stored in two bytes.
 _ATTRIBUTES_BYTES_MAX: Final = (1 << 16) - 1
 _EXTRAS_ATTRIBUTE: Final = "AWS.sqs"
-#: Name of the last attribute of a notification.
+#: Name of the attribute that holds a message's SNS data. It is always the last attribute.
 NOTIFICATION_ATTRIBUTE: Final = "AWS.sns"
 TRACE_ATTRIBUTE: Final = "AWSTraceHeader"
 
-#: Text of characters that SQS allows. A search for another character would take twice as long.
+#: Matches text that has only characters that SQS allows. Searching for a forbidden character would take twice as long.
 _ALLOWED: Final = re.compile("[\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]*+")
 _NAME: Final = re.compile(r"(?!(?i:AWS|Amazon)\.)(?!\.)(?!.*\.\.)[\w.-]{1,256}(?<!\.)")
 _TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
-#: Numbers that come back from JSON as they were written, in every language.
+#: Numbers that survive a JSON round trip unchanged in every language.
 _PLAIN_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,14})(\.[0-9]{1,14})?")
 
 _Attributes = Mapping[str, MessageAttributeValue]
 
 
 class SqsExtras(msgspec.Struct, omit_defaults=True, gc=False):
-    """The value of `AWS.sqs`."""
+    """SQS data that has no field in a raftq message. Stored as JSON in the attribute `AWS.sqs`."""
 
-    #: Types of the attributes that are not what they look like.
+    #: Attribute name -> SQS data type, where the type cannot be inferred from the stored JSON value.
     types: dict[str, str] = {}
     dedup_id: str = ""
     trace: str = ""
-    #: Topic and subject of a notification that was published before machine version 7.
+    #: Topic and subject of an SNS message that was published before machine version 7.
     topic: str = ""
     subject: str = ""
 
 
 class Notification(msgspec.Struct, omit_defaults=True, gc=False):
-    """The value of `AWS.sns`. Raw copies of a notification do not have it."""
+    """The data for an SNS envelope, stored as JSON in the attribute `AWS.sns`.
+
+    Copies for raw delivery do not have it.
+    """
 
     topic: str
     subject: str
-    #: Empty, like the time, if it was published before machine version 7.
+    #: SNS message id and publish time. Both are unset if the message was published before machine version 7.
     id: str = ""
     published_ms: int = 0
 
 
 class SqsMessage(msgspec.Struct, gc=False):
-    """A message as SQS shows it."""
+    """A stored message, decoded into the fields that SQS clients see."""
 
     body: str
     group: str
@@ -84,7 +88,7 @@ def _check_text(text: str, what: str, error: str) -> None:
 def encode(
     body: str, attributes: _Attributes, group: str, extras: SqsExtras | None, notification: Notification | None = None
 ) -> bytes:
-    """Return the message as it is stored. Raises SqsError."""
+    """Encode an SQS message in raftq's stored format. Raises SqsError."""
     _check_text(body, "message body", "InvalidMessageContents")
     text = msgspec.json.encode(body)
     if not attributes and not group and extras is None and notification is None:
@@ -123,7 +127,10 @@ _read_notification = msgspec.json.Decoder(Notification).decode
 
 
 def decode(data: bytes) -> SqsMessage:
-    """Return a message that any client has sent. A native body that is no text is shown as its JSON."""
+    """Decode a stored message, whether an SQS client or a native client sent it.
+
+    A native body that is not a string is returned as JSON text, or as base64 if it is binary.
+    """
     if data.startswith(message_format.PLAIN_JSON + b'"'):
         return SqsMessage(msgspec.json.decode(data[4:]), "", "", "", {}, None)
     message = message_format.unpack_message(data)
@@ -155,7 +162,7 @@ def _decode_attribute(raw: bytes, kind: str | None) -> MessageAttributeValue:
 
 
 def validate_attributes(attributes: _Attributes | None) -> _Attributes:
-    """Return the attributes of a message. Raises SqsError."""
+    """Validate and return the attributes of a message. Raises SqsError."""
     if not attributes:
         return {}
     if len(attributes) > ATTRIBUTES_MAX:
@@ -170,7 +177,7 @@ def validate_attributes(attributes: _Attributes | None) -> _Attributes:
 
 
 def _attribute_error(name: str, value: MessageAttributeValue) -> str | None:
-    """Return what is wrong with an attribute, in the words of AWS."""
+    """Return what is wrong with an attribute, with the same wording as AWS, or None if it is valid."""
     if not _NAME.fullmatch(name):
         allowed = "A-Z, a-z, 0-9, underscore (_), hyphen (-), and period (.) characters."
         return f"The message attribute name '{name:.300}' is invalid. Attribute name can contain {allowed}"
@@ -188,7 +195,7 @@ def _attribute_error(name: str, value: MessageAttributeValue) -> str | None:
 
 
 def message_size(body: str, attributes: _Attributes | None) -> int:
-    """Return the bytes of a message that count for a `MaximumMessageSize`."""
+    """Return the size of a message in bytes, as it counts towards `MaximumMessageSize`."""
     total = len(body) if body.isascii() else len(body.encode())
     for name, value in (attributes or {}).items():
         total += len(name.encode()) + len(value.DataType) + len(value.BinaryValue or (value.StringValue or "").encode())
@@ -200,17 +207,17 @@ def body_md5(body: str) -> str:
 
 
 def body_sha256(body: str) -> str:
-    """Return the dedup id of a message in a queue that makes them of the content."""
+    """Return the SHA-256 of a body, which is its dedup id with content-based deduplication."""
     return sha256(body.encode()).hexdigest()
 
 
 def group_dedup_id(group: str | None, dedup_id: str) -> str:
-    """Return a dedup id that only equals the same one of the same group."""
+    """Return a dedup id that is scoped to a group: equal ids in different groups are not duplicates."""
     return body_sha256(f"{group}\0{dedup_id}")
 
 
 def attributes_md5(attributes: _Attributes) -> str:
-    """Return the checksum of attributes that SDKs compare with their own. Without any, answers have none."""
+    """Return the MD5 of the attributes, which SDKs verify. Responses omit it for a message without attributes."""
     digest = md5(usedforsecurity=False)
     for name in sorted(attributes):
         value = attributes[name]

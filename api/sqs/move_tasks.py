@@ -1,4 +1,7 @@
-"""Message move tasks: they redrive dead letters. The last ten redrives of a queue are its tasks."""
+"""Implements SQS message move tasks as raftq redrives of dead letters.
+
+The last ten redrives of a queue are its tasks.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,7 @@ async def start_message_move_task(
 
 
 async def _resolve_source(request: SqsRequest, arn: str, scope: commands.Scope | None) -> str:
-    """Return the key of the queue whose messages move. Raises SqsError."""
+    """Return the key of a move task's source queue, after checking the token's scope. Raises SqsError."""
     name = aws_identifiers.parse_arn("SourceArn", arn)
     request.call.parameters = [name]
     request.require(scope, name)
@@ -91,7 +94,8 @@ async def cancel_message_move_task(
         raise SqsError("InvalidParameterValueException", "Value for parameter TaskHandle is invalid.") from None
     key = await _resolve_source(request, handle.sourceArn, "admin")
     redrive = (await request.linearizable_view()).redrive(key)
-    if redrive is None or handle.taskId not in (_task_id(key, redrive), str(redrive.begun_ms)):  # the latter is of 0.3
+    # task handles from version 0.3 have the start time as their id
+    if redrive is None or handle.taskId not in (_task_id(key, redrive), str(redrive.begun_ms)):
         raise SqsError("ResourceNotFoundException", "Task does not exist.")
     if redrive.state != "running":
         raise SqsError("UnsupportedOperation", "Only active tasks can be cancelled.")
@@ -115,7 +119,7 @@ async def list_message_move_tasks(
 def _describe_task(
     request: SqsRequest, source_arn: str, key: str, redrive: replies.RedriveProgress, ready: int
 ) -> shapes.ListMessageMoveTasksResultEntry:
-    """ready: number of messages to move when it began."""
+    """Describe a redrive as a move task. `ready` is the number of messages to move when the redrive began."""
     state, reason = redrive.state, "AWS.SimpleQueueService.NonExistentQueue" if redrive.state == "failed" else None
     is_selective = redrive.redrives_max is not None or redrive.filter != b"{}"
     if state == "done" and redrive.skipped and not is_selective:

@@ -1,4 +1,4 @@
-"""`Operation`: the request, the handler and the audit of an operation of SQS or SNS."""
+"""Describes one SQS or SNS operation: its input type, its handler, and its entry in the audit log."""
 
 from __future__ import annotations
 
@@ -14,5 +14,5 @@ from raftq.api.sqs.request import SqsRequest
 class Operation(NamedTuple):
     input_type: type[msgspec.Struct]
     handler: Callable[[SqsRequest, Any], Awaitable[msgspec.Struct | None]]
-    #: It changes queues or topics, and goes into the audit log.
+    #: The audit log action of an operation that changes queues or topics. None for other operations.
     audit: RouteActivity | None = None

@@ -1,7 +1,8 @@
-"""The query protocol: requests as forms, answers as XML. Both follow from the structs of the API.
+"""Implements the AWS query protocol: decodes form-encoded requests into the API's structs, and encodes responses as
+XML.
 
-An element of a list is named as its struct, or by one of the names below, and counted: `Tag.1.Key`. A map is a list of
-names and values. Older SDKs and tools speak this protocol; newer ones send JSON. SNS has one more name in between:
+Older SDKs and tools use this protocol; newer ones send JSON. List elements are numbered, and named after their struct
+or as in `_ELEMENT_NAMES`: `Tag.1.Key`. A map is a list of names and values. SNS nests one level deeper:
 `Tags.member.1.Key`, `Attributes.entry.1.key`.
 """
 
@@ -18,7 +19,7 @@ from msgspec import inspect
 
 T = TypeVar("T")
 
-#: Name of a field -> name of one element.
+#: Name of a list or map field -> name of one of its elements.
 _ELEMENT_NAMES: Final = {
     "AWSAccountIds": "AWSAccountId",
     "Actions": "ActionName",
@@ -34,22 +35,23 @@ _ELEMENT_NAMES: Final = {
     "queueUrls": "QueueUrl",
     "tags": "Tag",
 }
-#: Names of the key and the value in an element of a map.
+#: Element name of a map -> the names of its key and value, where they differ from the default.
 _ENTRY_NAMES: Final = {"Tag": ("Key", "Value")}
 _DEFAULT_ENTRY_NAMES: Final = ("Name", "Value")
-#: Name of a field -> its name in JSON, where they differ.
+#: Field name -> its name when the response is sent as JSON, where they differ.
 _JSON_NAMES: Final = {"Messages": "messages", "QueueUrls": "queueUrls"}
-#: Characters that XML 1.0 cannot hold.
+#: Characters that XML 1.0 cannot represent.
 _NOT_XML: Final = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 
-#: A tree of the names in a form, which are separated by dots.
+#: A form's fields as nested dicts, made by splitting each field name at its dots.
 Tree = dict[str, "Tree | str"]
 
 
 def decode(pairs: Iterable[tuple[str, str]], kind: type[T], *, nested: bool = False) -> T:
-    """Return the struct that a form stands for. Raises msgspec.ValidationError.
+    """Decode form fields into a struct of type `kind`. Raises msgspec.ValidationError.
 
-    nested: as SNS writes it."""
+    nested: the form uses the SNS layout, with `member` and `entry` levels.
+    """
     tree: Tree = {}
     for name, text in pairs:
         *path, last = name.split(".")
@@ -62,7 +64,7 @@ def decode(pairs: Iterable[tuple[str, str]], kind: type[T], *, nested: bool = Fa
 
 
 def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Any:
-    """Return what `msgspec.convert` takes for the kind."""
+    """Convert a node of the form's tree to the dicts and lists that `msgspec.convert` expects for `kind`."""
     if not isinstance(kind, inspect.StructType) or isinstance(node, str):
         return node
     fields: dict[str, Any] = {}
@@ -81,14 +83,14 @@ def _decode_value(node: Tree | str, kind: inspect.Type, nested: bool) -> Any:
         else:
             values = node.get(name)
             values = values and _decode_value(values, inner, nested)
-        # A form has no empty lists: one that is required and missing is empty.
+        # A form cannot express an empty list, so a required list that is missing counts as empty.
         if values or values == "" or (field.required and isinstance(inner, inspect.ListType)):
             fields[name] = values
     return fields
 
 
 def _without_none(kind: inspect.Type) -> inspect.Type:
-    """Return the type of an optional field without its None."""
+    """Return `X` for the type `X | None`, and any other type unchanged."""
     if isinstance(kind, inspect.UnionType):
         return next(member for member in kind.types if not isinstance(member, inspect.NoneType))
     return kind
@@ -109,7 +111,7 @@ def _entry_names(element_name: str, nested: bool) -> tuple[str, str]:
 
 
 def _elements(tree: Tree, name: str, element_name: str, nested: bool) -> list[Tree | str]:
-    """Return the elements in the order of their numbers. An element without a number is the only one."""
+    """Return the elements of a list or map, ordered by their numbers. An unnumbered element is a list of one."""
     outer = tree.get(name, {}) if nested else tree
     node = outer.get(element_name) if isinstance(outer, dict) else None
     if not isinstance(node, dict):
@@ -125,7 +127,7 @@ def _decode_entry(node: Tree | str, names: tuple[str, str], kind: inspect.Type, 
 
 
 def encode(result: msgspec.Struct | None, *, nested: bool = False) -> str:
-    """Return the XML of the answer's fields."""
+    """Return the fields of `result` as XML elements."""
     if result is None:
         return ""
     return "".join(_encode_element(name, getattr(result, name), nested) for name in type(result).__struct_fields__)
@@ -163,7 +165,7 @@ def _encode_element(name: str, value: Any, nested: bool) -> str:
 
 
 def to_json(value: Any) -> Any:
-    """Return what an answer of this protocol has in JSON. A map is a list of names and values there, too."""
+    """Convert a query protocol response to its JSON form, in which a map is also a list of names and values."""
     match value:
         case msgspec.Struct():
             return {
@@ -183,10 +185,10 @@ def _field_to_json(name: str, value: Any) -> Any:
 
 
 def replace_invalid(text: str) -> str:
-    """Return the text as a client reads it in XML. Characters that XML cannot hold are replaced."""
+    """Replace the characters that XML cannot represent. The result is what a client gets after parsing the XML."""
     return _NOT_XML.sub("�", text)
 
 
 def escape_xml(text: str) -> str:
-    """Return the text as it stands in XML."""
+    """Escape the text for an XML element."""
     return escape(replace_invalid(text), quote=False).replace("\r", "&#13;")

@@ -1,4 +1,6 @@
-"""The attributes of queues: some are settings of the queue, the others are notes that are kept with it."""
+"""Validates SQS queue attributes and maps them to raftq: some become queue settings, the others are stored as queue
+metadata.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +17,12 @@ from raftq.queues.commands import QueueSettings
 from raftq.queues.views.view import QueueInfo
 
 MAX_BYTES: Final = 1024 * 1024
-#: Beginning of the notes that are tags.
+#: Prefix of the metadata keys that store tags.
 TAG_PREFIX: Final = "tag."
 CREATED: Final = "CreatedTimestamp"
 MODIFIED: Final = "LastModifiedTimestamp"
 FIFO_SUFFIX: Final = ".fifo"
-#: Receives after which a message is a dead letter, when the policy does not say.
+#: Default of `maxReceiveCount` in a redrive policy: receives after which a message becomes a dead letter.
 _DEFAULT_MAX_RECEIVES: Final = 10
 
 
@@ -43,7 +45,7 @@ def _is_boolean(text: str) -> bool:
     return text.lower() in ("true", "false")
 
 
-#: Attributes that can be set -> whether a value is valid.
+#: Settable attribute -> function that checks its value.
 _VALIDATORS: Final[dict[str, Callable[[str], bool]]] = {
     "DelaySeconds": _between(0, 900),
     "MaximumMessageSize": _between(1024, MAX_BYTES),
@@ -62,7 +64,7 @@ _VALIDATORS: Final[dict[str, Callable[[str], bool]]] = {
     "FifoThroughputLimit": _one_of("perQueue", "perMessageGroupId"),
 }
 _FIFO_ONLY: Final = ("FifoQueue", "ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-#: Attributes that only answers have.
+#: Attributes that clients can read but not set.
 _READ_ONLY: Final = (
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesDelayed",
@@ -71,7 +73,7 @@ _READ_ONLY: Final = (
     MODIFIED,
     "QueueArn",
 )
-#: Values of attributes that were never set. Others are left out then.
+#: Values reported for attributes that were never set. Unset attributes without a default are omitted.
 _DEFAULTS: Final = {
     "MaximumMessageSize": str(MAX_BYTES),
     "ReceiveMessageWaitTimeSeconds": "0",
@@ -84,7 +86,8 @@ _FIFO_DEFAULTS: Final = {
     "DeduplicationScope": "queue",
     "FifoThroughputLimit": "perQueue",
 }
-#: raftq keeps messages forever unless told otherwise. This is what AWS does, and what tools compare with.
+#: Retention reported for a queue without one. raftq keeps such messages forever, but tools compare with this AWS
+#: default.
 _DEFAULT_RETENTION: Final = "345600"
 
 
@@ -95,7 +98,7 @@ class RedrivePolicy(NamedTuple):
 
 
 class AttributeChange(NamedTuple):
-    """Changes that a request makes with its attributes."""
+    """The changes to a queue's settings and metadata that a request's attributes stand for."""
 
     settings: QueueSettings
     #: Names of the settings that change.
@@ -104,7 +107,7 @@ class AttributeChange(NamedTuple):
 
 
 def parse_change(name: str, requested: Mapping[str, str]) -> AttributeChange:
-    """Raises SqsError."""
+    """Validate the requested attributes of queue `name`, and convert them to settings and metadata. Raises SqsError."""
     values: dict[str, Any] = {}
     metadata: dict[str, str | None] = {}
     for attribute, text in requested.items():
@@ -119,7 +122,7 @@ def parse_change(name: str, requested: Mapping[str, str]) -> AttributeChange:
             policy = parse_redrive_policy(text)
             metadata[attribute] = text if policy else None
             if policy is not None and policy.target == name:
-                policy = None  # its messages stay in the queue, as they do without a dead-letter queue
+                policy = None  # a queue that is its own dead-letter queue keeps its messages, as if it had none
             values["dead_letter_queue"] = policy and identifiers.queue_key(policy.target)
             values["max_failures"] = policy and policy.receives
         elif attribute != "FifoQueue":
@@ -143,7 +146,7 @@ def _validate(name: str, attribute: str, text: str) -> None:
 
 
 def is_valid_metadata(name: str, text: str) -> bool:
-    """Return whether SQS operations can read a queue that has this note."""
+    """Return whether SQS operations can parse this metadata entry of a queue."""
     if name in (CREATED, MODIFIED):
         return text.isascii() and text.isdecimal()
     if name in _VALIDATORS and not _VALIDATORS[name](text):
@@ -159,7 +162,7 @@ def invalid_value(attribute: str, reason: str = "") -> SqsError:
 
 
 def parse_redrive_policy(text: str) -> RedrivePolicy | None:
-    """Return None for an empty policy, which removes it. Raises SqsError."""
+    """Parse a RedrivePolicy attribute. Return None for an empty value, which removes the policy. Raises SqsError."""
     fields = msgspec.json.decode(text) if text else {}
     if not fields:
         return None
@@ -171,7 +174,7 @@ def parse_redrive_policy(text: str) -> RedrivePolicy | None:
 
 
 def allows_source(policy: str | None, source_arn: str) -> bool:
-    """Return whether a queue with this RedriveAllowPolicy takes the dead letters of the other queue."""
+    """Return whether a queue with this RedriveAllowPolicy accepts dead letters from the queue `source_arn`."""
     fields = msgspec.json.decode(policy) if policy else {}
     match fields.get("redrivePermission", "allowAll"):
         case "allowAll":
@@ -207,7 +210,8 @@ def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: st
     if settings.dead_letter_queue is not None:
         target = aws_identifiers.queue_arn(region, identifiers.queue_name(settings.dead_letter_queue))
         stored_arn = msgspec.json.decode(stored_policy)["deadLetterTargetArn"] if stored_policy else target
-        # Tools compare the policy with their own, whose ARN may have another account or region.
+        # Return the ARN as the client wrote it, even with another account or region: tools compare the policy with
+        # their own.
         target = stored_arn if aws_identifiers.is_same_queue(stored_arn, target) else target
         policy = {"deadLetterTargetArn": target, "maxReceiveCount": settings.failures_max()}
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()
@@ -221,7 +225,7 @@ def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: st
 
 
 def select(attributes: dict[str, str], wanted: Iterable[str] | None) -> dict[str, str]:
-    """Return the attributes that the client asks for. Raises SqsError."""
+    """Return only the attributes that the client requested. Raises SqsError for an unknown name."""
     requested = list(wanted or ())
     if "KmsMasterKeyId" not in attributes:
         attributes.pop("KmsDataKeyReusePeriodSeconds", None)
@@ -234,7 +238,7 @@ def select(attributes: dict[str, str], wanted: Iterable[str] | None) -> dict[str
 
 
 def first_difference(requested: Mapping[str, str], attributes: Mapping[str, str]) -> str | None:
-    """Return an attribute whose value in an existing queue is not the one given."""
+    """Return the first requested attribute whose value differs in the existing queue, or None if all match."""
     for attribute, text in requested.items():
         current = attributes.get(attribute, "")
         if attribute == "RedrivePolicy":
@@ -250,6 +254,6 @@ def first_difference(requested: Mapping[str, str], attributes: Mapping[str, str]
 
 
 def _same_policy(left: str, right: str) -> bool:
-    """Compare JSON by its meaning. Numbers may be written as text."""
+    """Compare two JSON policies by value, ignoring formatting. A number equals the same number written as a string."""
     first, second = ({key: str(value) for key, value in msgspec.json.decode(text).items()} for text in (left, right))
     return first == second

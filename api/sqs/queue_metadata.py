@@ -1,4 +1,7 @@
-"""The route that gives a restored queue its notes. Only SQS operations and muted causes change notes afterwards."""
+"""The route that restores a queue's metadata ("notes" in the HTTP API) from a backup.
+
+After that, only SQS operations and the muting of causes change the metadata.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,12 @@ from raftq.api.request.reads import requested_view, require_queue
 from raftq.api.sqs import queue_attributes
 from raftq.queues import commands, replies
 
-#: A queue has at most 50 tags, 64 subscriptions and about 20 attributes.
+#: Maximum number of metadata entries. A queue has at most 50 tags, 64 subscriptions and about 20 attributes.
 _ENTRIES_MAX: Final = 256
 
 
 class QueueNotes(msgspec.Struct, forbid_unknown_fields=True):
-    """Texts that are kept with a queue: its SQS attributes and tags, and its muted causes."""
+    """Metadata that is stored with a queue: its SQS attributes and tags, and its muted causes."""
 
     notes: dict[str, str]
 
@@ -30,8 +33,10 @@ NOTES: Final = Schema(QueueNotes)
 
 
 async def initialize(ctx: RequestContext) -> Response:
-    """PUT /v1/queues/{queue}/notes: Give a queue the notes that a backup has. A queue that has notes keeps its own.
-    The response has the notes of the queue."""
+    """PUT /v1/queues/{queue}/notes: Give a queue the notes that a backup has.
+
+    A queue that has notes keeps its own. The response has the notes of the queue.
+    """
     queue, notes = ctx.queue, (await ctx.decode(NOTES)).notes
     if len(notes) > _ENTRIES_MAX:
         raise problems.too_large("notes", f"A queue has at most {_ENTRIES_MAX} notes.")

@@ -1,4 +1,6 @@
-"""The operations on queues: create, find, describe, tag, purge and delete them."""
+"""The SQS operations that manage queues: create, list, configure, tag, purge and delete them, and edit their
+permissions.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ _ACTIONS: Final = (
 _ACTIONS_MAX: Final = 7
 _TAGS_MAX: Final = 50
 _PAGE_MAX: Final = 1000
-#: Characters of a label of a permission.
+#: Maximum length of a permission's label.
 _LABEL_CHARACTERS_MAX: Final = 80
 
 
@@ -70,14 +72,14 @@ async def create_queue(request: SqsRequest, params: shapes.CreateQueueRequest) -
 
 
 def _checked_name(name: str) -> str:
-    """Raises SqsError."""
+    """Return the name if it is a valid SQS queue name. Raises SqsError."""
     if len(name) > _NAME_CHARACTERS_MAX or not _NAME_PATTERN.fullmatch(name.removesuffix(FIFO_SUFFIX)):
         raise SqsError("InvalidParameterValueException", _NAME_RULE)
     return name
 
 
 async def _check_dead_letter_queue(request: SqsRequest, name: str, settings: QueueSettings) -> None:
-    """Check the dead-letter queue of new settings. Raises SqsError."""
+    """Check that queue `name` may use the dead-letter queue in its new settings. Raises SqsError."""
     if settings.dead_letter_queue is None:
         return
     target = identifiers.queue_name(settings.dead_letter_queue)
@@ -93,13 +95,14 @@ async def _check_dead_letter_queue(request: SqsRequest, name: str, settings: Que
 
 
 async def _define_queue(request: SqsRequest, command: DefineQueueWithMetadata) -> replies.QueueDefinedWithMetadata:
-    """Propose the command, and note what it changes."""
+    """Propose the command that creates or changes the queue, and record the changes for the audit log."""
     ctx, queue = request.call, command.queue
     previous = read_before_change(ctx, lambda view: (view.queue(queue), dict(view.metadata(queue))))
     info, metadata = previous or (None, {})
     reply, _ = await propose(ctx, command, replies.QueueDefinedWithMetadata, queue)
     if not ctx.node.leads():
-        await try_to_catch_up(ctx)  # the client's next request to this node must find the new attributes
+        # read-your-writes: the client's next request to this node must see the new attributes
+        await try_to_catch_up(ctx)
     done = queues.settings_activity(info, reply.settings, info.options if info else {}, created=reply.created)
     is_known = reply.created or info is not None
     differing = {name for name, _ in reply.metadata.items() ^ metadata.items() if is_known} - {CREATED, MODIFIED}
@@ -149,7 +152,7 @@ async def list_queues(request: SqsRequest, params: shapes.ListQueuesRequest) -> 
     urls, token = await _list_page(
         request, params.QueueNamePrefix or "", params.NextToken, params.MaxResults, lambda _: True
     )
-    # Without MaxResults there is one page, as on AWS.
+    # As on AWS, a request without MaxResults gets only one page.
     return shapes.ListQueuesResult(QueueUrls=urls or None, NextToken=token if params.MaxResults else None)
 
 
@@ -167,7 +170,7 @@ async def list_dead_letter_source_queues(
 async def _list_page(
     request: SqsRequest, prefix: str, cursor: str | None, limit: int | None, matches: Callable[[QueueInfo], bool]
 ) -> tuple[list[str], str | None]:
-    """Return the URLs of queues that fit and that the token covers, and the token of the next page."""
+    """Return the URLs of one page of queues that satisfy `matches` and that the client may see, and the NextToken."""
     if limit is not None and not 1 <= limit <= _PAGE_MAX:
         raise invalid("MaxResults", limit, f"Must be between 1 and {_PAGE_MAX:,}, if provided.")
     ctx, replica, base_url = request.call, request.call.node.replica, request.base_url
@@ -182,7 +185,7 @@ async def _list_page(
 
 
 async def dead_letter_sources(request: SqsRequest, dead_letter_queue: str, limit: int) -> list[str]:
-    """Return the URLs of up to `most` queues that send their dead letters to this one."""
+    """Return the URLs of up to `limit` queues that send their dead letters to `dead_letter_queue`."""
     cursor: str | None = None
     urls: list[str] = []
     while len(urls) < limit:
@@ -216,7 +219,7 @@ async def tag_queue(request: SqsRequest, params: shapes.TagQueueRequest) -> None
 
 
 def _tag_metadata(name: str, tags: Mapping[str, str], metadata: Mapping[str, str]) -> dict[str, str | None]:
-    """Return the notes for new tags. Raises SqsError."""
+    """Validate new tags, and return the metadata entries that store them. Raises SqsError."""
     if not all(0 < len(key) <= 128 and len(value) <= 256 for key, value in tags.items()):
         raise SqsError("InvalidParameterValueException", "A tag has a key of 1 to 128 characters, and a value of 256.")
     entries: dict[str, str | None] = {TAG_PREFIX + key: value for key, value in tags.items()}
@@ -239,7 +242,7 @@ async def list_queue_tags(request: SqsRequest, params: shapes.ListQueueTagsReque
     return shapes.ListQueueTagsResult(Tags=tags or None)
 
 
-# Permissions are kept and returned, and have no effect: tokens decide who may do what.
+# Permissions are stored and returned, but have no effect: raftq's tokens control access.
 
 
 async def add_permission(request: SqsRequest, params: shapes.AddPermissionRequest) -> None:

@@ -1,4 +1,4 @@
-"""The operations on messages that were sent: receive, delete them and change their visibility."""
+"""The SQS operations of consumers: ReceiveMessage, DeleteMessage and ChangeMessageVisibility, and their batch forms."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.replica import Committed, ReplicaError
 
-#: Messages in one receive.
+#: Maximum number of messages that one ReceiveMessage returns.
 _RECEIVED_MAX: Final = 10
 _VISIBILITY_MAX: Final = 43_200
 _WAIT_MAX: Final = 20
-#: How long AWS keeps the id of a receive.
+#: How long a ReceiveRequestAttemptId is remembered, as on AWS.
 _ATTEMPT_ID_TTL_MS: Final = 300_000
 
 
-# Receive
+# ReceiveMessage
 
 
 async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequest) -> shapes.ReceiveMessageResult:
@@ -59,7 +59,8 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
         _check_visibility(visibility)
     is_fifo = name.endswith(FIFO_SUFFIX)
     kind = commands.LeaseGroupsBy if is_fifo else commands.LeaseBy
-    # Without any visibility, the messages are returned before the answer leaves.
+    # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
+    # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
     command = kind(key, limit, lease_ms, _attempt_key(params, is_fifo=is_fifo), worker=request.call.worker)
     leased = await _lease(request, command, float(wait))
@@ -73,7 +74,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     ]
     if visibility == 0:
         slots = [commands.Slots(leased.reply.lease_id, list(range(len(leased.details))))]
-        with suppress(ReplicaError):  # the lease expires in a second
+        with suppress(ReplicaError):  # if the release fails, the lease expires in a second anyway
             await propose(
                 request.call, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
             )
@@ -81,8 +82,9 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
 
 
 def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessageRequest) -> bool:
-    """Return whether outdated attributes in this view could make a receive wait for the wrong time, or release its
-    messages at once. False for a queue with ready messages and a visibility timeout."""
+    """Return whether stale queue attributes in this view could make a receive wait for the wrong time, or release its
+    messages at once. False for a queue with ready messages and a visibility timeout.
+    """
     settings = view.settings(key)
     if settings is None or (params.VisibilityTimeout is None and not settings.lease_ms):
         return True
@@ -90,8 +92,10 @@ def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessag
 
 
 def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> commands.RequestKey | None:
-    """Return the request id of a receive, under which a retry gets the same messages. As on AWS, a standard queue
-    ignores it."""
+    """Return the idempotency key of a receive, with which a retry gets the same messages.
+
+    As on AWS, a standard queue ignores ReceiveRequestAttemptId.
+    """
     attempt = params.ReceiveRequestAttemptId
     if attempt is None or not is_fifo:
         return None
@@ -103,12 +107,15 @@ async def _lease(request: SqsRequest, command: commands.WorkerLease, wait_second
     leased = await leases.acquire(request.call, command, wait_seconds)
     if leased is None or not leased.reply.repeated or await _renew(request, command, leased):
         return leased
-    # All messages of the first attempt were settled or returned meanwhile.
+    # This is a retry, and all messages of the first attempt were settled or returned meanwhile: lease new ones.
     return await leases.acquire(request.call, replace(command, request=None), 0.0)
 
 
 async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Committed) -> bool:
-    """Start the visibility timeout again for what the first attempt still holds. Return whether that is anything."""
+    """For a retried receive, restart the visibility timeout of the messages that the first attempt still holds.
+
+    Return whether there are any.
+    """
     details = leased.details or []
     held = [slot for slot, delivery in enumerate(details) if delivery is not None]
     if not held:
@@ -132,7 +139,10 @@ def _to_message(
     system_names: set[str],
     attribute_names: Sequence[str],
 ) -> shapes.Message:
-    """Return a message with the system attributes that are `wanted`, in lower case, and its own that are `chosen`."""
+    """Convert a delivery to an SQS message.
+
+    Include only the system attributes in `system_names` (lower case), and the message attributes in `attribute_names`.
+    """
     reply = leased.reply
     message = message_codec.decode(delivery.data)
     message_id = aws_identifiers.message_id(*_id_parts(reply.queue_number, delivery, message))
@@ -149,10 +159,10 @@ def _to_message(
         message.body,
         _select_attributes(message.attributes, attribute_names) if message.attributes else {},
     )
-    if request.reads_xml:  # the checksums are those of what the client reads
+    if request.reads_xml:  # replace characters before computing checksums, which must match what the client parses
         body = query_protocol.replace_invalid(body)
         attributes = {query_protocol.replace_invalid(name): _xml_safe(value) for name, value in attributes.items()}
-    # Older nodes do not know handles with the number of deliveries.
+    # Older nodes cannot parse a receipt handle that includes the delivery count.
     deliveries = delivery.deliveries if request.call.node.replica.stale().version >= commands.ExtendLate.since else 0
     handle = ReceiptHandle(
         identifiers.receipt(reply, slot), reply.queue_number, delivery.priority, delivery.number, deliveries
@@ -174,15 +184,19 @@ def _xml_safe(value: shapes.MessageAttributeValue) -> shapes.MessageAttributeVal
 
 
 def _has_raw_delivery(request: SqsRequest, topic: str, dead: DeadLetter | None) -> bool:
-    """Return whether the queue gets raw notifications of the topic: for a dead letter, the queue before.
+    """Return whether the queue has raw delivery for this topic. For a dead letter, check its source queue.
 
-    Before machine version 7, the publish did not decide that."""
+    Needed for messages published before machine version 7, when raw delivery was not yet decided at publish time.
+    """
     queue = request.call.queue if dead is None else dead.queue
     return raw_delivery_key(topic) in request.call.node.replica.stale().metadata(queue)
 
 
 def _id_parts(queue_number: int, delivery: Delivery, message: message_codec.SqsMessage) -> tuple[int, int, int]:
-    """Return what the message's id is made of. A dead letter keeps its id."""
+    """Return the enqueue time, queue number and sequence number that form the SQS message id.
+
+    A dead letter keeps its original id.
+    """
     dead = message.dead
     if dead is None:
         return delivery.enqueued_at_ms, queue_number, delivery.number
@@ -208,7 +222,7 @@ def _system_attributes(
             request.region, identifiers.queue_name(message.dead.queue)
         )
     if request.call.parameters[0].endswith(FIFO_SUFFIX):
-        # As on AWS, the id of a dead letter takes the place of its dedup id.
+        # As on AWS, a dead letter reports its message id as its dedup id.
         dedup_id = (
             message.dedup_id if message.dead is None else aws_identifiers.message_id(*_id_parts(0, delivery, message))
         )
@@ -220,7 +234,10 @@ def _system_attributes(
 def _select_attributes(
     attributes: dict[str, shapes.MessageAttributeValue], wanted: Iterable[str]
 ) -> dict[str, shapes.MessageAttributeValue]:
-    """Return the attributes with these names. `a.*` stands for all that begin with `a`; `All`, `*` and `.*` for all."""
+    """Return the attributes with these names.
+
+    `a.*` selects all names that begin with `a`; `All`, `*` and `.*` select all.
+    """
     requested = set(wanted)
     if requested & {"All", "*", ".*"}:
         return attributes
@@ -228,11 +245,11 @@ def _select_attributes(
     return {name: value for name, value in attributes.items() if name in requested or name.startswith(prefixes)}
 
 
-# Delete, and change the visibility
+# DeleteMessage and ChangeMessageVisibility
 
 
 async def _parse_handle(request: SqsRequest, name: str, text: str) -> ReceiptHandle:
-    """Raises SqsError. That the queue does not exist comes first."""
+    """Parse a receipt handle. Raises SqsError; a missing queue is reported in preference to an invalid handle."""
     try:
         return aws_identifiers.parse_handle(text)
     except SqsError:
@@ -264,7 +281,10 @@ async def delete_message_batch(
 
 
 async def _delete(request: SqsRequest, name: str, handles: list[ReceiptHandle]) -> list[SqsError | None]:
-    """Ack the messages. One whose lease has expired is deleted if it waits: AWS does the same in a standard queue."""
+    """Ack the messages, and return an error or None for each.
+
+    As on AWS, a standard queue also deletes a message whose lease has expired, unless it was leased again.
+    """
     key = identifiers.queue_key(name)
     gone = await _settle(request, handles, lambda number, slots: commands.Ack(key, number, slots))
     errors: list[SqsError | None] = []
@@ -284,12 +304,13 @@ async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) ->
     try:
         await propose(request.call, command, replies.MessageDeleted, key)
     except Problem as problem:
-        if problem.kind not in ("unknown-message", "conflict"):  # it is deleted already, or another consumer has it
+        # ignored: the message is already deleted, or another consumer has leased it
+        if problem.kind not in ("unknown-message", "conflict"):
             raise
 
 
 async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: SettleFactory) -> set[str]:
-    """Return the receipts whose lease has expired."""
+    """Settle the leases with the command that `make` builds. Return the receipts whose lease has expired."""
     receipts = list(dict.fromkeys(handle.receipt for handle in handles))
     results, *_ = await settle(request.call, receipts, make)
     return {receipt for receipt, result in zip(receipts, results, strict=True) if result == replies.GONE}
@@ -336,9 +357,11 @@ def _check_visibility(seconds: int) -> None:
 async def _change_visibility(
     request: SqsRequest, name: str, changes: list[tuple[ReceiptHandle, int]]
 ) -> list[SqsError | None]:
-    """Extend the leases, in a standard queue also those that have just expired.
+    """Change the visibility timeouts by extending the leases. A standard queue also extends leases that have just
+    expired.
 
-    Without any visibility, the message is returned and has failed, as when its lease expires."""
+    A timeout of 0 returns the message to the queue and counts as a failure, as when its lease expires.
+    """
     key, idempotency_key = identifiers.queue_key(name), request.idempotency_key
     delivered = {
         item.receipt: commands.DeliveredMessage(item.priority, item.number, item.deliveries) for item, _ in changes
@@ -348,7 +371,8 @@ async def _change_visibility(
 
         def make(number: int, slots: list[commands.Slots], seconds: int = seconds) -> commands.Extend | commands.Nack:
             if not seconds:
-                # A retry must not find that another consumer has the message by now.
+                # Make the nack idempotent: otherwise a retry would fail if another consumer has leased the message by
+                # then.
                 nack_key = idempotency_key and replace(idempotency_key, id=f"{idempotency_key.id} {number}")
                 return commands.NackToTail(key, number, slots, 0, nack_key)
             if name.endswith(FIFO_SUFFIX):
@@ -361,9 +385,11 @@ async def _change_visibility(
 
 
 async def _visibility_error(request: SqsRequest, key: str, handle: ReceiptHandle, seconds: int) -> SqsError | None:
-    """Return why the visibility of a message could not change: another consumer may have it.
+    """Return the error for a visibility change whose lease is gone: the message was deleted, or is not in flight for
+    this consumer.
 
-    One that is visible again needs no end of its lease."""
+    Return None if the timeout is 0 and the message is already visible again.
+    """
     message = (await request.linearizable_view()).message(key, handle.priority, handle.number)
     if message is None:
         reason = "Message does not exist or is not available for visibility timeout change."

@@ -1,4 +1,4 @@
-"""One SQS request, as its handler sees it: its protocol hardly matters."""
+"""The context that an SQS or SNS handler gets for one request, independent of the wire protocol (JSON or query)."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from raftq.queues.views.view import QueueInfo, View
 
 #: Header that names the operation.
 TARGET_HEADER: Final = "X-Amz-Target"
-#: The same for all attempts of an SDK at one request.
+#: Header whose value is the same in all retries of one SDK request.
 _INVOCATION_HEADER: Final = "amz-sdk-invocation-id"
-#: The same header of PHP, and of older SDKs for Java.
+#: Name of the invocation header in the PHP SDK and in older Java SDKs.
 _OLD_INVOCATION_HEADER: Final = "aws-sdk-invocation-id"
-#: botocore tries up to 5 times, and waits 60 s for each answer.
+#: How long retries are deduplicated. botocore tries up to 5 times, and waits 60 s for each response.
 _RETRY_WINDOW_MS: Final = 300_000
 
 
@@ -30,14 +30,17 @@ class SqsRequest(Struct):
     call: RequestContext
     #: The region that the client has signed for. It only appears in ARNs.
     region: str
-    #: The answer is XML, which cannot hold all characters.
+    #: True if the response is XML, which cannot represent all characters.
     reads_xml: bool
 
     @property
     def base_url(self) -> str:
-        """The URL by which the client has reached this node. Clients send later requests to the URLs in answers."""
+        """The URL by which the client reached this node.
+
+        Queue URLs in responses use it, because clients send later requests to them.
+        """
         headers, transport = self.call.request.headers, self.call.connection.transport
-        # Each proxy on the way may have added the scheme that it was asked with: the client's is the first.
+        # Each proxy on the way may append the scheme that it was called with. The first one is the client's.
         scheme = headers.get("X-Forwarded-Proto", "").partition(",")[0].strip().lower()
         if scheme not in ("http", "https"):
             secure = transport is not None and transport.get_extra_info("sslcontext") is not None
@@ -46,14 +49,17 @@ class SqsRequest(Struct):
 
     @property
     def idempotency_key(self) -> RequestKey | None:
-        """Identifies the request, so that a retry after a lost answer takes effect once. None if the SDK does not."""
+        """The key that makes a retry after a lost response idempotent. None if the SDK sends no invocation id."""
         headers = self.call.request.headers
         invocation = headers.get(_INVOCATION_HEADER) or headers.get(_OLD_INVOCATION_HEADER)
         return RequestKey(f"sqs {invocation:.100}", _RETRY_WINDOW_MS) if invocation else None
 
     def resolve_queue(self, url: str, scope: Scope | None) -> str:
-        """Return the name of the queue. Enter its namespace, and check the token's scope there (None: any). Raises
-        SqsError and Problem."""
+        """Return the queue name in a queue URL.
+
+        Switch to the queue's namespace, and check that the token has `scope` on the queue (None: any scope). Raises
+        SqsError and Problem.
+        """
         namespace, name = aws_identifiers.parse_url(url)
         if namespace is not None and namespace != identifiers.current_namespace.get():
             self.enter_namespace(namespace)
@@ -62,7 +68,7 @@ class SqsRequest(Struct):
         return name
 
     def enter_namespace(self, namespace: str) -> None:
-        """Enter a namespace. Raises SqsError for a token of another one."""
+        """Make `namespace` the request's namespace. Raises SqsError if the token is limited to another namespace."""
         token = self.call.token
         if token is not None and token.namespace not in (grants.ALL, namespace):
             raise SqsError("AccessDeniedException", f"This token is limited to the namespace {token.namespace}.")
@@ -77,11 +83,11 @@ class SqsRequest(Struct):
         return token is None or grants.allows(self.call.node, token, None, identifiers.namespace(), name)
 
     async def linearizable_view(self) -> View:
-        """Return a view that has everything which was acknowledged before."""
+        """Return a view of the tables that includes every write acknowledged before this call."""
         return await linearizable_view(self.call)
 
     async def read_queue(self, name: str) -> tuple[View, QueueInfo]:
-        """Return the queue. Raises SqsError."""
+        """Return a linearizable view and the queue's state in it. Raises SqsError if the queue does not exist."""
         view = await self.linearizable_view()
         info = view.queue(identifiers.queue_key(name))
         if info is None:

@@ -1,6 +1,7 @@
-"""The keys of AWS clients, and the route of all their requests.
+"""Recognises requests from AWS clients and routes them to the SQS endpoint. Also serves a token's AWS keys.
 
-Few clusters get any, so the first request imports the operations."""
+Few clusters get such requests, so the SQS operations are imported lazily, by the first request.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +33,10 @@ async def read_aws(ctx: RequestContext) -> Response:
 
 
 def is_aws_request(request: Request, native_segments: Container[str]) -> bool:
-    """Return whether an AWS client sends the request.
+    """Return whether the request comes from an AWS client.
 
-    native: first segments of paths that are not accounts."""
+    native_segments: first path segments of raftq's own routes, which therefore cannot be AWS accounts.
+    """
     headers = request.headers
     if TARGET_HEADER in headers:
         return True
@@ -49,7 +51,7 @@ def is_aws_request(request: Request, native_segments: Container[str]) -> bool:
 
 
 def _handle_first_request(ctx: RequestContext) -> Awaitable[Response]:
-    """Answer the first request. Later ones go to the endpoint at once."""
+    """Import the endpoint, and make it the route's handler, so that later requests go there directly."""
     from raftq.api.sqs.endpoint import handle
 
     ROUTE.handler = handle

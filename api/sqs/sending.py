@@ -1,4 +1,4 @@
-"""The operations that send messages."""
+"""The SQS operations of producers: SendMessage and SendMessageBatch."""
 
 from __future__ import annotations
 
@@ -25,25 +25,25 @@ SendInput = shapes.SendMessageRequest | shapes.SendMessageBatchRequestEntry
 
 
 class _PreparedMessage:
-    """A message that is ready to be enqueued."""
+    """A validated and encoded message with its checksums, ready to be enqueued."""
 
     __slots__ = ("given", "md5", "md5_of_attributes", "md5_of_system", "packed", "placed")
 
     def __init__(self, request: SqsRequest, params: SendInput, size: int, name: str, metadata: Metadata) -> None:
-        """Raises SqsError."""
+        """Validate and encode the message. Raises SqsError."""
         self.given = params
         is_fifo = name.endswith(FIFO_SUFFIX)
         attributes = message_codec.validate_attributes(params.MessageAttributes)
         system = params.MessageSystemAttributes or {}
         _check_send(params, size, is_fifo, metadata)
-        # A message without a trace id of its own keeps that of the request.
+        # A message without its own trace attribute inherits the request's trace header.
         trace = request.call.request.headers.get("X-Amzn-Trace-Id", "")
         if TRACE_ATTRIBUTE in system:
             trace = system[TRACE_ATTRIBUTE].StringValue or ""
         dedup_id = params.MessageDeduplicationId or ""
         extras = message_codec.SqsExtras(dedup_id=dedup_id, trace=trace) if dedup_id or trace else None
         self.packed = message_codec.encode(params.MessageBody, attributes, params.MessageGroupId or "", extras)
-        if is_fifo:  # only the queue has a delay
+        if is_fifo:  # FIFO queues allow no per-message delay
             self.placed = MessageRequest(dedup_id=_dedup_id(params, metadata))
         else:
             self.placed = MessageRequest(delay_seconds=params.DelaySeconds)
@@ -76,7 +76,7 @@ def _check_send(params: SendInput, size: int, is_fifo: bool, metadata: Metadata)
 
 
 def _check_fifo(params: SendInput, metadata: Metadata) -> None:
-    """Raises SqsError unless the message has what a FIFO queue needs."""
+    """Raises SqsError unless the message has a group id, and a dedup id if the FIFO queue needs one."""
     if params.MessageGroupId is None:
         raise missing("MessageGroupId")
     if params.MessageDeduplicationId is None and metadata.get("ContentBasedDeduplication") != "true":
@@ -92,7 +92,7 @@ def _dedup_id(params: SendInput, metadata: Metadata) -> str:
 
 
 async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMessage]) -> list[tuple[str, str | None]]:
-    """Enqueue the messages, and return the id of each, and in a FIFO queue its sequence number."""
+    """Enqueue the messages. Return each message's id and, in a FIFO queue, its sequence number."""
     parts = split_into_parts(
         [entry.placed for entry in prepared], [entry.packed for entry in prepared], sender_name(request.call)
     )
@@ -101,7 +101,8 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
     view, sent = None, []
     for entry, (queue_number, priority, number, duplicate) in zip(prepared, reply.messages(), strict=True):
         enqueued_at_ms = None
-        if duplicate or reply.repeated:  # a message that was enqueued before keeps its time and id
+        # a duplicate must get the original's id, which contains the original enqueue time
+        if duplicate or reply.repeated:
             view = view or await request.linearizable_view()
             enqueued_at_ms = view.enqueued_before_ms(command, (queue_number, priority, number), entry.placed.dedup_id)
         sequence = aws_identifiers.sequence_number(queue_number, number) if key.endswith(FIFO_SUFFIX) else None
@@ -110,8 +111,11 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
 
 
 async def _read_metadata(request: SqsRequest, key: str, size: int) -> Metadata:
-    """Return the notes of a queue for a message of `size` bytes. A follower asks the leader if they decide about
-    duplicates, as in a FIFO queue, or if its own notes would refuse the message."""
+    """Return the queue's metadata for sending a message of `size` bytes.
+
+    A follower first catches up with the leader if the metadata controls deduplication (FIFO queues), or if its local
+    copy would refuse the message.
+    """
     if not key.endswith(FIFO_SUFFIX):
         metadata = request.call.node.replica.stale().metadata(key)
         if size <= int(metadata.get("MaximumMessageSize", MAX_BYTES)):
@@ -150,7 +154,7 @@ async def send_message_batch(
     metadata = await _read_metadata(request, key, max(sizes.values()))
     if name.endswith(FIFO_SUFFIX):
         for entry in params.Entries:
-            if entry.MessageGroupId is None:  # AWS has another code for this than without a batch
+            if entry.MessageGroupId is None:  # AWS uses a different error code here than in SendMessage
                 raise SqsError("InvalidParameterValueException", missing("MessageGroupId").message)
             _check_fifo(entry, metadata)
     prepared, failed = prepare_entries(

@@ -1,4 +1,7 @@
-"""The requests and answers of the SQS API of 2012-11-05, with its own names. A test compares them with AWS's model."""
+"""The request and response types of the SQS API version 2012-11-05, named as on AWS.
+
+A test compares them with AWS's model.
+"""
 
 from __future__ import annotations
 
@@ -6,15 +9,18 @@ import msgspec
 
 
 class Given(msgspec.Struct, gc=False):
-    """A part of a request."""
+    """Base class of requests and of the structures nested in them."""
 
 
 class Output(msgspec.Struct, omit_defaults=True, gc=False):
-    """A part of an answer. Clients take an empty list for a result, so handlers give None instead."""
+    """Base class of responses and of the structures nested in them.
+
+    Clients treat an empty list as a result, so handlers pass None to omit it.
+    """
 
 
 class Entry(Given):
-    """One of several requests in a batch."""
+    """Base class of the entries of a batch request."""
 
     Id: str
 

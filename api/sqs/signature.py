@@ -1,8 +1,9 @@
-"""Signatures of AWS, version 4: in headers, and in presigned URLs.
+"""Verifies AWS Signature Version 4, in the Authorization header and in presigned URLs.
 
-The access key id is the id of a token. Its secret key is derived from the secret of the cluster, so that a node can
-compute it, and neither tables nor backups hold it. A signature covers the body. Invariant: before the signature is
-verified, a node has only read the request, and only when its head names a valid token and a current time.
+The access key id is the id of a raftq token. The secret key is derived from the cluster's secret, so that every node
+can compute it, and neither tables nor backups contain it. A signature covers the body. Invariant: before the signature
+is verified, a node does nothing but read the request, and it reads the body only if the request's head names a valid
+token and a current time.
 """
 
 from __future__ import annotations
@@ -26,19 +27,19 @@ from raftq.api.sqs.errors import SqsError
 from raftq.queues.features.tokens import TokenRecord
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
-#: An Authorization header, up to the signature.
+#: Matches an Authorization header up to the signature's digits.
 _AUTHORIZATION: Final = re.compile(ALGORITHM + r"\s+Credential=([^,\s]+),\s*SignedHeaders=([^,\s]+),\s*Signature=")
 _SIGNATURE_DIGITS: Final = 64
 _SIGNATURE: Final = re.compile(f"[0-9a-f]{{{_SIGNATURE_DIGITS}}}")
 _SCOPE: Final = re.compile(r"([^/]+)/([0-9]{8})/([^/]+)/([^/]+)/aws4_request")
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 _SKEW_SECONDS: Final = 15 * 60
-#: Longest time for which AWS takes a presigned URL.
+#: Longest validity of a presigned URL that AWS accepts, in seconds.
 _EXPIRES_MAX: Final = 7 * 24 * 3600
 
 
 class CredentialScope(NamedTuple):
-    """A client signs with the same scope for a day."""
+    """The parts of a signature's `Credential` field. A client signs with the same values for a day."""
 
     key_id: str
     date: str
@@ -47,14 +48,14 @@ class CredentialScope(NamedTuple):
 
 
 class Signature(Struct):
-    """Signature of a request, with the names and times that it covers."""
+    """The parsed signature of a request, with the headers, query and time that it covers."""
 
     scope: CredentialScope
     #: Time of the request, in the format of `X-Amz-Date`.
     time: str
     headers: str
     signature: str
-    #: The query without the signature. A presigned URL has the other fields there.
+    #: The query parameters except X-Amz-Signature. In a presigned URL they include the other signature fields.
     query: list[tuple[str, str]]
     expires_seconds: int = _SKEW_SECONDS
 
@@ -66,7 +67,10 @@ def secret_key(cluster_key: bytes, token: TokenRecord) -> str:
 
 
 def parse(ctx: RequestContext) -> Signature | None:
-    """Return None for a request without a signature. Raises SqsError."""
+    """Parse the signature in the query or the Authorization header.
+
+    Return None for an unsigned request. Raises SqsError.
+    """
     headers = ctx.request.headers
     query = parse_qsl(ctx.target.partition("?")[2], keep_blank_values=True) if "?" in ctx.target else []
     parameters = dict(query)
@@ -95,7 +99,7 @@ def parse(ctx: RequestContext) -> Signature | None:
     return Signature(scope, time, signed, signature, query, expires_seconds)
 
 
-@lru_cache(256)  # a client repeats it for a day
+@lru_cache(256)  # a client sends the same text for a day
 def _parse_authorization(text: str) -> tuple[str, str] | None:
     """Return the credential and the signed headers that an Authorization header names before the signature."""
     match = _AUTHORIZATION.fullmatch(text)
@@ -147,7 +151,10 @@ def _check_time(ctx: RequestContext, signature: Signature) -> None:
 
 
 def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: bytes) -> None:
-    """Raises SqsError for a wrong signature."""
+    """Compute the request's signature with the token's secret key.
+
+    Raises SqsError if the client's signature differs.
+    """
     headers = ctx.request.headers
     header_names = signature.headers.split(";")
     if "host" not in header_names:
@@ -186,7 +193,7 @@ def _canonical_header_value(values: Iterable[str]) -> str:
     return ",".join(" ".join(value.split()) for value in values)
 
 
-@lru_cache(1024)  # one for each token, day and region
+@lru_cache(1024)  # a signing key is constant for each token, day and region
 def _signing_key(secret: str, date: str, region: str, service: str) -> bytes:
     key = b"AWS4" + secret.encode()
     for part in (date, region, service, "aws4_request"):

@@ -1,4 +1,7 @@
-"""Rules for batches: which causes hold, given their state. They read no clock and no tables."""
+"""Diagnostic rules for batch workflows: decide from a batch's state why it is stuck or has failed.
+
+The rules are pure functions: they read no clock and no tables.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,14 @@ from raftq.queues.replies import BatchState
 
 
 def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> Iterator[Finding]:
-    """letters_in: keys of the queues that have its dead letters."""
+    """Yield the causes that apply to the batch.
+
+    dead_letter_queues: keys of the queues that contain the batch's dead letters.
+    """
     if batch.state == "failed":
         yield _failed_cause(batch, now_ms)
         return
-    if dead_letter_queues:  # they may have been purged a moment ago
+    if dead_letter_queues:  # can be empty although the batch has dead letters, if they were just purged
         yield _waiting_cause(batch, dead_letter_queues)
     if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
         yield _open_cause(batch, batch.fails_ms, now_ms)

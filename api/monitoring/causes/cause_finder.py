@@ -1,7 +1,7 @@
-"""Finds the causes of all queues, or of one. The leader does it, when it is asked.
+"""Finds out why work is stuck, in all queues or in specific ones, by gathering facts and running the diagnostic rules.
 
-What a rule needs from the tables is kept for each queue with messages, and read again only when the queue has changed.
-So queues that only wait cost next to nothing.
+The leader runs the search on demand. The state that the rules need is cached for each non-empty queue, and read from
+the tables again only when the queue has changed. Idle queues therefore cost almost nothing.
 """
 
 from __future__ import annotations
@@ -27,20 +27,21 @@ from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
 
-#: For this time, the causes of all queues are not looked for again.
+#: How long the result of a search over all queues is reused.
 _CACHE_SECONDS = 1.0
-#: Queues about which one question to the other nodes asks.
+#: Number of queues in one request to the other nodes.
 _QUEUES_PER_REQUEST = 250
-#: Leases of one queue that are looked at.
+#: Maximum number of leases that are examined per queue.
 _LEASES_MAX = 50
-#: Pause before all batches are read again, in times of the last search's duration: 10,000 may run, and all have causes.
+#: Pause before batches are scanned again, as a multiple of the last scan's duration. A scan can be expensive: 10,000
+#: batches may be running, each with a cause.
 _BATCH_SCAN_PAUSE_FACTOR = 10
-#: Counting the dead letters of all queues ends after this time. The next search goes on.
+#: Time budget per search for counting dead-letter reasons. The next search continues with the remaining queues.
 _REASON_COUNT_SECONDS = 0.3
-#: For this time, the causes of all queues stay as they are while no queue changes. Few causes end without a change.
+#: How long the causes of all queues are reused while no queue changes. Few causes disappear without a change.
 _IDLE_CACHE_SECONDS = 15.0
-#: For this time, the causes of a queue that only waits are kept while all facts stay the same: if it has none yet, or
-#: if they say when a message is due; and otherwise.
+#: How long the causes of an idle queue are cached while its facts stay the same. The short time applies if the queue
+#: has no causes yet, or if their texts say when a message is due.
 _QUEUE_CACHE_MS, _QUEUE_CACHE_LONG_MS = 30_000, 600_000
 
 
@@ -51,13 +52,14 @@ class CauseFinder:
         self._node, self._scanner, self._history = node, scanner, history
         self._consumers, self._activity = consumers, activity
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
-        #: Queue key -> what was read, for queues that have messages.
+        #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
-        #: Queue key -> the facts of a queue that only waits, and its causes.
+        #: Queue key -> facts and causes of an idle queue (no leases, no failing message).
         self._idle_cache: dict[str, tuple[QueueFacts, Sequence[Finding]]] = {}
-        #: Changes up to this number are in both, or their queues in `_unread`.
+        #: Number of the last queue change that was processed: both caches include it, or its queue is in `_dirty`.
         self._last_change = 0
-        #: Keys of queues to read, and of the last queue of the list of all. None: it is complete.
+        #: Keys of the queues that must be read again, and the cursor of the scan that lists all queues (None: the scan
+        #: is done).
         self._dirty: dict[str, None] = {}
         self._cursor: str | None = None
         self._queue_findings: list[Finding] = []
@@ -88,13 +90,14 @@ class CauseFinder:
             return self._findings
 
     def invalidate(self) -> None:
-        """Look again at the next request."""
+        """Discard the cached results, so that the next request searches again."""
         self._queue_findings_at = self._next_batch_scan_at = self._findings_at = float("-inf")
 
     async def find_for_queues(self, keys: Sequence[str]) -> list[Finding]:
-        """Return the causes of these queues, also those that are too young for `all`, and what stops every queue.
+        """Return the causes of these queues, and cluster-wide causes that stop every queue.
 
-        Raises NotLeader."""
+        This includes causes that are too recent for `find_all` to report. Raises NotLeader.
+        """
         view = self._node.replica.stale()
         states = [state for key in keys if (state := view.diagnostics(key, 1)) is not None]
         node_findings = node_rules.find(self._node.replica.status(), self._node.replica.wall_ms())
@@ -103,7 +106,10 @@ class CauseFinder:
         )
 
     async def _refresh_queues(self) -> None:
-        """Read what has changed. When the clients leave before the end, the next search goes on from there."""
+        """Reload the cached state of changed queues.
+
+        If clients disconnect before it finishes, the next search resumes the work.
+        """
         self._last_change, changed = self._node.replica.stale().changes(self._last_change)
         if changed != []:
             self._queue_findings_at = float("-inf")
@@ -115,10 +121,10 @@ class CauseFinder:
             await self._scanner.step(self._list_next_page)
         await self._scanner.map_in_steps(
             list(self._dirty), self._reload_queues, 1
-        )  # up to 250 records, or a large message
+        )  # one queue per step, because a queue can cost 250 records or a large message
 
     def _list_next_page(self) -> None:
-        """Add queues that have messages to those to read."""
+        """List the next page of queues, and mark the non-empty queues as dirty."""
         page, self._cursor = self._node.replica.stale().counters_page(
             None, "", RECORDS_PER_STEP, self._cursor, oldest=False
         )
@@ -192,7 +198,7 @@ class CauseFinder:
         return [(queue.key, leases) for queue in queues if (leases := self._old_leases(queue, started_before_ms))]
 
     def _old_leases(self, queue: QueueDiagnostics, started_before_ms: int) -> list[LeaseFacts]:
-        """Return the oldest leases of a queue, if one has begun by then."""
+        """Return the oldest leases of a queue, or nothing if no lease started by `started_before_ms`."""
         view, key = self._node.replica.stale(), queue.key
         oldest = view.active_leases(key, 1)
         if not oldest or oldest[0].since_ms > started_before_ms:
@@ -204,8 +210,11 @@ class CauseFinder:
         ]
 
     def _average_lease_ms(self, queue: QueueDiagnostics, leases: Sequence[LeaseFacts]) -> int | None:
-        """Return for how long messages were leased on average, in the hour before the oldest lease or else since then:
-        by Little's law, that is the number of leased ones, divided by the rate of those that were acked."""
+        """Return the average lease duration in the hour before the oldest lease began, or since then if that hour had
+        no acks.
+
+        By Little's law, the duration is the number of leased messages divided by the ack rate.
+        """
         now_ms, since_ms = self._node.replica.wall_ms(), leases[0].lease.since_ms
         if now_ms - since_ms < HOUR_MS // 2:
             samples = self._history.queue_samples(queue, HOUR_MS, MINUTE_MS)
@@ -220,9 +229,13 @@ class CauseFinder:
         return None
 
     def _apply_rules(self, facts: QueueFacts) -> Sequence[Finding]:
-        """Return the causes of a queue. Those of 3,000 queues that only wait would take 50 ms each time."""
+        """Return the causes of a queue.
+
+        Results for idle queues are cached: evaluating 3,000 of them would take 50 ms each time.
+        """
         queue = facts.queue
-        if facts.named or queue.leased or queue.failing is not None:  # its texts and rules depend on the time
+        # not cacheable: these rules and texts depend on the current time
+        if facts.named or queue.leased or queue.failing is not None:
             return list(queue_rules.find(facts))
         cached, findings = self._idle_cache.get(queue.key, (None, ()))
         ttl_ms = _QUEUE_CACHE_LONG_MS if findings and not queue.delayed else _QUEUE_CACHE_MS
@@ -232,15 +245,18 @@ class CauseFinder:
         return findings
 
     def _recent_minutes(self, queue: QueueDiagnostics, now_ms: int) -> Sequence[MinuteStats]:
-        """Return the last minutes of a queue. It need not be busy: its consumers may lease and ack at once."""
+        """Return the queue's statistics for the last minutes.
+
+        A queue without leases is included too, because its consumers may lease and ack at once.
+        """
         cached, _ = self._idle_cache.get(queue.key, (None, ()))
-        if cached is not None:  # it has not changed since
+        if cached is not None:  # the queue has not changed since it was cached
             return cached.minutes if now_ms - cached.now_ms < _QUEUE_CACHE_MS else ()
         if not self._history.changed_recently(queue):
             return ()
         values = self._history.queue_samples(queue, (GROWING_MINUTES + 2) * MINUTE_MS).values
         if not all(values["acked"][-GROWING_MINUTES - 1 : -1]):
-            return ()  # no rule needs them, and those of 100,000 queues would take long to collect as garbage
+            return ()  # no rule needs these minutes, and garbage-collecting them for 100,000 queues would be slow
         rows = zip(values["enqueued"][:-1], values["acked"][:-1], values["ready"][:-1], strict=True)
         return [
             MinuteStats(enqueued or 0, acked or 0, ready or 0)
@@ -249,7 +265,10 @@ class CauseFinder:
         ]
 
     async def _scan_pages(self, find: Callable[[str | None], tuple[list[Finding], str | None]]) -> list[Finding]:
-        """find: returns the causes on the page after a cursor, and the next cursor."""
+        """Collect the causes of all pages, one page per scan step.
+
+        find: takes a cursor, and returns the causes of the next page and the next cursor.
+        """
         findings, cursor = await self._scanner.step(partial(find, None))
         while cursor is not None:
             page, cursor = await self._scanner.step(partial(find, cursor))

@@ -1,8 +1,9 @@
-"""The causes of the last days, with the time that each held: what was wrong last night.
+"""Records why work was stuck during the last days, and for how long, so that operators can see what went wrong last
+night.
 
-Every node asks the leader twice a minute what is wrong, and keeps that in a file of its own. So each of them knows the
-past, whichever node led. Invariants: memory does not grow with the number of queues, and a cause that comes and goes is
-one row.
+Every node polls the leader for the current causes twice a minute, and saves them in its own file. So each node has the
+whole history, whichever node was the leader. Invariants: memory does not grow with the number of queues, and a cause
+that keeps recurring is one row.
 """
 
 from __future__ import annotations
@@ -24,18 +25,19 @@ from raftq.api.monitoring.causes.cause_types import Cause, Finding
 from raftq.api.state.monitoring_file import MonitoringFile
 from raftq.replication.replica import ReplicaError
 
-#: Causes that are kept.
+#: Maximum number of causes in the history.
 CAUSES_MAX: Final = 1_000
-#: Causes of one type that have a row each. One more row stands for all others.
+#: Maximum number of causes of one type that get a row of their own. One more row summarises the rest.
 ROWS_PER_TYPE_MAX: Final = 10
-#: A cause that returns within this time goes on.
+#: A cause that recurs within this time continues its earlier row.
 _RECURRENCE_MS: Final = 600_000
-#: One that was missing for a shorter time has not ended: a node was restarted, say.
+#: A cause that disappears for less than this time, for example during a node's restart, is not counted as a new
+#: occurrence.
 _GAP_MS: Final = 90_000
 _POLL_INTERVAL_MS: Final = 30_000
-#: Pause between two looks, in times of the last one's duration.
+#: Minimum pause between two polls, as a multiple of the last poll's duration.
 _PAUSE_FACTOR: Final = 50
-#: How old the file may be, in milliseconds.
+#: The file is saved at least this often, even if no cause began or ended.
 _SAVE_INTERVAL_MS: Final = 300_000
 
 SubjectKind = Literal["queue", "schedule", "batch", "node"]
@@ -43,7 +45,10 @@ _SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "schedule", "batch", 
 
 
 class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """A cause, and when it held. Nodes keep it and send it to each other, so later versions may add fields."""
+    """A cause with the period in which it applied.
+
+    Nodes store it and send it to each other, so later versions may add fields.
+    """
 
     type: str
     stuck: bool
@@ -52,22 +57,25 @@ class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
     name: str
     text: str
     since_ms: int
-    #: When it was seen last.
+    #: When the cause was last observed.
     until_ms: int
     is_over: bool = False
-    #: How often it has begun.
+    #: Number of occurrences that this row combines.
     times: int = 1
-    #: Others of its type that this row stands for.
+    #: Number of other causes of the same type that this row summarises.
     others: int = 0
 
     @property
     def identity(self) -> tuple[object, ...]:
-        """Return the fields that stay the same while the cause holds."""
+        """Return the key that identifies this cause from one poll to the next."""
         return (self.type, True) if self.others else (self.type, self.kind, self.namespace, self.name)
 
 
 def to_past_cause(finding: Finding, now_ms: int) -> PastCause | None:
-    """Return what is kept of a cause. None: the activity has it already."""
+    """Convert a finding to a history row.
+
+    Return None for a paused queue, because the activity log already records pauses.
+    """
     cause = finding.cause
     if cause.type == "paused":
         return None
@@ -88,11 +96,14 @@ def _subject(cause: Cause) -> tuple[SubjectKind, str]:
     for kind in _SUBJECT_KINDS:
         if (name := getattr(cause, kind)) is not None:
             return kind, name
-    return "node", "all"  # the clocks of the cluster
+    return "node", "all"  # a cause about cluster time, which names no node
 
 
 def condense(causes: Iterable[PastCause]) -> list[PastCause]:
-    """Return the causes of each type that began first, and one row for its others. Some may be condensed already."""
+    """Return the oldest causes of each type, and one summary row for the rest of that type.
+
+    The input may contain summary rows.
+    """
     by_type: dict[str, list[PastCause]] = {}
     for cause in sorted(causes, key=lambda cause: (cause.others > 0, cause.since_ms, cause.name)):
         by_type.setdefault(cause.type, []).append(cause)
@@ -120,7 +131,7 @@ class CauseHistory:
         self._node = node
         self._file = None if node.folder is None else MonitoringFile(node.folder / "causes.msgpack", SavedCauses)
         saved = None if self._file is None else self._file.read()
-        #: `row` of a cause -> its latest period.
+        #: `identity` of a cause -> its most recent row.
         self._latest: dict[tuple[object, ...], PastCause] = {}
         self._causes: list[PastCause] = []
         for cause in [] if saved is None else saved.causes:
@@ -129,7 +140,10 @@ class CauseHistory:
         self._task: asyncio.Task[None] | None = None
 
     def start(self, find: Callable[[], Awaitable[list[PastCause]]]) -> None:
-        """find: returns the causes that hold now, `condensed`. Raises ReplicaError."""
+        """Start polling in the background.
+
+        find: returns the current causes, after `condense`. It may raise ReplicaError.
+        """
         self._task = asyncio.create_task(self._poll(find))
 
     async def close(self) -> None:
@@ -141,17 +155,17 @@ class CauseHistory:
     async def _poll(self, find: Callable[[], Awaitable[list[PastCause]]]) -> None:
         elapsed = 0.0
         while True:
-            # All nodes look at the same time, so that the leader searches once.
+            # All nodes poll at the same wall time, so that one search on the leader serves them all.
             next_ms = _POLL_INTERVAL_MS - self._node.replica.wall_ms() % _POLL_INTERVAL_MS
             await asyncio.sleep(max(next_ms / 1000, _PAUSE_FACTOR * elapsed))
             started = monotonic()
-            with suppress(ReplicaError):  # such as while a snapshot replaces the tables
+            with suppress(ReplicaError):  # for example while a snapshot replaces the tables
                 if self.record(await find()) or self._node.replica.wall_ms() - self._saved_ms >= _SAVE_INTERVAL_MS:
                     await self._save()
             elapsed = monotonic() - started
 
     def record(self, causes: Iterable[PastCause]) -> bool:
-        """Take in the causes that hold now. Return whether one has begun or ended."""
+        """Update the history with the current causes. Return whether any cause began or ended."""
         changed, active = False, set()
         for cause in causes:
             active.add(cause.identity)
@@ -178,7 +192,9 @@ class CauseHistory:
             self._evict()
 
     def _evict(self) -> None:
-        """Forget the oldest cause of the most frequent type, so that many queues do not hide a full disk."""
+        """Evict the oldest cause of the most frequent type, so that causes of many queues do not push
+        out a full disk.
+        """
         [(most_frequent, _)] = Counter(cause.type for cause in self._causes).most_common(1)
         oldest = next(cause for cause in self._causes if cause.type == most_frequent)
         self._causes.remove(oldest)
@@ -186,8 +202,10 @@ class CauseHistory:
             del self._latest[oldest.identity]
 
     def between(self, since_ms: int, until_ms: int, queue: str | None = None) -> list[PastCause]:
-        """Return the causes that began or ended in this time, or kept work stuck throughout; with a queue key, those of
-        that queue."""
+        """Return the causes that began or ended in this period, or kept work stuck throughout it.
+
+        With a queue key, return only causes of that queue.
+        """
 
         def counts(cause: PastCause) -> bool:
             if cause.since_ms > until_ms or (cause.is_over and cause.until_ms < since_ms):
@@ -204,7 +222,7 @@ class CauseHistory:
 
 
 def as_action(cause: PastCause) -> Action:
-    """Return the cause as a row of the activity, which nobody did."""
+    """Convert the cause to an activity log row that has no actor."""
     changes: dict[str, Any] = {"text": cause.text, "ended_at_ms": cause.until_ms if cause.is_over else None}
     if cause.times > 1:
         changes["times"] = cause.times

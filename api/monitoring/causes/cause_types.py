@@ -1,7 +1,8 @@
-"""Causes: why work is stuck, each in one sentence.
+"""Defines the causes that `raftq why` reports: reasons why messages are not being processed, each as one sentence.
 
-`KINDS` is the table of all types. Rules find out which of them hold (`queue_causes`, `node_causes`), and `make` turns a
-row and its facts into a cause. All surfaces show the same text.
+`TEMPLATES` has the texts of every cause type. The rule modules (`queue_rules`, `node_rules` and others) decide which
+causes apply, and `make_finding` fills a template with facts. The API, the command line and the dashboard all show the
+same text.
 """
 
 from __future__ import annotations
@@ -42,51 +43,52 @@ CauseType = Literal[
 ]
 
 _DAY_MS = 86_400_000
-#: Characters of a user's text in a sentence.
+#: Maximum length of user-supplied text, such as a failure reason, that is quoted in a sentence.
 _QUOTED_MAX = 100
 
 
 class CauseTemplate(NamedTuple):
-    """One type of cause. Names in braces are facts."""
+    """The texts of one cause type. Names in braces are placeholders for facts."""
 
     level: Level
-    #: The sentence, and the one for tokens without the scope `read`, which see no group key, message id or reason.
+    #: The sentence, and its variant for tokens without the scope `read`, which omits group key, message id and reason.
+    #: An empty variant means that both are the same.
     text: str
     redacted_text: str
     help: str
-    #: When the cause appears, for the documents.
+    #: The condition under which the cause is reported, as shown in the manual.
     condition: str
 
 
 class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
-    """Why work is stuck, or deserves a look. A fact that a cause does not have is left out."""
+    """Why work is stuck, or deserves a look. Fields that do not apply to a cause are omitted."""
 
     type: CauseType
-    #: stuck: work waits until a person acts. look: it may be as you want it.
+    #: stuck: work waits until a person acts. look: the state may be intended.
     level: Level
     text: str
     #: Advice, with the commands that help.
     help: str
-    #: When it began. null if that is unknown.
+    #: When the cause began. null if that is unknown.
     since_ms: Milliseconds | None
-    #: One line that says what fails in all queues. Causes with a headline come first.
+    #: One line that describes a failure that affects all queues. Causes with a headline come first.
     headline: str | None = None
     queue: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None
     worker: str | None = None
-    #: Id of the message, and its group key. Only for tokens with `read`, like the reason.
+    #: Id of the message, and its group key. Like `reason`, shown only to tokens with the scope `read`.
     message: str | None = None
     group: str | None = None
-    #: Why the message failed last.
+    #: The reason of the message's last failure.
     reason: str | None = None
-    #: Messages that it keeps waiting.
+    #: Number of messages that wait because of this cause.
     waiting: Count | None = None
 
 
 class Finding(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A cause as clients with the scope `read` see it, and as others do."""
+    """A detected cause in two variants: complete for clients with the scope `read`, and redacted for other clients."""
 
     #: Key of the queue, schedule or batch. None for a cause of the whole cluster.
     key: str | None
@@ -94,7 +96,7 @@ class Finding(msgspec.Struct, array_like=True, frozen=True, gc=False):
     redacted: Cause
 
 
-#: Facts that need the scope `read`.
+#: Facts that are shown only to tokens with the scope `read`.
 _SENSITIVE_FACTS: Final = ("message", "group", "reason")
 
 TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
@@ -276,7 +278,10 @@ assert set(TEMPLATES) == set(get_args(CauseType))
 def make_finding(
     kind: CauseType, key: str | None, since_ms: int | None, *, level: Level | None = None, **facts: Any
 ) -> Finding:
-    """Return the cause. Facts that are fields of `Cause` become its fields; all can be named in the texts."""
+    """Build a finding from the template of `kind`.
+
+    Every fact can be a placeholder in the texts; facts that are named like a field of `Cause` also fill that field.
+    """
     template = TEMPLATES[kind]
     redacted_text = template.redacted_text or template.text
     variants = [
@@ -297,7 +302,7 @@ def make_finding(
 
 
 class _ShellQuotedFacts(dict[str, Any]):
-    """Facts as they stand in a command of the shell. One that is missing is a placeholder, such as GROUP."""
+    """Facts quoted for use in a shell command. A missing fact becomes an upper-case placeholder, such as GROUP."""
 
     def __getitem__(self, name: str) -> str:
         fact = str(super().__getitem__(name))
@@ -308,18 +313,18 @@ class _ShellQuotedFacts(dict[str, Any]):
 
 
 def format_time(ms: int, now_ms: int) -> str:
-    """Return the time of day in UTC, with the date if that was more than a day ago or is as far ahead."""
+    """Return the time of day in UTC. Include the date if the time is a day or more away from now."""
     when = datetime.fromtimestamp(ms / 1000, UTC)
     return f"{when:%H:%M} UTC" if abs(now_ms - ms) < _DAY_MS else f"{when.day} {when:%B %H:%M} UTC"
 
 
 def format_count(count: int, singular: str, plural: str) -> str:
-    """Return `1 message waits` or `1,961 messages wait`."""
+    """Return a count with its singular or plural, such as `1 message waits` or `1,961 messages wait`."""
     return f"{count:,} {singular if count == 1 else plural}"
 
 
 def format_list(names: Sequence[str]) -> str:
-    """Return `a, b and c`."""
+    """Join names as in a sentence: `a, b and c`."""
     *first, last = names
     return f"{', '.join(first)} and {last}" if first else last
 
@@ -336,6 +341,6 @@ def format_duration(ms: int) -> str:
 
 
 def shorten(text: str) -> str:
-    """Return the first line of a text from a user, as a part of a sentence."""
+    """Return the first line of user-supplied text, truncated so that it fits into a sentence."""
     line = text.strip().partition("\n")[0]
     return line if len(line) <= _QUOTED_MAX else f"{line[: _QUOTED_MAX - 1]}…"

@@ -1,4 +1,4 @@
-"""Joins the memories that all nodes have of the consumers of a queue."""
+"""Collects from all nodes when consumers last requested messages from a queue, and merges the results."""
 
 from __future__ import annotations
 
@@ -11,35 +11,35 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring.peer_client import query_peers
 from raftq.api.state.consumer_records import ActivePeriod, ConsumerTracker, usual_wait
 
-#: A node that has been away for this time has taken no request that shows a worker to be alive.
+#: A node that has been unreachable for this long cannot have served a recent request that shows a worker to be alive.
 LONG_SILENCE_SECONDS: Final = 300.0
 
 
 class ConsumerActivity(NamedTuple):
-    """Requests of consumers for a queue, as the nodes remember them. Wall times."""
+    """The lease requests that consumers made for one queue, merged from all nodes. Times are wall times."""
 
     last_request_ms: int | None
-    #: Earlier requests are unknown.
+    #: Start of the period that the nodes have records for. Earlier requests are unknown.
     known_since_ms: int
-    #: How long messages have waited before, until consumers came back.
+    #: How long messages have usually waited until consumers came back for them.
     usual_wait_ms: int
-    #: All nodes have answered.
+    #: True if all nodes responded.
     complete: bool
-    #: Worker -> its last request. None while a node does not answer that workers may have asked lately.
+    #: Worker -> time of its last request. None if a node that may have served recent requests did not respond.
     workers: Mapping[str, int] | None
 
 
-#: For rules that do not need to know about consumers.
+#: Placeholder for queues whose rules do not need consumer activity.
 UNKNOWN_ACTIVITY: Final = ConsumerActivity(None, 0, 0, complete=False, workers=None)
 
 
 class NodeActivity(msgspec.Struct, array_like=True):
-    """Consumers of some queues, as one node remembers them. Wall times in seconds."""
+    """One node's record of the consumers of some queues. Times are wall times in seconds."""
 
     since: float
-    #: Queue key -> visits of consumers.
+    #: Queue key -> the periods in which consumers requested messages.
     visits: dict[str, list[ActivePeriod]]
-    #: Queue key -> worker -> its last request.
+    #: Queue key -> worker -> time of the worker's last request.
     workers: dict[str, dict[str, float]]
 
 
@@ -52,7 +52,7 @@ def local_activity(consumers: ConsumerTracker, queues: Iterable[str]) -> NodeAct
 async def query_consumer_activity(
     node: Node, consumers: ConsumerTracker, keys: Sequence[str]
 ) -> dict[str, ConsumerActivity]:
-    """Ask all nodes for the consumers of these queues. `consumers` are those of this node."""
+    """Return the consumer activity of these queues, merged from all nodes. `consumers` is this node's own record."""
     view = node.replica.stale()
     names = {key: view.names(key) for key in keys}
     wanted = sorted({name for queue_keys in names.values() for name in queue_keys})
@@ -66,7 +66,7 @@ async def query_consumer_activity(
     known = {name for activity in per_node for name in activity.visits}
     unknown = _merge(
         per_node, (), complete, has_recent_requests
-    )  # the same for all queues that no consumer has asked for
+    )  # one shared result for all queues that no consumer has requested messages from
     return {
         key: unknown if known.isdisjoint(names[key]) else _merge(per_node, names[key], complete, has_recent_requests)
         for key in keys
@@ -76,7 +76,10 @@ async def query_consumer_activity(
 def _merge(
     per_node: Sequence[NodeActivity], keys: Sequence[str], complete: bool, has_recent_requests: bool
 ) -> ConsumerActivity:
-    """Join what the nodes remember of a queue. lately: they know of all requests of the last minutes."""
+    """Merge the nodes' records of one queue.
+
+    has_recent_requests: the records include all requests of the last minutes.
+    """
     visits = [visit for activity in per_node for key in keys for visit in activity.visits.get(key, ())]
     workers: dict[str, int] = {}
     for activity in per_node:

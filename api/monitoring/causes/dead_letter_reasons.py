@@ -1,4 +1,7 @@
-"""The reasons of dead letters, counted again only when their queue has changed."""
+"""Caches the most frequent failure reasons in dead-letter queues.
+
+A queue is counted again only after it has changed.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +15,32 @@ from raftq.api.state.scans import Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.view import View
 
-#: Pause before a changed queue is counted again, in times of the last count's duration.
+#: Pause before a changed queue is counted again, as a multiple of the last count's duration.
 _PAUSE_FACTOR: Final = 50
 
 
 class _CacheEntry(NamedTuple):
     queue: QueueDiagnostics
     reasons: Sequence[ReasonCount]
-    #: Monotonic time from which on it may be counted again.
+    #: Earliest monotonic time at which the queue may be counted again.
     next_at: float
 
 
 class DeadLetterReasons:
     def __init__(self, scanner: Scanner, view: Callable[[], View]) -> None:
         self._scanner, self._view = scanner, view
-        #: Queue key -> the last count.
+        #: Queue key -> result of the last count.
         self._cache: dict[str, _CacheEntry] = {}
 
     def retain(self, queues: Container[str]) -> None:
-        """Forget all other queues."""
+        """Evict all queues from the cache except `queues`."""
         self._cache = {key: entry for key, entry in self._cache.items() if key in queues}
 
     async def reasons(self, queues: Sequence[QueueDiagnostics], deadline: float) -> dict[str, Sequence[ReasonCount]]:
-        """Return queue key -> the reasons in these queues of dead letters, as far as they were counted. No count begins
-        after the monotonic time `until`. Raises NotLeader."""
+        """Return queue key -> failure reasons, for the dead-letter queues that have been counted so far.
+
+        No new count starts after the monotonic time `deadline`. Raises NotLeader.
+        """
         for queue in queues:
             if (now := monotonic()) >= deadline:
                 break

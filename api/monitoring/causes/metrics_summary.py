@@ -1,6 +1,6 @@
-"""The causes in short, for metrics: which types there are, at what level, and in which queues.
+"""Caches a summary of why work is stuck for Prometheus metrics: the type, level and queue of each cause.
 
-All scrapes within a few seconds get the same summary, and none waits for a slow search, which continues in the
+All scrapes within a few seconds get the same summary. A scrape does not wait for a slow search, which continues in the
 background.
 """
 
@@ -15,16 +15,16 @@ from typing import NamedTuple
 from raftq.api.monitoring.causes.cause_types import CauseType, Finding, Level
 from raftq.replication.replica import ReplicaError
 
-#: For this time, a summary is not made again.
+#: How long a summary is reused before it is refreshed.
 _CACHE_SECONDS = 10.0
-#: An older summary is not shown, if no search has succeeded since.
+#: If refreshes keep failing, a summary older than this is no longer reported.
 _AGE_SECONDS_MAX = 120.0
 
 
 class CauseLabels(NamedTuple):
-    """A cause without its texts and facts."""
+    """The metric labels of a cause: no texts and no facts."""
 
-    #: Key of the queue. None for schedules and nodes.
+    #: Key of the queue. None for causes that are not about a queue.
     queue: str | None
     type: CauseType
     level: Level
@@ -46,7 +46,10 @@ class CauseSummary:
     async def get(
         self, find: Callable[[], Awaitable[list[CauseLabels]]], wait_seconds: float
     ) -> list[CauseLabels] | None:
-        """Return the causes that are known after at most `wait_seconds`. None: they are unknown."""
+        """Refresh the summary with `find` if it is stale, waiting at most `wait_seconds`.
+
+        Return None if there is no recent summary.
+        """
         if self._refresh_task is None and monotonic() - self._refreshed_at >= _CACHE_SECONDS:
             self._refresh_task = asyncio.create_task(self._refresh(find))
         if self._refresh_task is not None:
@@ -60,7 +63,7 @@ class CauseSummary:
 
     async def _refresh(self, find: Callable[[], Awaitable[list[CauseLabels]]]) -> None:
         try:
-            with suppress(ReplicaError):  # such as while a snapshot replaces the tables
+            with suppress(ReplicaError):  # for example while a snapshot replaces the tables
                 self._labels, self._refreshed_at = await find(), monotonic()
         finally:
             self._refresh_task = None

@@ -1,7 +1,8 @@
-"""Rules for nodes: which causes hold, given what this node knows of the cluster. They read no clock.
+"""Diagnostic rules for nodes: report a missing leader, unreachable or lagging nodes, full disks and wrong clocks.
 
-The leader knows all nodes. Without a leader, each node can only say that, and which nodes it does not reach. The
-thresholds of disks and clocks are those of the alerts in `deploy/prometheus/alerts.yml`.
+The rules use this node's cluster status, and read no clock. The leader knows the state of all nodes. Without a leader,
+a node can only report that there is none, and which nodes it cannot reach. The thresholds for disks and clocks match
+the alerts in `deploy/prometheus/alerts.yml`.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from typing import Final
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
 from raftq.replication.replica import MemberProblem, PeerStatus, Status
 
-#: A node that crashes and is started again at once is no cause.
+#: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
 SILENT_SECONDS: Final = 10.0
-#: The same for one that stops in an orderly way, or may do so: for an upgrade, say.
+#: Report an unreachable node after this long if it was, or may have been, shut down gracefully, as for an upgrade.
 STOPPING_SECONDS: Final = 120.0
-#: Elections take less.
+#: Report a missing leader after this long. A normal election is faster.
 LEADERLESS_SECONDS: Final = 5.0
-#: Kind of trouble -> for how long the leader must see it.
+#: Kind of health issue -> how long the leader must observe the issue before it is reported.
 _GRACE_SECONDS: Final = {
     "disk-low": 0.0,
     "disk-near": 300.0,
@@ -30,7 +31,7 @@ _GRACE_SECONDS: Final = {
 
 
 def find(status: Status, now_ms: int) -> Iterator[Finding]:
-    """Yield the causes. `now_ms` is the cluster's wall time."""
+    """Yield the causes that concern nodes or the whole cluster. `now_ms` is the cluster's wall time."""
     if status.leaderless_seconds > LEADERLESS_SECONDS:
         yield _no_majority_cause(status, now_ms)
     if status.leader is None:

@@ -1,4 +1,7 @@
-"""Rules for queues and schedules: which causes hold, given the facts. They read no clock and no tables."""
+"""Diagnostic rules for queues and schedules: decide from `QueueFacts` why messages are not being processed.
+
+The rules are pure functions: they read no clock and no tables.
+"""
 
 from __future__ import annotations
 
@@ -26,18 +29,19 @@ from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, Q
 
 #: A queue is stuck when its messages have waited for this time without a consumer.
 NO_CONSUMER_MS: Final = 300_000
-#: Consumers may pause for this time between two requests.
+#: Normal gap between two requests of a consumer. A shorter gap is never reported as a missing consumer.
 _POLL_GAP_MS: Final = 30_000
-#: A message that has failed this often deserves a look.
+#: A message that has failed this many times is reported.
 FAILURES_MIN: Final = 10
-#: Minutes in each of which a queue with slow consumers grows, and by how many messages in all of them.
+#: Consumers are reported as slow if the queue grew in each of this many minutes, and by at least `_GROWTH_MIN` messages
+#: in total.
 GROWING_MINUTES: Final = 5
 _GROWTH_MIN: Final = 10
 _REASONS_MAX: Final = 3
 
 
 class MinuteStats(NamedTuple):
-    """Messages of a queue within a minute, and the number that was ready at its end."""
+    """Messages enqueued and acked within one minute, and the number that was ready at the end of the minute."""
 
     enqueued: int
     acked: int
@@ -48,20 +52,20 @@ class QueueFacts(msgspec.Struct, frozen=True, gc=False):
     queue: QueueDiagnostics
     now_ms: int
     asked: ConsumerActivity
-    #: The oldest leases, if they are old enough for `worker_causes` or the client asks about this queue only.
+    #: The queue's oldest leases. Empty unless they are old enough for `worker_rules`, or `detailed` is set.
     held: Sequence[LeaseFacts]
-    #: How long messages are usually leased. None: none was acked lately, or `held` is empty.
+    #: Average lease duration. None if no message was acked recently, or `leases` is empty.
     usual_ms: int | None
     #: When the queue was paused, if that is known.
     paused_ms: int | None
-    #: Reasons of its dead letters, the most frequent first.
+    #: Failure reasons of the dead letters in this queue, most frequent first.
     reasons: Sequence[ReasonCount]
-    #: The last minutes, the oldest first.
+    #: Statistics of the last minutes, oldest first.
     minutes: Sequence[MinuteStats]
-    #: True if the client asks about this queue only. Then causes are named that are too young or too harmless for the
-    #: list of all.
+    #: True if the client queries only this queue. The rules then also report causes that are too recent or too harmless
+    #: for the list of all queues.
     named: bool
-    #: The group with most messages of a fair queue, if the client asks about this queue only.
+    #: In a fair queue, the group with the most messages. Set only if `detailed`.
     largest: LargestGroup | None = None
 
 
@@ -88,7 +92,7 @@ def find(facts: QueueFacts) -> Iterator[Finding]:
 
 
 def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
-    """Yield why messages are not leased, or not fast enough."""
+    """Yield the reasons why messages are not leased, or not leased fast enough."""
     queue = facts.queue
     if facts.largest is not None:
         yield _large_group_cause(facts, facts.largest)
@@ -110,7 +114,9 @@ def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
 
 
 def _group_limit_cause(facts: QueueFacts) -> Finding:
-    """Name the group whose message is leased for the longest time."""
+    """Report that all ready messages are blocked by their groups' lease limit, and name the group with the oldest
+    lease.
+    """
     queue, first = facts.queue, ""
     for lease, waiting in facts.held:
         if waiting:
@@ -138,7 +144,7 @@ def _large_group_cause(facts: QueueFacts, largest: LargestGroup) -> Finding:
 
 
 def has_old_backlog(queue: QueueDiagnostics, now_ms: int) -> bool:
-    """Return whether a ready message has waited for so long that there should be a cause."""
+    """Return whether a ready message has waited long enough that the queue may have no consumer."""
     return queue.oldest_ready_ms is not None and now_ms - queue.oldest_ready_ms >= NO_CONSUMER_MS
 
 

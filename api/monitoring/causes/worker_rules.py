@@ -1,4 +1,4 @@
-"""Rules for workers that hold messages without a sign of life, or for much longer than others."""
+"""Diagnostic rules for workers: report workers that hold leases without a sign of life, or much longer than usual."""
 
 from __future__ import annotations
 
@@ -17,30 +17,30 @@ from raftq.api.monitoring.causes.cause_types import (
 from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
 from raftq.queues.active_leases import ActiveLease
 
-#: A worker is not silent before this time, however short its lease is.
+#: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
 SILENT_MS: Final = 300_000
-#: A worker takes long if it needs this many times as long as usual, and at least this time: for the list of all causes,
-#: and for a client that asks about the queue.
+#: A lease is slow if it lasts `_SLOW_FACTOR` times the average, and at least `_SLOW_MS_MIN[detailed]`. The minimum is
+#: lower when a client queries one queue.
 _SLOW_FACTOR: Final = 10
 _SLOW_MS_MIN: Final = {False: SILENT_MS, True: 60_000}
-#: Times that differ less are told as one.
+#: If a lease's start and the worker's last sign of life are closer than this, the text names only one time.
 _SAME_TIME_MS: Final = 60_000
 
 
 class LeaseFacts(NamedTuple):
-    """Messages that a worker has leased."""
+    """One lease of a worker, with the number of messages that wait behind it."""
 
     lease: ActiveLease
-    #: Ready messages of the same group as the first one.
+    #: Number of ready messages in the same group as the lease's first message.
     waiting: int
 
 
 class Workload(NamedTuple):
-    """How long messages of a queue are leased."""
+    """The queue's backlog and usual processing time, against which leases are judged."""
 
-    #: Average time of those that were acked lately. None: there were none.
+    #: Average lease duration of recently acked messages. None if there were no acks.
     average_lease_ms: int | None
-    #: Ready messages whose groups have not reached their limit.
+    #: Number of ready messages whose groups have not reached their lease limit.
     waiting: int
     #: When the oldest ready message became ready.
     oldest_ms: int | None
@@ -55,7 +55,9 @@ def find(
     *,
     detailed: bool,
 ) -> Iterator[Finding]:
-    """Yield the groups that are blocked, the silent workers with all that they hold, and those that take long."""
+    """Yield causes for blocked groups, for silent workers (one cause for all leases of a worker), and
+    for slow workers.
+    """
     if consumers.workers is None:
         return
     silent: dict[str, list[ActiveLease]] = {}
@@ -93,7 +95,8 @@ def find(
 
 
 def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: bool) -> bool:
-    if workload.average_lease_ms is None and not detailed:  # perhaps all messages of the queue need hours
+    # without an average to compare with, hours per message may be normal
+    if workload.average_lease_ms is None and not detailed:
         return False
     return now_ms - lease.since_ms >= max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
 
@@ -118,8 +121,8 @@ def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms
 
 
 def is_silent(lease: ActiveLease, last_request_ms: int, now_ms: int) -> bool:
-    """Return whether its worker should have given a sign of life. `asked_ms`: its last request for messages."""
-    # Clients extend a lease when a third of it has passed.
+    """Return whether the lease's worker is overdue with a sign of life: an extend, or a request for messages."""
+    # Clients extend a lease when a third of it has passed, so an extend is overdue after half.
     timeout_ms = max(SILENT_MS, (lease.deadline_ms - lease.seen_ms) // 2)
     return now_ms - max(lease.seen_ms, last_request_ms) >= timeout_ms
 

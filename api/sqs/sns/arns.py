@@ -1,7 +1,7 @@
-"""Names of topics and subscriptions in SNS.
+"""Builds and resolves the ARNs of SNS topics and subscriptions.
 
-A topic may have a longer name there than in raftq's own API. The ARN of a subscription ends with an id, which follows
-from its record. Before machine version 10, it ended with the name of the queue: such ARNs stay valid.
+SNS allows longer topic names than raftq's own API. A subscription's ARN ends with an id that is derived from its stored
+record. Before machine version 10, it ended with the name of the queue; such ARNs stay valid.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from raftq.queues.commands import DEAD_LETTERS, QueueKey, Scope, SubscribeDurabl
 from raftq.queues.views.view import View
 
 _TOPIC: Final = re.compile(r"(?!\.\.?\Z)[A-Za-z0-9._-]{1,256}")
-#: Maximum length of namespace, topic and queue together: keys of the tables have at most 511 bytes.
+#: Maximum combined length of the namespace, topic and queue names, because table keys have at most 511 bytes.
 _COMBINED_LENGTH_MAX: Final = 500
 
 
 class SubscriptionKey(NamedTuple):
-    """A subscription."""
+    """Identifies a subscription by its topic and its queue."""
 
     topic: TopicKey
     queue: QueueKey
@@ -35,7 +35,7 @@ def is_topic_name(name: str) -> bool:
 
 
 def _split_arn(parameter: str, arn: str | None) -> list[str]:
-    """Return the parts of the ARN of a topic, and of what follows it. Raises SqsError."""
+    """Split the ARN of a topic or subscription at its colons. Raises SqsError if it is invalid."""
     if arn is None:
         raise invalid_parameter(f"{parameter} Reason: no value for required parameter")
     parts = arn.split(":")
@@ -47,8 +47,10 @@ def _split_arn(parameter: str, arn: str | None) -> list[str]:
 
 
 def resolve_topic(request: SqsRequest, arn: str | None, scope: Scope | None, parameter: str = "TopicArn") -> TopicKey:
-    """Return the key of the topic. Enter its namespace, and check the token's scope there. Raises SqsError and
-    Problem."""
+    """Return the key of the topic in an ARN.
+
+    Switch to the topic's namespace, and check the token's scope on the topic. Raises SqsError and Problem.
+    """
     parts = _split_arn(parameter, arn)
     if len(parts) > 6:
         raise invalid_parameter(parameter)
@@ -68,14 +70,17 @@ def topic_key(name: str) -> TopicKey:
 
 
 def check_combined_length(topic: TopicKey, queue: str) -> None:
-    """Raises SqsError for a queue that cannot be subscribed because their names are too long together."""
+    """Raises SqsError if the names of topic and queue together are too long for a subscription."""
     if len(topic) + len(queue) > _COMBINED_LENGTH_MAX:
         detail = f"The names of namespace, topic and queue have more than {_COMBINED_LENGTH_MAX} characters together"
         raise invalid_parameter(f"Endpoint Reason: {detail}")
 
 
 def subscription_arn(region: str, view: View, topic: TopicKey, queue: QueueKey) -> str:
-    """Return the ARN of the subscription through which the queue gets messages, if need be as its dead-letter queue."""
+    """Return the ARN of the queue's subscription to the topic.
+
+    If there is none, use a subscription that has the queue as its dead-letter queue.
+    """
     subscription, name = view.subscription(topic, queue), identifiers.queue_name(queue)
     if subscription is None:
         for other, candidate in view.subscriptions(topic):
@@ -95,8 +100,11 @@ def _subscription_id(topic: TopicKey, queue: QueueKey, created_index: int) -> st
 async def resolve_subscription(
     request: SqsRequest, arn: str | None, scope: Scope | None = "admin"
 ) -> tuple[View, TopicKey, QueueKey | None]:
-    """Return the newest view, the topic, and the subscribed queue, or None if the subscription does not exist. Raises
-    SqsError and Problem."""
+    """Resolve a subscription's ARN.
+
+    Return a linearizable view, the topic, and the subscribed queue (None if the subscription does not exist). Raises
+    SqsError and Problem.
+    """
     parts = _split_arn("SubscriptionArn", arn)
     if len(parts) != 7 or not identifiers.is_name(parts[6]):
         raise invalid_parameter("SubscriptionId")

@@ -1,4 +1,4 @@
-"""The envelope: the JSON with which SNS delivers a message, unless the subscription has raw delivery."""
+"""Builds the JSON envelope in which SNS delivers a message, unless the subscription has raw delivery."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
 from raftq.api.sqs.sns.arns import subscription_arn, topic_key
 
-#: Value of the signature fields. Some parsers need the fields. A verifier refuses the value: there is no such
-#: certificate, and the libraries of AWS only trust its own hosts.
+#: Placeholder for the envelope's signature fields, which some parsers require. Signature verification fails on it:
+#: there is no such certificate, and AWS's libraries trust only AWS hosts.
 _UNSIGNED: Final = "unsigned"
 
 
@@ -23,7 +23,10 @@ def build_envelope(
     message: message_codec.SqsMessage,
     numbers: tuple[int, int],
 ) -> str:
-    """place: queue number and number of the message."""
+    """Return the message wrapped in an SNS envelope.
+
+    `numbers` is the queue number and the message's sequence number.
+    """
     view, topic = request.call.node.replica.stale(), topic_key(notification.topic)
     queue = request.call.queue if message.dead is None else message.dead.queue
     published = datetime.fromtimestamp(notification.published_ms / 1000, UTC)
@@ -31,7 +34,7 @@ def build_envelope(
     fields: dict[str, Any] = {
         "Type": "Notification",
         "MessageId": notification.id,
-        # It grows in the order of the queue, and differs from the queue's own number.
+        # Increases in queue order, but differs from the SequenceNumber that the queue itself reports.
         "SequenceNumber": f"1{aws_identifiers.sequence_number(*numbers)[1:]}" if is_fifo else None,
         "TopicArn": aws_identifiers.topic_arn(request.region, notification.topic),
         "Subject": notification.subject,
@@ -39,8 +42,8 @@ def build_envelope(
         "Timestamp": published.strftime("%Y-%m-%dT%H:%M:%S.%f")[:-3] + "Z",
     }
     if is_fifo and not queue.endswith(FIFO_SUFFIX):
-        message.group = ""  # standard queues do not show the group of a FIFO topic
-    if not is_fifo:  # SNS does not sign the others
+        message.group = ""  # a standard queue does not report the group id of a message from a FIFO topic
+    if not is_fifo:  # SNS does not sign messages of FIFO topics
         fields |= {
             "SignatureVersion": view.topic_metadata(topic).get("SignatureVersion", "1"),
             "Signature": _UNSIGNED,

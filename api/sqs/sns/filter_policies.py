@@ -1,4 +1,6 @@
-"""Filter policies of SNS: the same conditions as in raftq's own filters, with other names."""
+"""Converts between SNS filter policies and raftq's own subscription filters, which have the same operators under other
+names.
+"""
 
 from __future__ import annotations
 
@@ -16,15 +18,13 @@ ATTRIBUTES_SCOPE: Final = "MessageAttributes"
 
 _KEYS_MAX: Final = 5
 _COMBINATIONS_MAX: Final = 150
-#: Names of conditions in SNS -> in raftq, where they differ.
+#: Operator name in SNS -> its name in raftq, where they differ.
 _NATIVE_NAMES: Final = {"anything-but": "anything_but", "equals-ignore-case": "equals_ignore_case"}
 _SNS_NAMES: Final = {name: aws for aws, name in _NATIVE_NAMES.items()}
 
 
 def to_filter(policy: str, scope: str, error_prefix: str = "") -> dict[str, Any]:
-    """Return the filter that the policy stands for. Raises SqsError.
-
-    where: what precedes the errors."""
+    """Convert an SNS filter policy to a raftq filter. Raises SqsError, whose text begins with `error_prefix`."""
     try:
         node = msgspec.json.decode(policy) if policy else {}
     except (msgspec.DecodeError, RecursionError) as error:
@@ -45,7 +45,7 @@ def to_filter(policy: str, scope: str, error_prefix: str = "") -> dict[str, Any]
 
 
 def equals_filter(policy: str, scope: str, text: bytes) -> bool:
-    """Return whether the policy stands for the filter with this text."""
+    """Return whether the policy converts to exactly the stored filter `text`."""
     try:
         return msgspec.json.encode(to_filter(policy, scope)) == text
     except SqsError:
@@ -53,7 +53,7 @@ def equals_filter(policy: str, scope: str, text: bytes) -> bool:
 
 
 def to_policy(text: bytes) -> tuple[str, str]:
-    """Return the policy that a filter stands for, and its scope."""
+    """Convert a stored raftq filter to an SNS filter policy. Return the policy and its FilterPolicyScope."""
     node = msgspec.json.decode(text)
     scope = BODY_SCOPE if isinstance(node.get("$body"), dict) else ATTRIBUTES_SCOPE
     return msgspec.json.encode(
@@ -62,7 +62,10 @@ def to_policy(text: bytes) -> tuple[str, str]:
 
 
 def _rename_operators(node: dict[str, Any], new_names: dict[str, str]) -> dict[str, Any]:
-    """Return the policy with other names for its conditions. Keys of messages may have the same names."""
+    """Return the policy with its operators renamed.
+
+    Message keys that happen to have an operator's name stay unchanged.
+    """
     result: dict[str, Any] = {}
     for key, inner in node.items():
         if key == "$or" and filters.has_or_clause(node):
@@ -105,7 +108,10 @@ def _count_keys(node: dict[str, Any]) -> int:
 
 
 def _count_combinations(node: dict[str, Any], level: int) -> int:
-    """Return how SNS counts the combinations of values. Those of deeper keys count for more."""
+    """Return the number of value combinations, as SNS counts it for its complexity limit.
+
+    Values are weighted by their nesting level.
+    """
     result = [
         _count_combinations(inner, level + 1) if isinstance(inner, dict) else level * len(inner)
         for inner in _fields(node).values()

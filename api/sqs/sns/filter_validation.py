@@ -1,4 +1,4 @@
-"""Rules for filter policies, with the errors of SNS and its names of the conditions."""
+"""Validates SNS filter policies, with the same error texts and operator names as SNS."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any, Final
 from raftq.queues.features.topics import filters
 
 _STRING_OPERATORS: Final = ("prefix", "suffix", "equals-ignore-case", "wildcard", "cidr")
-#: Conditions that `anything-but` takes.
+#: Operators that may be nested in `anything-but`.
 _NEGATABLE_OPERATORS: Final = ("prefix", "suffix", "equals-ignore-case", "wildcard")
 
 
 def find_error(node: dict[str, Any]) -> str | None:
-    """Return what is wrong with a policy, or with an object in it."""
+    """Return the first error in a policy or in one of its nested objects, or None if it is valid."""
     for name, inner in node.items():
         error: str | None
         if name == "$or" and filters.has_or_clause(node):

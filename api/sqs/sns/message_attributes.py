@@ -1,4 +1,4 @@
-"""Attributes of messages for topics: checked in the words of SNS, and in the form in which filters see them."""
+"""Validates the attributes of SNS messages, with SNS's error texts, and converts them for subscription filters."""
 
 from __future__ import annotations
 
@@ -26,9 +26,10 @@ class AttributeInput(Given):
 
 
 def validate(attributes: Mapping[str, AttributeInput] | None, path: str) -> Mapping[str, MessageAttributeValue]:
-    """Return the attributes of a message. Raises SqsError.
+    """Validate and return the attributes of a message. Raises SqsError.
 
-    where: the place of the attributes in the request."""
+    path: location of the attributes in the request, for error messages.
+    """
     result = {}
     for name, attribute in (attributes or {}).items():
         if attribute.DataType is None:
@@ -44,7 +45,7 @@ def validate(attributes: Mapping[str, AttributeInput] | None, path: str) -> Mapp
 
 
 def convert_unvalidated(attributes: Mapping[str, AttributeInput] | None) -> Mapping[str, MessageAttributeValue]:
-    """Return the attributes of a message, valid or not, to measure them."""
+    """Convert the attributes of a message without validating them, to compute the message's size."""
     return {
         name: MessageAttributeValue(attribute.DataType or "", attribute.StringValue, attribute.BinaryValue)
         for name, attribute in (attributes or {}).items()
@@ -85,7 +86,9 @@ def _value_error(name: str, value: MessageAttributeValue) -> str | None:
 
 
 def filter_values(attributes: Mapping[str, MessageAttributeValue], extras: message_codec.SqsExtras) -> bytes:
-    """Return the attributes that are stored as texts, and that filters see as arrays and numbers, or b""."""
+    """Return a JSON object of the attributes that are stored as strings, but that filters must see as arrays or
+    numbers. Return b"" if there are none.
+    """
     result: dict[str, Any] = {}
     for name, kind in extras.types.items():
         text = attributes[name].StringValue or ""

@@ -1,4 +1,4 @@
-"""The operations of SNS. Its SDKs speak only the query protocol."""
+"""The table of supported SNS operations and their handlers. SNS SDKs use only the query protocol."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftq.api.request.audit import RouteActivity
 from raftq.api.sqs.operation import Operation
 from raftq.api.sqs.sns import permissions, publishing, subscriptions, tags, topics
 
-#: Version of the API, which each request names. Some operations have the same names as those of SQS.
+#: API version that every SNS request names. It distinguishes operations that have the same name in SQS.
 VERSION: Final = "2010-03-31"
 
 _CHANGED: Final = RouteActivity("changed", "topic")

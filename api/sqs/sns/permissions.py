@@ -1,4 +1,7 @@
-"""Permissions of SNS. They are kept in the topic's policy, and have no effect: tokens decide."""
+"""The SNS operations AddPermission and RemovePermission.
+
+Permissions are stored in the topic's policy, but have no effect: raftq's tokens control access.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ def default_policy(region: str, name: str) -> dict[str, Any]:
 
 
 async def _read_policy(request: SqsRequest, key: TopicKey) -> dict[str, Any]:
-    """Return the topic's policy, whose statements are a list. Raises SqsError."""
+    """Return the topic's policy, with `Statement` normalized to a list. Raises SqsError."""
     text = (await topic_metadata.read(request, key)).get("Policy")
     policy = msgspec.json.decode(text) if text else default_policy(request.region, identifiers.queue_name(key))
     statements = policy.get("Statement", [])

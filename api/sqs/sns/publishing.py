@@ -1,7 +1,7 @@
-"""Publish of SNS: each message is packed with what its envelope needs.
+"""The SNS operations Publish and PublishBatch.
 
-The publish decides which subscriptions get raw messages: the state machine removes the last attribute from their
-copies.
+Each message is stored with one extra, last attribute, from which its SNS envelope is built when it is received. Raw
+delivery is decided at publish time: the state machine removes that attribute from the copies for raw subscriptions.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ _Message = PublishInput | PublishBatchRequestEntry
 _ENTRIES_MAX: Final = 10
 _ID: Final = re.compile("[A-Za-z0-9_-]+")
 _ID_CHARACTERS_MAX: Final = 80
-#: Valid values of a topic's maximum size.
+#: Valid values of a topic's MaximumMessageSize attribute.
 _SIZE: Final = re.compile("[0-9]{1,7}")
 _SIZES: Final = range(1024, 1024 * 1024 + 1)
 
@@ -105,7 +105,10 @@ async def publish_batch(request: SqsRequest, params: PublishBatchInput) -> Publi
 
 
 def _check_entries(ids: Sequence[str]) -> None:
-    """Raises SqsError for a batch that is refused as a whole, in the words of SNS."""
+    """Check the number of entries and their ids.
+
+    Raises SqsError with SNS's wording, which refuses the whole request.
+    """
     if not ids:
         raise SqsError("EmptyBatchRequest", "The batch request doesn't contain any entries.")
     if len(ids) > _ENTRIES_MAX:
@@ -122,10 +125,12 @@ def _check_entries(ids: Sequence[str]) -> None:
 
 
 async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]) -> list[tuple[str, str | None]]:
-    """Publish the messages. Return the id of each, and in a FIFO topic its sequence number. As on AWS, one bad message
-    refuses all of them."""
+    """Publish the messages. Return each message's id and, in a FIFO topic, its sequence number.
+
+    As on AWS, one invalid message fails the whole request.
+    """
     view, idempotency_key = await _view_for_publish(request, topic, messages), request.idempotency_key
-    # All attempts of an SDK at one request return the same ids.
+    # Derive the message ids from the idempotency key, so that all retries of an SDK request return the same ids.
     seed = uuid4().hex if idempotency_key is None else idempotency_key.id
     ids = [aws_identifiers.seeded_uuid(f"{seed} {index}") for index in range(len(messages))]
     metadata, now_ms = view.topic_metadata(topic), time.time_ns() // 1_000_000
@@ -150,7 +155,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
         notification = None
         if strips_raw_copies:
             notification = message_codec.Notification(name, subject, message_id, now_ms)
-        else:  # older nodes only read this
+        else:  # older nodes read topic and subject only from the SQS extras
             extras.topic, extras.subject = name, subject
         packed.append(message_codec.encode(text, attributes, item.MessageGroupId or "", extras, notification))
         if typed := message_attributes.filter_values(attributes, extras):
@@ -179,15 +184,18 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
     _, committed = await propose(request.call, command, replies.Published, topic)
     if not topic.endswith(FIFO_SUFFIX):
         return [(message_id, None) for message_id in ids]
-    if view.is_skip_pending():  # the first write of a restored cluster, which this follower has not applied yet
+    # a restored cluster skips ahead in its numbers at its first write, which this follower has not applied yet
+    if view.is_skip_pending():
         view = await up_to_date_view(request.call)
     position = committed.index + view.skipped_numbers()
     return [(message_id, f"{position:016d}{index:04d}") for index, message_id in enumerate(ids)]
 
 
 async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[_Message]) -> View:
-    """Return a view with the cluster's version and the topic's notes. A follower asks the leader if the notes decide
-    about duplicates, as in a FIFO topic, if it does not know the topic, or if its own notes would refuse the messages.
+    """Return a view from which to read the cluster's version and the topic's metadata.
+
+    A follower first catches up with the leader if the metadata controls deduplication (FIFO topics), if it does not
+    know the topic, or if its local metadata would refuse the messages.
     """
     await confirm_version(request.call, commands.PublishWithOptions.since)
     view = request.call.node.replica.stale()
@@ -201,8 +209,10 @@ async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[
 
 
 def _exceeded_size_limit(messages: Sequence[_Message], metadata: Metadata) -> int | None:
-    """Return the topic's maximum size if the messages together are larger. A value that AWS would not take has no
-    effect, as in earlier versions."""
+    """Return the topic's MaximumMessageSize if the messages together exceed it, else None.
+
+    A limit that AWS would not accept is ignored, as in earlier versions.
+    """
     text = metadata.get(MAX_SIZE, "")
     if not _SIZE.fullmatch(text) or int(text) not in _SIZES:
         return None
@@ -214,7 +224,7 @@ def _exceeded_size_limit(messages: Sequence[_Message], metadata: Metadata) -> in
 
 
 def _check_size(messages: Sequence[_Message], metadata: Metadata) -> None:
-    """Raises SqsError."""
+    """Raises SqsError if the messages together exceed the topic's MaximumMessageSize."""
     size_limit = _exceeded_size_limit(messages, metadata)
     if size_limit is None:
         return
@@ -233,7 +243,10 @@ def _dedup_id(message: _Message, metadata: Metadata) -> str:
 
 
 def _message_text(message: _Message) -> str:
-    """Return the message for queues. Raises SqsError."""
+    """Return the body to deliver to queues.
+
+    With MessageStructure `json`, that is the `sqs` or the `default` entry. Raises SqsError.
+    """
     if not message.Message:
         raise invalid_parameter("Empty message")
     text = message.Message

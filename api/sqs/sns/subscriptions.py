@@ -1,7 +1,8 @@
-"""Subscriptions of SNS: those of raftq, with notes. They last when their queue is deleted, as on AWS.
+"""The SNS operations on subscriptions, implemented with raftq's subscriptions. As on AWS, an SNS subscription survives
+the deletion of its queue.
 
-The attributes of a subscription are its notes. Before machine version 10, there were only a filter, and a note of the
-queue for raw delivery.
+A subscription's attributes are stored as its metadata. Before machine version 10, only the filter was stored, and raw
+delivery was a metadata entry of the queue.
 """
 
 from __future__ import annotations
@@ -45,10 +46,10 @@ _RAW: Final = "RawMessageDelivery"
 _FILTER: Final = "FilterPolicy"
 _SCOPE: Final = "FilterPolicyScope"
 _REDRIVE: Final = "RedrivePolicy"
-#: How often SNS tries again. raftq delivers with the publish, or refuses that.
+#: The retry policy of SNS. It has no effect: raftq delivers as part of the publish, or refuses the publish.
 _DELIVERY: Final = "DeliveryPolicy"
 _ATTRIBUTE_NAMES: Final = (_RAW, _FILTER, _SCOPE, _REDRIVE, _DELIVERY)
-#: Protocols of SNS that raftq does not have.
+#: SNS protocols that raftq does not support.
 _UNSUPPORTED_PROTOCOLS: Final = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
 
 
@@ -121,7 +122,8 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
         request.call.activity = subscription_activity(queue, "subscribed")
     else:
         current, is_durable = _read_attributes(view, topic, queue), bool(view.subscription_metadata(topic, queue))
-        # Before machine version 10, these attributes were forgotten.
+        # A subscription from before machine version 10 did not store these attributes, so they are set now instead of
+        # compared.
         not_stored = {
             attribute: text
             for attribute, text in wanted.items()
@@ -139,14 +141,14 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
 
 
 def _parse_endpoint(endpoint: str) -> str:
-    """Return the name of the queue. Raises SqsError."""
+    """Return the queue name in a subscription's Endpoint ARN. Raises SqsError."""
     if endpoint.count(":") != 5:
         raise invalid_parameter("SQS endpoint ARN")
     return aws_identifiers.parse_arn("Endpoint", endpoint)
 
 
 def _normalize(text: str) -> Any:
-    """Return what to compare of an attribute."""
+    """Normalize an attribute's value for comparison: parse JSON, and map empty and default values to None."""
     try:
         return msgspec.json.decode(text.lower() if text.lower() in ("true", "false") else text) or None
     except (msgspec.DecodeError, RecursionError):
@@ -154,14 +156,15 @@ def _normalize(text: str) -> Any:
 
 
 def raw_delivery_key(topic: str) -> str:
-    """Return the name of the note of subscriptions, or of their queues, that get raw notifications of this topic.
+    """Return the metadata key that marks a subscription (formerly its queue) as having raw delivery from this topic.
 
-    topic: its key or its name."""
+    topic: the topic's key or name.
+    """
     return f"sns.{topic.rpartition('/')[2]}"
 
 
 def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, str]:
-    """Return the attributes that a client can set."""
+    """Return the current values of the subscription attributes that a client can set."""
     metadata, subscription = view.subscription_metadata(topic, queue), view.subscription(topic, queue)
     attributes = {attribute: metadata[attribute] for attribute in _ATTRIBUTE_NAMES if attribute in metadata}
     attributes[_RAW] = str(
@@ -171,7 +174,7 @@ def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, 
         attributes.pop(_FILTER, None)
     else:
         policy, scope = filter_policies.to_policy(subscription.filter)
-        # Clients of raftq's own API may have changed the filter since.
+        # The filter may have been changed through raftq's own API since the policy's text was stored.
         if not filter_policies.equals_filter(attributes.get(_FILTER, ""), scope, subscription.filter):
             attributes[_FILTER] = policy
         attributes[_SCOPE] = scope
@@ -199,7 +202,7 @@ def _validate_and_build_filter(
 async def _put_subscription(
     request: SqsRequest, view: View, key: SubscriptionKey, wanted: Mapping[str, str], error_prefix: str = ""
 ) -> None:
-    """Subscribe the queue with these attributes, or change them. Raises SqsError and Problem."""
+    """Create the subscription with these attributes, or change an existing one. Raises SqsError and Problem."""
     topic, queue = key
     is_new = view.subscription(topic, queue) is None
     new_filter = _validate_and_build_filter(
@@ -210,7 +213,7 @@ async def _put_subscription(
     }
     if _REDRIVE in wanted:
         changes |= {DEAD_LETTERS: await _resolve_dead_letter_queue(request, key, wanted[_REDRIVE], error_prefix)}
-    # The queue may still have the note of an earlier subscription.
+    # Always set raw delivery for a new subscription: the queue may still have the flag from an earlier one.
     raw = wanted.get(_RAW, "").lower() == "true" if is_new or _RAW in wanted else None
     if view.version < SubscribeDurable.since and not changes.get(DEAD_LETTERS):
         if raw is not None:
@@ -236,7 +239,7 @@ async def _put_subscription(
 
 
 async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, raw: bool) -> None:
-    """Say in a note of the queue whether it gets raw notifications, as before machine version 10."""
+    """Store the raw delivery flag in the queue's metadata, where it was kept before machine version 10."""
     check_version(request.call, DefineQueueWithMetadata.since, "Subscriptions of SNS")
     metadata = {raw_delivery_key(key.topic): "raw" if raw else None}
     command = DefineQueueWithMetadata(key.queue, QueueSettings(), create=False, only=[], metadata=metadata)
@@ -246,7 +249,10 @@ async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, ra
 async def _resolve_dead_letter_queue(
     request: SqsRequest, key: SubscriptionKey, policy: str, error_prefix: str
 ) -> QueueKey | None:
-    """Return the queue that a redrive policy names. Raises SqsError and Problem."""
+    """Return the key of the dead-letter queue in a RedrivePolicy, or None for an empty policy.
+
+    Raises SqsError and Problem.
+    """
     error_prefix += f"{_REDRIVE}: "
     try:
         fields = msgspec.json.decode(policy or "{}", type=dict[str, Any])
@@ -295,7 +301,7 @@ def _describe_subscriptions(request: SqsRequest, view: View, topic: TopicKey) ->
 
 
 async def list_by_topic(request: SqsRequest, params: ListByTopicInput) -> ListSubscriptionsResponse:
-    """All subscriptions of a topic fit one page."""
+    """List the subscriptions of a topic. They always fit on one page."""
     topic = resolve_topic(request, params.TopicArn, None)
     view = await request.linearizable_view()
     if view.topic(topic) is None:
@@ -304,7 +310,7 @@ async def list_by_topic(request: SqsRequest, params: ListByTopicInput) -> ListSu
 
 
 async def list_all(request: SqsRequest, params: ListSubscriptionsInput) -> ListSubscriptionsResponse:
-    """A page ends with the subscriptions of one topic."""
+    """List the subscriptions of all topics. The subscriptions of one topic are never split across pages."""
     replica = request.call.node.replica
 
     def read(_count: int, cursor: str | None) -> tuple[list[Subscription], str | None]:
@@ -351,6 +357,8 @@ async def get_attributes(request: SqsRequest, params: SubscriptionInput) -> Attr
 
 
 async def confirm(request: SqsRequest, params: ConfirmSubscriptionInput) -> None:
-    """Queues are subscribed without a confirmation, so there is no valid token."""
+    """Refuse every ConfirmSubscription: queues are subscribed without confirmation, so no confirmation
+    token is valid.
+    """
     resolve_topic(request, params.TopicArn, "admin")
     raise invalid_parameter("Token")

@@ -1,4 +1,4 @@
-"""Tags of topics."""
+"""The SNS operations on topic tags, which are stored in the topic's metadata."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from raftq.api.sqs.shapes import Given, Output
 from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import resolve_topic
 
-#: Note of topics that keep their tags. An older version may have created the others with tags, and forgotten them.
+#: Metadata key that marks a topic's tags as stored. A topic without this key may have been created with tags by an
+#: older version, which discarded them.
 TAGS_STORED_KEY: Final = "tags"
 _TAGS_MAX: Final = 50
 
@@ -41,11 +42,11 @@ class ListTagsForResourceResponse(Output):
 
 
 class TagsChanged(Output):
-    """An answer without fields."""
+    """The empty response of TagResource and UntagResource."""
 
 
 def tag_metadata(tags: list[Tag], metadata: Mapping[str, str]) -> dict[str, str]:
-    """Return the notes for new tags. Raises SqsError."""
+    """Validate new tags, and return the metadata entries that store them. Raises SqsError."""
     entries = {TAG_PREFIX + tag.Key: tag.Value for tag in tags}
     if len(entries) < len(tags):
         raise invalid_parameter("Duplicated keys are not allowed.")

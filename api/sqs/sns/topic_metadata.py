@@ -1,4 +1,4 @@
-"""Attributes, policy and tags that SNS clients keep with a topic. They are notes of the topic."""
+"""Reads and changes a topic's metadata, in which SNS attributes, the policy and tags are stored."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftq.queues.features.metadata import Metadata
 
 
 async def read(request: SqsRequest, key: TopicKey) -> Metadata:
-    """Raises SqsError."""
+    """Return the topic's current metadata. Raises SqsError if the topic does not exist."""
     view = await request.linearizable_view()
     if view.topic(key) is None:
         raise not_found("topic")
@@ -22,8 +22,9 @@ async def read(request: SqsRequest, key: TopicKey) -> Metadata:
 
 
 async def change(request: SqsRequest, key: TopicKey, changes: Mapping[str, str | None]) -> None:
-    """Change the notes of a topic that exists. None removes a note."""
+    """Change the metadata of an existing topic. A value of None removes the entry."""
     command = commands.DefineTopicWithMetadata(key, metadata=dict(changes), create=False)
     await propose(request.call, command, replies.TopicDefinedWithMetadata, key)
     if not request.call.node.leads():
-        await try_to_catch_up(request.call)  # the client's next request to this node must find the new attributes
+        # read-your-writes: the client's next request to this node must see the new attributes
+        await try_to_catch_up(request.call)

@@ -1,4 +1,7 @@
-"""Topics of SNS: they are those of raftq. Their attributes and tags are notes of the topic."""
+"""The SNS operations on topics, implemented with raftq's topics.
+
+SNS attributes and tags are stored as the topic's metadata.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +30,9 @@ _FIFO_TOPIC: Final = "FifoTopic"
 CONTENT_DEDUP: Final = "ContentBasedDeduplication"
 THROUGHPUT_SCOPE: Final = "FifoThroughputScope"
 MAX_SIZE: Final = "MaximumMessageSize"
-#: Attributes of FIFO topics -> their values. The first is the default.
+#: Attribute of FIFO topics -> its valid values. The first value is the default.
 _FIFO_ATTRIBUTES: Final = {CONTENT_DEDUP: ("true", "false"), THROUGHPUT_SCOPE: ("Topic", "MessageGroup")}
-#: Attributes of topics that are stored as they are given.
+#: Topic attributes that are stored exactly as the client sends them.
 _VERBATIM_ATTRIBUTES: Final = (
     *("ArchivePolicy", "DeliveryPolicy", "DisplayName", "KmsMasterKeyId", MAX_SIZE, "Policy"),
     *("SignatureVersion", "TracingConfig"),
@@ -105,10 +108,12 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
     key = topic_key(name)
     existed = read_before_change(request.call, lambda view: view.topic(key) is not None)
     if request.call.node.replica.stale().version < AWS_VERSION and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
-        # The other attributes can wait: after the upgrade, a program that creates its topic again sets them.
+        # The cluster's machine version cannot store attributes yet. Skip them: a program that creates its topic again
+        # after the upgrade sets them.
         await propose(request.call, commands.DefineTopic(key), replies.TopicDefined, key)
     else:
-        # With a note for each topic, its attributes are known from now on, even if it has none.
+        # Always store some metadata, so that a topic without attributes differs from an older topic whose attributes
+        # are unknown.
         command = commands.DefineTopicWithMetadata(
             key, metadata={_FIFO_TOPIC: is_fifo, TAGS_STORED_KEY: "", **wanted, **tags}
         )
@@ -146,7 +151,7 @@ def _defaults(topic: str) -> dict[str, str]:
 
 
 def _normalize(text: str) -> Any:
-    """Return what to compare of an attribute. Policies are JSON, which can be written in several ways."""
+    """Normalize an attribute's value for comparison. Policies are JSON, which can be formatted in several ways."""
     try:
         return msgspec.json.decode(text)
     except (msgspec.DecodeError, RecursionError):
