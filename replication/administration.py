@@ -1,6 +1,6 @@
-"""Operations on the whole cluster: transfer of leadership, changes of the members, and digests.
+"""Administrative operations on the cluster: leadership transfer, membership changes, and state digests.
 
-Any node takes them. A follower lets the leader do them, which checks the client's token again.
+Any node accepts them. A follower forwards them to the leader by RPC, and the leader checks the client's token again.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import NotLeader, Token
 
-#: Time for another node to answer, beyond the time that the work itself may take.
+#: Time allowed for another node to respond to an RPC, on top of the time that the operation itself may take.
 RPC_TIMEOUT_SECONDS = 10.0
 
 
@@ -36,7 +36,7 @@ class Administration:
         schedule: Callable[[], None],
         on_call: Callable[[str, bytes], Awaitable[bytes]],
     ) -> None:
-        """`on_asked` answers calls that other nodes send with `Replica.ask`; `schedule` runs a cycle soon."""
+        """`on_call` handles the RPCs that other nodes send with `Replica.call_peer`. `schedule` runs a cycle soon."""
         self._applier, self._raft, self._members, self._leadership = applier, raft, members, leadership
         self._schedule, self._on_call = schedule, on_call
         self.rpc = Rpc(members.peers, self._handle_call)
@@ -68,7 +68,7 @@ class Administration:
             index, digests = await self._call_leader("digest", None, token, within)
             return index, digests
         self._applier.check_leading()
-        index = self._applier.digests.newest  # callers share a digest while this node computes it
+        index = self._applier.digests.newest  # concurrent callers share the digest that is being computed
         if index is None:
             index = (await self._applier.propose(TakeDigest())).index
         return index, await self._applier.digests.gather(index, list(self._raft.configuration.members), within)
@@ -79,7 +79,9 @@ class Administration:
         return await self.rpc.call(node, name, data, within)
 
     async def _step_down_if_self(self, node: str) -> None:
-        """If `node` is this leader, hand over and raise NotLeader: a leader does not remove its own folder."""
+        """If `node` is this leader, transfer leadership and raise NotLeader: a leader does not remove its own data
+        folder from the cluster.
+        """
         self._applier.check_leading()
         if node == self._raft.id and len(self._raft.voters) > 1:
             raise NotLeader(await self.transfer())
@@ -94,7 +96,7 @@ class Administration:
     async def _call_leader(
         self, name: str, arguments: Any, token: Token | None, within: float = RPC_TIMEOUT_SECONDS
     ) -> Any:
-        """Let the leader do it, with the method of this name."""
+        """Forward the operation `name` to the leader by RPC, and return its result."""
         leader = self._applier.forwarder.leader()
         if leader is None:
             raise NotLeader(self._raft.leader)
@@ -110,12 +112,12 @@ class Administration:
         return msgspec.msgpack.decode(response)
 
     async def _handle_call(self, call: PeerMessage) -> bytes:
-        """Do what another node asks."""
+        """Handle an RPC from another node. Names other than the administrative operations go to `on_call`."""
         name, data = call["name"], call["data"]
         if name not in ("transfer", "add", "remove", "digest"):
             return await self._on_call(name, data)
         self._applier.check_leading()
-        await self._applier.read()  # the token may have been revoked
+        await self._applier.read()  # linearizable read, in case the client's token was just revoked
         sender = self._applier.forward_handler.sender(call["token"], call["digest"])
         self._applier.machine.admit(None, sender, None)
         return msgspec.msgpack.encode(await self._dispatch(name, msgspec.msgpack.decode(data)))

@@ -1,7 +1,7 @@
-"""The state machine, and the clients that wait for it.
+"""Applies committed log entries to the state machine, and resolves the clients' pending proposals and reads.
 
-It takes commands and reads, makes one entry of all waiting commands, applies committed entries, and answers. It never
-steps Raft or writes to the log: the cycle does that, and decides when each of these steps runs.
+On the leader it also accepts commands and reads, and combines all waiting commands into one log entry. It never steps
+Raft or writes the log to disk: `cycle` does that, and decides when each method here runs.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Applier(Generic[View]):
         schedule: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """`schedule` runs a cycle soon, and `fail` ends the node."""
+        """`schedule` runs a cycle soon. `fail` shuts the node down with a fatal error."""
         self._config, self._environment, self._new_machine = config, environment, new_machine
         self._raft, self._members, self._clock, self._disks = raft, members, clock, disks
         self._dependencies, self._monotonic = dependencies, dependencies.monotonic
@@ -68,16 +68,16 @@ class Applier(Generic[View]):
             raft, members.peers, self.proposals, disks, check_leading=self.check_leading, wall_ms=self.wall_ms
         )
         self.forwarder = Forwarder(config, raft, members, dependencies.monotonic, dependencies.rand, self.machine)
-        #: The term in which this node leads and accepts commands.
+        #: The term in which this node is the leader and accepts commands, or None.
         self.leading_term: int | None = None
-        #: The machine version that it has proposed in this term.
+        #: The highest state machine version that this leader has proposed in its current term.
         self._proposed_version = 0
         self.stopping = False
 
-    # The tables
+    # Opening, closing and checkpointing the tables
 
     def open(self) -> None:
-        """Create everything that memory holds of the tables."""
+        """Create the state machine and all other in-memory state on top of the tables on disk."""
         environment = self._environment
         self.overlay = Overlay(environment)
         self.machine = self._new_machine(self.overlay)
@@ -89,22 +89,25 @@ class Applier(Generic[View]):
             on_written=self._on_checkpoint_done,
             on_failure=self._fail,
         )
-        #: Clocks and term of the last applied entry.
+        #: Cluster time and term of the last applied entry.
         self._clocks = metadata_keys.decode_clocks(environment.value("clocks"))
         self._applied_term = from_u64(environment.value("applied_term") or u64(0))
         self.digests.reset()
-        #: False while a snapshot replaces the tables, and when they are closed.
+        #: False while a snapshot replaces the tables, and after the tables are closed.
         self.has_tables = True
 
     async def close(self) -> None:
-        """Close what `open` has opened, when no thread uses it any more."""
+        """Wait for the digest and checkpoint threads, then close what `open` created."""
         await self.digests.drain()
         self.checkpoints.cancel()
         await asyncio.get_running_loop().run_in_executor(None, self.checkpoints.close)
         self.overlay.close()
 
     def checkpoint(self) -> None:
-        """Begin a checkpoint if one is due. All of the log is on disk now, so also every applied entry."""
+        """Start a checkpoint if one is due.
+
+        Call this only when the whole log, and so every applied entry, is on disk.
+        """
         raft = self._raft
         if self.checkpoints.is_due(raft.applied_index, immediately=self.digests.due is not None):
             values = {"clocks": metadata_keys.CLOCKS.pack(*self._clocks), "applied_term": u64(self._applied_term)}
@@ -113,9 +116,11 @@ class Applier(Generic[View]):
             self.checkpoints.begin(raft.applied_index, values)
 
     def _on_checkpoint_done(self, seconds: float) -> None:
-        """Cut the log below what this node has in its tables on disk and all members have.
+        """Compact the log after a checkpoint, up to the index that the checkpoint includes and all members have
+        replicated.
 
-        Raft does not wait for a member that lags too far: that one gets a snapshot."""
+        Compaction does not wait for a member that lags too far: that member gets a snapshot.
+        """
         raft = self._raft
         self.stages.checkpointed.observe(seconds)
         below = min(raft.compactable, self.checkpoints.index, *raft.pinned)
@@ -128,7 +133,7 @@ class Applier(Generic[View]):
         self.digests.record(self._raft.id, index, digest)
         self._members.peers.send(self._raft.others, {"type": "digest", "index": index, "digest": digest})
 
-    # Clocks
+    # Cluster time
 
     def wall_ms(self) -> int:
         return self._clock.wall_ms(self._clocks)
@@ -138,7 +143,7 @@ class Applier(Generic[View]):
         return ahead_ms if ahead_ms > OFFSET_MS_MAX else 0
 
     def _last_clocks(self) -> Clocks:
-        """Return the clocks of the last entry in the log that has any."""
+        """Return the cluster time of the last log entry that carries one. No-op and configuration entries do not."""
         journal = self._raft.journal
         for index in range(journal.last_index, max(journal.first_index, self._raft.applied_index), -1):
             command = journal.entries(index, 1, 1)[0][0]
@@ -146,7 +151,7 @@ class Applier(Generic[View]):
                 return entries.clocks(command, 1)
         return self._clocks
 
-    # Commands and reads of this node's clients: see `replica.Replica`
+    # Commands and reads of this node's clients. The methods are documented in `replica.Replica`.
 
     def propose(self, command: Any, client: str = "", token: Token | None = None) -> asyncio.Future[Committed]:
         encoded, machine = commands.encode(command), self.machine
@@ -154,7 +159,7 @@ class Applier(Generic[View]):
             raise TooLarge.of(encoded)
         if self.leading_term is None or self.stopping:
             if not self.can_forward():
-                self.check_leading()  # it raises the reason
+                self.check_leading()  # raises NotLeader or Stopping
             return self.forwarder.propose(encoded, machine.weight_of(command) if self.has_tables else 1, client, token)
         disk_error = (
             self._disks.refusal(len(encoded), self.proposals.waiting_bytes) if self._disks.almost_full else None
@@ -191,14 +196,17 @@ class Applier(Generic[View]):
             raise NotLeader(self._other_leader())
 
     def _other_leader(self) -> str | None:
-        """Return the leader to send clients to: never this node, which may lead and be unable to act."""
+        """Return the leader to redirect clients to.
+
+        Never return this node, which may be the Raft leader and yet unable to serve them.
+        """
         leader = self._raft.leader
         return leader if leader != self._raft.id else None
 
-    # Leader
+    # Leader only
 
     def on_elected(self) -> None:
-        """This node leads from now on."""
+        """Start accepting commands as the leader of the current term."""
         self.leading_term = self._raft.term
         self.leader_tasks.poll_soon(self._monotonic())
         self._clock.on_elected(self._last_clocks(), self._raft.majority())
@@ -206,11 +214,11 @@ class Applier(Generic[View]):
 
     @property
     def is_switching_version(self) -> bool:
-        """Whether newer rules of the state machine are on their way."""
+        """Whether this leader has proposed a newer state machine version that is not applied yet."""
         return self.leading_term is not None and self._proposed_version > self.machine.version
 
     def switch_version(self) -> None:
-        """Leader: switch to the newest rules that every member knows."""
+        """Leader: propose the newest state machine version that every member supports, if that is an upgrade."""
         if self.leading_term is not None:
             version = self._members.machine_version()
             if version is not None and version > max(self.machine.version, self._proposed_version):
@@ -218,9 +226,10 @@ class Applier(Generic[View]):
                 self.leader_tasks.propose(SetVersion(version), weight=1)
 
     def append_pending(self, round_before: int) -> None:
-        """Make an entry of what waits, and tell the followers what they need to know.
+        """Leader: append one entry with the waiting commands, start confirming reads, and announce the commit index.
 
-        `round_before`: the last round of heartbeats before this cycle."""
+        `round_before` is the number of the last heartbeat round before this cycle.
+        """
         raft = self._raft
         if self.forward_handler.deferred:
             self.forward_handler.admit(self.machine)
@@ -229,18 +238,19 @@ class Applier(Generic[View]):
         if self.proposals.is_entry_due and (clocks := self._entry_clocks()) is not None:
             self._append_entry(clocks)
         if self.reads.waiting and raft.own_term_committed:
-            # A round that began in this cycle confirms the new reads: none of its messages has left yet.
+            # A heartbeat round that started in this cycle can confirm the new reads, because none of its messages was
+            # sent yet.
             if raft.round == round_before:
                 raft.broadcast()
             self.reads.assign_round(raft.commit_index, raft.round)
         self.forward_handler.announce_commit(appended=raft.round != round_before)
 
     def _entry_clocks(self) -> Clocks | None:
-        """Return the clocks for a new entry, or None while this node may not make one."""
+        """Return the cluster time for a new entry, or None while this node may not append one."""
         return self._clock.now() if self._raft.accepts_proposals else None
 
     def _append_entry(self, clocks: Clocks) -> None:
-        """Make ONE entry of all commands that wait (group commit)."""
+        """Append all waiting commands as ONE log entry (group commit), and send it to the followers."""
         raft = self._raft
         if encoded := self.proposals.build_entry(NextEntry(raft.term, raft.journal.last_index + 1, raft.applied_index)):
             index = raft.propose(entries.encode(clocks, encoded, REGULAR))
@@ -250,7 +260,9 @@ class Applier(Generic[View]):
         self.forward_handler.outcomes.send()
 
     def on_read_index_request(self, node: str, number: int) -> None:
-        """A follower asks from which index on it may answer reads."""
+        """Queue a follower's ReadIndex request, which asks for the index that it must apply before it
+        serves its reads.
+        """
         if self._raft.is_leader:
             self.reads.add(ReadIndexRequest(node, number, self._send_read_index))
 
@@ -259,7 +271,10 @@ class Applier(Generic[View]):
         self._members.peers.send([node], message)
 
     def step_down(self) -> None:
-        """Answer everything that is pending. Another leader may still commit what is in the log."""
+        """Stop acting as the leader, and fail all pending requests.
+
+        The next leader may still commit the commands in the log.
+        """
         self.leading_term = None
         self._proposed_version = 0
         self.leader_tasks.reset()
@@ -268,7 +283,7 @@ class Applier(Generic[View]):
         self.refuse_pending()
 
     def refuse_pending(self) -> None:
-        """Refuse what has not reached the log."""
+        """Refuse the pending commands, reads and membership changes that have not reached the log."""
         leader = self._other_leader()
         self.proposals.refuse_pending(leader)
         self.reads.refuse_pending(leader)
@@ -276,17 +291,19 @@ class Applier(Generic[View]):
         self.forward_handler.refuse_pending()
 
     def shut_down(self) -> None:
-        """The node ends: answer everything."""
+        """Fail all pending requests, because the node is shutting down."""
         self.stopping = True
         self.has_tables = False
         self.checkpoints.cancel()
         self.step_down()
         self.forwarder.fail_all()
 
-    # Apply
+    # Applying entries
 
     def apply(self, committed: int) -> None:
-        """Run the entries up to index `committed`, each once, and answer the clients that wait for them."""
+        """Apply the entries up to index `committed`, each exactly once, and deliver the replies to the
+        waiting clients.
+        """
         raft = self._raft
         if raft.applied_index == committed:
             return
@@ -340,8 +357,11 @@ class Applier(Generic[View]):
         self.proposals.on_applied(index, term)
 
     def _waiters(self, index: int, term: int) -> Mapping[int, Waiter | int]:
-        """Return who waits for which command of an entry: clients of this node, which may have sent the command to the
-        leader under a number, and of followers that lack the entry."""
+        """Return position in the entry -> who waits for the reply to that command.
+
+        A waiter is a client of this node, or a client of a follower that lacks the entry. If this node forwarded the
+        command to the leader, the waiter is the number of the forwarded command.
+        """
         waiters = self.proposals.waiters(index, term)
         if waiters is None:
             return self.forwarder.pop_positions(index, term)

@@ -1,10 +1,10 @@
-"""Brings what was applied to LMDB, in the background.
+"""Writes checkpoints: flushes the state machine's applied changes from memory to LMDB, in a background thread.
 
-Applied changes wait in the overlay until a checkpoint takes them. A crash loses none of them, because the log has every
-applied entry: the node applies again what the last checkpoint lacks.
+Applied changes are buffered in the overlay until a checkpoint flushes them. A crash loses none of them, because the log
+has every applied entry: the node replays the entries after the last checkpoint.
 
-Invariants: a checkpoint holds the tables at one index, with that index, and begins only when the log on disk has
-reached it. One runs at a time.
+Invariants: a checkpoint stores the tables as of one log index, together with that index, and starts only when the log
+on disk has reached that index. Only one checkpoint runs at a time.
 """
 
 from __future__ import annotations
@@ -35,27 +35,28 @@ class Checkpoints:
         on_written: Callable[[float], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
-        """`on_landed` is called after each checkpoint with its duration in seconds."""
+        """`on_written` is called after each checkpoint, with its duration in seconds."""
         self._config, self._environment, self._overlay = config, environment, overlay
         self._monotonic = dependencies.monotonic
         self._writer = dependencies.table_writer(environment)
         self._on_written, self._on_failure = on_written, on_failure
-        #: Index of the last entry whose effects are on disk, and of the last one in the running checkpoint.
+        #: Index of the last entry whose changes are in LMDB, and of the last entry in the running checkpoint (None if
+        #: none runs).
         self.index = environment.applied()
         self._running_index: int | None = None
         self._started_at = float("-inf")
-        #: Segments of the log to delete.
+        #: Compacted log segments, which the next checkpoint deletes.
         self._segments: list[Path] = []
-        #: (index, future) of those who wait until an index is reached.
+        #: (log index, future) for each `wait_for` call that waits until a checkpoint includes the index.
         self._waiters: list[tuple[int, asyncio.Future[None]]] = []
         self._closed = False
 
     def delete_segments_later(self, segments: list[Path]) -> None:
-        """Delete segments of the log with the next checkpoint."""
+        """Delete these log segments as part of the next checkpoint."""
         self._segments += segments
 
     def is_due(self, applied: int, *, immediately: bool = False) -> bool:
-        """Return whether the next checkpoint should begin, if `applied` is the applied index."""
+        """Return whether the next checkpoint should start now. `applied` is the applied index."""
         if self._running_index is not None:
             return False
         if applied == self.index and not self._segments:
@@ -67,11 +68,13 @@ class Checkpoints:
 
     @property
     def is_backlogged(self) -> bool:
-        """Whether to apply nothing more until the running checkpoint ends, because too much waits in memory."""
+        """Whether applying must pause until the running checkpoint finishes, because too many changes are buffered
+        (backpressure).
+        """
         return self._running_index is not None and self._overlay.pending_bytes > 2 * self._config.checkpoint_bytes
 
     def begin(self, applied: int, values: dict[str, bytes]) -> None:
-        """Write everything up to the index `applied`, with `values`."""
+        """Start writing all changes up to the index `applied`, together with the metadata `values`."""
         loop = asyncio.get_running_loop()
 
         def written(error: BaseException | None) -> None:
@@ -100,7 +103,10 @@ class Checkpoints:
         self._on_written(self._writer.last_seconds)
 
     async def wait_for(self, index: int) -> None:
-        """Return when everything up to `index` is on disk. Raises SnapshotError if the tables are closed before."""
+        """Wait until a checkpoint includes the entry at `index`.
+
+        Raises SnapshotError if the tables are closed first.
+        """
         if self._closed:
             raise SnapshotError(_CLOSED)
         if index > self.index:
@@ -109,11 +115,11 @@ class Checkpoints:
             await future
 
     def close(self) -> None:
-        """Wait until the running checkpoint is on disk. It may run in any thread; call `give_up` first."""
+        """Block until the running checkpoint is on disk. Call `cancel` first. This method may run in any thread."""
         self._writer.close()
 
     def cancel(self) -> None:
-        """No checkpoint follows any more. End all calls of `reach`."""
+        """Stop checkpointing, and fail all pending `wait_for` calls."""
         self._closed = True
         for _index, future in self._waiters:
             if not future.done():

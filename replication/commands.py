@@ -1,6 +1,6 @@
-"""The engine's own commands, which every state machine gets next to its own (`StateMachine.control`).
+"""Control commands of the replication layer, which every state machine receives in `StateMachine.control`.
 
-They share the numbers of tags with the commands of the state machine: 10, 11 and 12 are taken.
+Their msgpack tags share one number space with the state machine's own commands: 10, 11 and 12 are reserved.
 """
 
 from __future__ import annotations
@@ -17,29 +17,31 @@ class UnknownCommand(Exception):
 
 
 class TakeDigest(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=10, gc=False):
-    """A mark in the log at which every node computes the digest of its tables."""
+    """Makes every node compute the digest (hash) of its tables at the log index of this command."""
 
 
 class SetVersion(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=11, gc=False):
-    """Apply the rules of that machine version from here on, on all nodes. The version never decreases.
+    """Switches the state machine to the rules of `version`, on all nodes. The version never decreases.
 
-    A node that does not know the version stops (`UnknownCommand`). So propose it only when every member knows it.
+    A node that does not support the version exits with `UnknownCommand`, so propose this only when every member
+    supports it.
     """
 
     version: int
 
 
 class Incarnate(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=12, gc=False):
-    """Begin a new incarnation of the cluster, after a restore or a forced recovery.
+    """Starts a new incarnation (epoch) of the cluster, after a restore from backup or a forced recovery.
 
-    All leased messages become ready. Receipts and fences from before, also those of the replaced cluster, are never
-    given again.
+    All leased messages become ready. Earlier lease receipts and fencing tokens, including those of the replaced
+    cluster, are never issued again.
     """
 
 
 Control = TakeDigest | SetVersion | Incarnate
 
-#: Second byte of each of these, as encoded: the first one is the length of an array, the second the tag.
+#: The tags of the control commands. The tag is the second byte of an encoded command; the first is the msgpack array
+#: header.
 TAGS: Final = (10, 11, 12)
 
 _decoder = msgspec.msgpack.Decoder(Control)

@@ -1,12 +1,13 @@
-"""The loop of one replica. It keeps the order of everything: receive, apply, propose, send, commit, answer.
+"""The replication loop of one node, which orders all its work: receive, apply, propose, send, write to disk, respond.
 
-A cycle (`_run`) takes in what peers sent and steps Raft, lets the applier apply committed entries and make one entry of
-all waiting commands, sends messages, and hands ONE record of the log to the writer's thread. Only when that is on disk
-(`_committed`) do answers and votes leave, and does the leader count itself. Raft is never stepped while a commit runs.
-Checkpoints bring the tables to disk meanwhile. The design follows the Ready loop of etcd's raft, and `ra` of RabbitMQ.
+A cycle (`_run`) steps Raft with the messages from peers, lets the applier apply committed entries and combine all
+waiting commands into one entry, sends messages, and submits ONE log record to the writer thread. Only when that record
+is synced (`_on_record_synced`) are votes and append responses sent, and only then does the leader count itself towards
+the quorum. Raft is never stepped during a log write. Checkpoints flush the tables concurrently. The design follows the
+Ready loop of etcd's raft, and RabbitMQ's `ra`.
 
-Invariant: after a crash between any two steps the node continues with nothing lost and nothing applied twice. A failed
-commit or a broken invariant ends the process, because memory would be ahead of the disk.
+Invariant: after a crash between any two steps, the node continues with nothing lost and nothing applied twice. A failed
+write or a broken invariant terminates the process, because memory would be ahead of the disk.
 """
 
 from __future__ import annotations
@@ -41,7 +42,8 @@ from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
 from raftq.storage.snapshot import SnapshotHead
 
-#: Chance per second that a follower takes over from a leader of an older version. Two seldom do so at once.
+#: Probability per second that a follower takes over from a leader that runs an older version. The randomness makes it
+#: rare for two followers to campaign at once.
 _TAKE_OVER_PROBABILITY = 0.4
 
 _log = structlog.get_logger("raftq.replica")
@@ -52,22 +54,24 @@ async def _refuse_unknown_call(name: str, _data: bytes) -> bytes:
 
 
 class Cycle(Generic[View]):
-    #: (role, leader, term) as last reported to `on_role`.
+    #: (role, leader, term) as last reported to the `on_role` callback.
     _reported: tuple[str, str | None, int] = ("follower", None, 0)
-    #: Messages that leave when the running commit has ended.
+    #: Messages to send when the running log write is synced.
     _after_sync: Outbox
-    #: When the running commit or installation began.
+    #: Start time of the running log write or snapshot installation. None if neither is running.
     _write_started_at: float | None = None
-    #: A follower was asked to lead during the present commit. This node can stop leading only after it.
+    #: True if this leader told a follower to campaign during the running log write. Raft can step down only after the
+    #: write.
     _has_handed_over = False
-    #: A cycle will run soon, or after the running commit.
+    #: True if a cycle is scheduled: it runs soon, or after the running log write.
     _scheduled = False
     _closed = False
     _maintenance_at = 0.0
-    #: Set once a second: write the roster with the next batch.
+    #: Set once a second, so that changes of the peer roster are saved with the next log record.
     _save_roster = False
     _installing: asyncio.Task[None] | None = None
-    #: Why this folder must never take part again, until that is on disk.
+    #: Why this node's data folder is fenced (permanently excluded from the cluster), while that still has to be written
+    #: to disk.
     _fence_reason: str | None = None
     _loop: asyncio.AbstractEventLoop
     _ticker: asyncio.TimerHandle
@@ -84,12 +88,16 @@ class Cycle(Generic[View]):
         on_call: Callable[[str, bytes], Awaitable[bytes]] = _refuse_unknown_call,
         dependencies: Dependencies = REAL,
     ) -> None:
-        """`state_machine` is called with the tables at the start, and again after each snapshot. `on_role` is called
-        with (role, leader, term) when one of them changed, and `on_fatal` once, with the error that ends the node.
-        `on_told` gets what `tell` of other nodes sends, `disconnected` when a node is gone, and `missed` when messages
-        may be lost, or entries were not applied one by one; `on_asked` answers the `ask` of other nodes.
+        """Create a replica on the opened data folder `environment`. Raises Fenced if that folder is excluded from the
+        cluster.
 
-        Raises Fenced when this folder may not take part any more."""
+        - `state_machine` is called with the tables at startup, and again after each installed snapshot.
+        - `on_role` is called with (role, leader, term) when any of them changes.
+        - `on_fatal` is called once, with the error that shuts the node down.
+        - `on_notification` receives the messages that other nodes send with `notify`. It also receives `disconnected`
+          when a node is gone, and `missed` when notifications may have been lost or a snapshot has skipped entries.
+        - `on_call` handles the RPCs that other nodes send with `call_peer`.
+        """
         if reason := environment.log.named.get(metadata_keys.FENCED):
             raise Fenced(reason.decode())
         self.config, self.environment = config, environment
@@ -155,20 +163,24 @@ class Cycle(Generic[View]):
         self._administration = administration = Administration(
             applier, raft, members, self._leadership, self._schedule, on_call
         )
-        # Methods of `replica.Replica`: each would otherwise cost another call for each message.
+        # Bind the methods of `replica.Replica` directly. Wrapper methods would add a function call for every message.
         self.propose, self.read, self.stale = applier.propose, applier.read, applier.stale
         self.accepts_commands, self.wall_ms, self.ahead_ms = applier.accepts_commands, applier.wall_ms, applier.ahead_ms
         self.transfer, self.add, self.remove = administration.transfer, administration.add, administration.remove
         self.digest, self.call_peer = administration.digest, administration.call_peer
         self.stages = applier.stages
-        #: Messages of peers, taken in by the next cycle: Raft may not be stepped when they arrive.
+        #: Messages from peers, buffered for the next cycle, because Raft may not be stepped while the log is being
+        #: written.
         self._inbox: list[tuple[str, PeerMessage]] = []
 
     def _new_journal(self) -> Journal:
         return Journal(self.environment.log, tail_bytes=self.config.tail_bytes)
 
     def _stored_configuration(self) -> tuple[int, Configuration]:
-        """Return the configuration at the applied index and its own index. An empty folder has that of its settings."""
+        """Return (log index, configuration) of the cluster configuration as of the applied index.
+
+        An empty data folder gets its initial configuration from the settings.
+        """
         stored = self.environment.value(metadata_keys.MEMBERSHIP)
         if stored is not None:
             return membership.decode_base(stored)
@@ -186,14 +198,15 @@ class Cycle(Generic[View]):
             round_before = raft.round
             self._step()
             if raft.is_leader:
-                applier.apply(raft.commit_index)  # first: new commands are checked against the newest state
+                # apply first, so that new commands are checked against the newest state
+                applier.apply(raft.commit_index)
                 applier.append_pending(round_before)
             ready = raft.ready(write=self._roster.dirty)
             self._send(ready.messages)
             if ready.record is not None:
                 self._write_record(ready.record, ready.after_sync)
             if not raft.is_leader:
-                applier.apply(ready.committed)  # while the disk works
+                applier.apply(ready.committed)  # overlaps with the log write
             applier.complete_reads()
             if ready.record is None:
                 self._on_idle()
@@ -201,7 +214,7 @@ class Cycle(Generic[View]):
             self.fail(error)
 
     def _step(self) -> None:
-        """Give Raft what has arrived, and do what is due."""
+        """Step Raft with the received messages, and run the timers that are due."""
         if self._inbox:
             self._drain_inbox()
         now = self._monotonic()
@@ -213,9 +226,10 @@ class Cycle(Generic[View]):
         self._members.sync_configuration()
 
     def _on_idle(self) -> None:
-        """There is nothing to write: do what may not run during a commit."""
+        """Called when a cycle has no log record to write. Does the work that may not run during a log write."""
         remaining = self._raft.election_in
-        if remaining < self.config.tick:  # not at the next tick: two followers must not campaign at the same time
+        # campaign on time: rounding up to a tick would make followers campaign simultaneously
+        if remaining < self.config.tick:
             self._loop.call_later(max(remaining, 0), self._schedule)
         self._applier.checkpoint()
         if (snapshot := self._snapshots.ready()) is not None:
@@ -224,7 +238,7 @@ class Cycle(Generic[View]):
             self._installing = self._loop.create_task(self._install(*snapshot))
 
     async def _install(self, head: SnapshotHead, folder: Path) -> None:
-        """Runs in place of a commit: a received snapshot replaces tables and log."""
+        """Replace the tables and the log with a received snapshot. As during a log write, no cycle runs meanwhile."""
         raft, applier = self._raft, self._applier
         try:
             await self._snapshots.stop_sending()
@@ -246,14 +260,18 @@ class Cycle(Generic[View]):
             self._run()
 
     async def _close_data(self) -> None:
-        """Finish what is being written to the log and the tables, and close them."""
+        """Wait for the running writes to the log and the tables, and close both."""
         await self._applier.close()
         await asyncio.get_running_loop().run_in_executor(None, self.writer.close)
 
-    # Step
+    # Incoming messages and role changes
 
     def _on_message(self, node: str, message: PeerMessage) -> None:
-        """Take in a message at once if it does not step Raft: it may arrive during a commit."""
+        """Dispatch a message from a peer.
+
+        Messages that step Raft are queued for the next cycle, because a log write may be running. The others are
+        handled at once.
+        """
         applier = self._applier
         match message["type"]:
             case "append":
@@ -261,7 +279,7 @@ class Cycle(Generic[View]):
             case "append_answer":
                 self._inbox.append((node, message))
                 if not applier.reads.in_flight and self._raft.can_wait(node, message):
-                    return  # the next cycle takes it in, at the latest that of the next heartbeat
+                    return  # not urgent: the next cycle handles the response, at the latest with the next heartbeat
             case "commands":
                 applier.forward_handler.on_commands(node, message, applier.machine)
                 return
@@ -278,7 +296,8 @@ class Cycle(Generic[View]):
                 self._on_notification(node, message)
                 return
             case "work_lost":
-                # Commands, answers or wake-ups on their way from or to `node` are lost.
+                # The "work" connection with `node` broke: forwarded commands, responses and wake-ups in flight are
+                # lost.
                 self._administration.rpc.on_connection_lost(node)
                 if node == self._raft.leader:
                     applier.forwarder.fail_all()
@@ -293,7 +312,7 @@ class Cycle(Generic[View]):
             case "disconnected":
                 applier.forward_handler.on_disconnected(node)
                 if node == self._raft.leader:
-                    applier.forwarder.fail_all()  # by the next cycle the connection may be there again
+                    applier.forwarder.fail_all()  # fail now: by the next cycle the leader may have reconnected
                 self._inbox.append((node, message))
             case _:
                 self._inbox.append((node, message))
@@ -333,12 +352,12 @@ class Cycle(Generic[View]):
             self._check_deposed()
         if raft.is_leader:
             raft.maybe_commit()
-            # Before any client hears that an entry is committed.
+            # Record what each follower has acknowledged before any client learns that an entry is committed.
             for node in raft.others:
                 self._roster.record_match(node, min(raft.match_index(node) or 0, raft.commit_index))
 
     def _handle_role_change(self) -> None:
-        """Act on a change of role, leader or term."""
+        """React to a change of Raft's role, leader or term."""
         raft, applier = self._raft, self._applier
         current = (raft.role, raft.leader, raft.term)
         if current == self._reported and raft.is_leader == (applier.leading_term is not None):
@@ -360,14 +379,14 @@ class Cycle(Generic[View]):
         if leading_term is not None and not (self._raft.is_leader and self._raft.term == leading_term):
             self._applier.step_down()
 
-    # Send and commit
+    # Sending messages and writing the log
 
     def _send(self, messages: Outbox) -> None:
         for nodes, message in messages:
             self._peers.send(nodes, message)
 
     def _write_record(self, record: Record, after_sync: Outbox) -> None:
-        """Give the record to the writer."""
+        """Submit the log record to the writer thread. The messages `after_sync` are sent when it is on disk."""
         self._after_sync = after_sync
         if self._roster.dirty or (self._roster.changed and self._save_roster):
             self._save_roster = False
@@ -377,12 +396,15 @@ class Cycle(Generic[View]):
         self.writer.submit(record, self._on_writer_done)
 
     def _on_writer_done(self, error: BaseException | None) -> None:
-        """Runs in the writer's thread."""
+        """Callback in the writer thread: pass the result of the write to the event loop."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._on_record_synced, error)
 
     def _on_record_synced(self, error: BaseException | None) -> None:
-        """The record is on disk. Only now may answers and votes leave, and the leader count itself."""
+        """Called when the log record is on disk.
+
+        Only now may votes and append responses be sent, and may the leader count itself towards the quorum.
+        """
         raft = self._raft
         assert self._write_started_at is not None
         now = self._monotonic()
@@ -410,15 +432,16 @@ class Cycle(Generic[View]):
             self.fail(failure)
             return
         if elapsed > self.config.timing.heartbeat:
-            # Read first what arrived meanwhile, or a living leader counts as silent.
+            # After a slow write, first read the messages that arrived meanwhile. Otherwise a live leader would seem
+            # silent.
             self._loop.call_later(0.001, self._run)
         elif self._scheduled or raft.has_ready() or self._roster.dirty:
             self._run()
 
-    # Exclusion
+    # Fencing: permanent exclusion of this node's data folder
 
     def _fence(self, reason: str) -> None:
-        """This folder must never take part again: write that to disk, and end."""
+        """Exclude this node's data folder from the cluster permanently: persist the reason, then shut down."""
         if self._fence_reason is None and not self._closed:
             self._fence_reason = reason
             self._applier.step_down()
@@ -435,10 +458,10 @@ class Cycle(Generic[View]):
         record.named[metadata_keys.FENCED] = reason.encode()
         self.writer.submit(record, written)
 
-    # Chores
+    # Periodic maintenance
 
     def _run_maintenance(self) -> None:
-        """Do what only time drives, and not each message."""
+        """Do the periodic work: log compaction, snapshots, membership changes and health checks."""
         now = self._monotonic()
         self._raft.update_compactable()
         self._snapshots.tick(now)
@@ -450,7 +473,9 @@ class Cycle(Generic[View]):
         self._maintenance_at = now + (self.config.tick if self._snapshots.active else self.config.members_pause)
 
     def _check_health(self) -> None:
-        """Once a second: spread the roster, and check disk, clock, and the length of the log."""
+        """Runs once a second: broadcast the peer roster, and check the disk space, the clock and the
+        size of the log.
+        """
         raft, applier = self._raft, self._applier
         self._save_roster = True
         applier.forwarder.tick()
@@ -475,17 +500,17 @@ class Cycle(Generic[View]):
     def _poll_disk(self) -> None:
         self._disks.poll(self._raft.journal.bytes_after(self._applier.checkpoints.index))
 
-    # Schedule and end
+    # Scheduling and shutdown
 
     def _schedule(self) -> None:
-        """Run a cycle soon, or after the running commit."""
+        """Run a cycle soon, or after the running log write."""
         if not self._scheduled and not self._closed:
             self._scheduled = True
             if self._write_started_at is None:
                 self._loop.call_soon(self._run)
 
     def fail(self, error: BaseException) -> None:
-        """End the node because of `error`."""
+        """Shut the replica down because of the fatal `error`."""
         if not self._closed:
             self._shut_down()
             self._on_fatal(error)
@@ -496,10 +521,14 @@ class Cycle(Generic[View]):
         self._snapshots.request_stop()
         self._applier.shut_down()
 
-    # Fields that go with the appends of Raft
+    # Extra fields that are piggybacked on AppendEntries and its responses
 
     def _append_extra(self) -> PeerMessage:
-        """The first appends of a new leader leave before `_follow_role` has started its clock."""
+        """Return the extra fields of an AppendEntries message.
+
+        The times are 0 in a new leader's first messages, which are built before `_handle_role_change` has started its
+        cluster clock.
+        """
         raft = self._raft
         lease_ms, wall_ms = self._clock.for_followers() if self._applier.leading_term == raft.term else (0, 0)
         silent = self._members.failure_detector.append_fields

@@ -1,6 +1,6 @@
-"""The clocks, random numbers, writers and connections that a replica uses.
+"""The injectable dependencies of a replica: clocks, random numbers, disk writers and peer connections.
 
-The simulator (`raftq.chaos.simulation`) passes its own, so the same `RaftReplica` runs there unchanged.
+The simulator (`raftq.chaos.simulation`) injects its own, so the same `RaftReplica` runs there unchanged.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ def _table_writer(environment: Environment) -> Writer[Checkpoint]:
 
 
 class Dependencies(NamedTuple):
-    #: Monotonic seconds.
+    #: Returns monotonic time in seconds.
     monotonic: Callable[[], float] = time.monotonic
-    #: Seconds since 1970.
+    #: Returns seconds since the Unix epoch.
     wall: Callable[[], float] = time.time
-    #: Random numbers in [0, 1).
+    #: Returns a random number in [0, 1).
     rand: Callable[[], float] = random.random
-    #: Two writers, because the log must never wait for a checkpoint.
+    #: The log and the tables have separate writer threads, because a log write must never wait for a checkpoint.
     log_writer: Callable[[Environment], Writer[Record]] = _log_writer
     table_writer: Callable[[Environment], Writer[Checkpoint]] = _table_writer
-    #: Called with the arguments of `Peers`.
+    #: Creates the network layer. Takes the constructor arguments of `Peers`.
     peers: Callable[..., Peers] = Peers
 
 

@@ -1,10 +1,10 @@
-"""Room for new messages on the disks of this node and of the connected ones.
+"""Tracks the disk space left for new messages, on this node and on its connected peers.
 
-A new message uses free disk, or free pages of the tables. Together they stay above the reserve. The log and snapshots
-need free disk, so a part of the reserve must be free disk (`min_free_bytes`).
+A new message uses either free disk space or free LMDB pages. The sum of both must stay above the configured reserve.
+The log and snapshots cannot use LMDB pages, so part of the reserve must be free disk space (`min_free_bytes`).
 
-Invariant: a command that adds messages is accepted only if each disk can hold it and all that wait before it, and then
-still has room for leases and acks.
+Invariant: a command that adds messages is accepted only if every disk can hold it and all commands waiting before it,
+and then still has room for leases and acks.
 """
 
 from __future__ import annotations
@@ -16,35 +16,37 @@ from raftq.replication.replica import DiskReserve, Overloaded, ReplicaError
 from raftq.storage.environment import Environment
 from raftq.storage.log import SEGMENT_BYTES
 
-#: Maximum disk space for one byte of a command in the tables: a value of more than 2 KB fills whole pages.
+#: Worst-case bytes of disk that one byte of a command takes in the tables. A value of more than 2 KB fills whole LMDB
+#: pages.
 _TABLES_AMPLIFICATION: Final = 2
-#: The same for a command that is not in the log yet.
+#: Worst-case bytes of disk per byte of a command that still has to be written to both the log and the tables.
 _TOTAL_AMPLIFICATION: Final = _TABLES_AMPLIFICATION + 1
-#: More than this seldom waits at once. A disk that can hold it is not looked at for each command.
+#: Pending commands seldom exceed this size. A disk with room for this much is not checked for each command.
 _WAITING_BYTES: Final = 128 * 1024 * 1024
-#: A look takes about 10 µs.
+#: Interval between checks of the free disk space. One check takes about 10 µs.
 _POLL_SECONDS: Final = 0.05
-#: While a disk is almost full, members that lack more than half of such a log get a snapshot. So it has up to three
-#: segments.
+#: Log size limit while a disk is almost full. Members that lack more than half of such a log get a snapshot, so the log
+#: has at most three segments.
 _SHORT_LOG_BYTES: Final = 2 * SEGMENT_BYTES
 
 
 def min_free_bytes(reserve_bytes: int) -> int:
-    """Return how much disk must be free for enqueues. Snapshots stop at half of that."""
+    """Return the free disk space below which enqueues are refused. Snapshots stop at half of this amount."""
     return max(reserve_bytes // 2, 3 * SEGMENT_BYTES) if reserve_bytes else 0
 
 
 class Disk(NamedTuple):
-    """Bytes of one node's disk."""
+    """The space on one node's disk, in bytes."""
 
     free: int
-    #: Free pages of the tables, less what the tables still get from the log. A negative value counts from `free`.
+    #: Bytes in free LMDB pages, minus the bytes that the log entries after the last checkpoint will take. A negative
+    #: value is charged to `free`.
     pages: int
     reserve: int
 
     @property
     def spare(self) -> int:
-        """Room for new messages. A negative value is the shortage."""
+        """Bytes available for new messages above the reserve. A negative value is the shortfall."""
         return min(self.free + self.pages - self.reserve, self.free - min_free_bytes(self.reserve))
 
     @property
@@ -52,7 +54,7 @@ class Disk(NamedTuple):
         return self.spare < 0
 
     def has_room(self, waiting_bytes: int) -> bool:
-        """Return whether commands of this size fit. They may take a part of the reserve."""
+        """Return whether commands of `waiting_bytes` in total fit on this disk. They may use part of the reserve."""
         return not self.is_low and _TOTAL_AMPLIFICATION * waiting_bytes <= self.spare + self.reserve // 4
 
     def shortage(self) -> str:
@@ -70,16 +72,21 @@ class DiskSpace:
         self._node, self._environment = node, environment
         self._reserve_bytes, self._monotonic = int(reserve_bytes), monotonic
         self._polled_at = float("-inf")
-        #: Disks that are almost full. None: an older version says only that it is.
+        #: Node id -> its disk, if that is almost full. None if the node runs an older version, which reports no
+        #: numbers.
         self.almost_full: dict[str, Disk | None] = {}
-        #: Node -> free bytes of its disk, if that is near the reserve. Older versions do not say it.
+        #: Node id -> free bytes, for disks that are approaching their reserve. Nodes of older versions do not report
+        #: this.
         self.near_reserve: dict[str, int] = {}
 
     def due(self, now: float) -> bool:
         return now - self._polled_at >= _POLL_SECONDS
 
     def poll(self, log_bytes: int) -> None:
-        """Look at this node's disk. `log_bytes` is the size of the entries that its tables on disk lack."""
+        """Measure the space on this node's disk.
+
+        `log_bytes` is the size of the log entries after the last checkpoint.
+        """
         self._polled_at = self._monotonic()
         environment = self._environment
         pages = environment.reusable_bytes - _TABLES_AMPLIFICATION * log_bytes
@@ -88,7 +95,11 @@ class DiskSpace:
         self._update_near_reserve(self._node, free if self._is_near_reserve(free) else None)
 
     def _is_near_reserve(self, free: int) -> bool:
-        """The alert RaftqDiskAlmostFull has the same rule: a small disk may never have 4 times the reserve free."""
+        """Return whether `free` bytes are close enough to the reserve for a warning.
+
+        The second condition exempts small disks, which may never have four times the reserve free. The Prometheus alert
+        RaftqDiskAlmostFull uses the same rule.
+        """
         reserve = self._reserve_bytes
         return free < 4 * reserve and 2 * free <= reserve + self._environment.disk_bytes()
 
@@ -105,13 +116,13 @@ class DiskSpace:
             self.almost_full[node] = disk
 
     def report(self) -> dict[str, Any]:
-        """Return what the leader needs to know about this node's disk."""
+        """Return the fields with which this node reports its disk space to the leader."""
         disk = self.almost_full.get(self._node)
         fields = {"low": False} if disk is None else {"low": disk.is_low, "disk": disk}
         return {**fields, "near": self.near_reserve[self._node]} if self._node in self.near_reserve else fields
 
     def on_report(self, node: str, message: dict[str, Any]) -> None:
-        """`message` contains what `node` told."""
+        """Record the disk space of `node`. `message` contains the fields from that node's `report`."""
         self._update_near_reserve(node, message.get("near"))
         if (disk := message.get("disk")) is not None:
             self._update(node, Disk(*disk))
@@ -125,12 +136,15 @@ class DiskSpace:
         self.near_reserve.pop(node, None)
 
     def low_nodes(self) -> list[str]:
-        """Return the nodes that have no room for new messages."""
+        """Return the nodes that have no disk space for new messages."""
         return sorted(node for node, disk in self.almost_full.items() if disk is None or disk.is_low)
 
     def refusal(self, size: int, waiting_bytes: int) -> ReplicaError | None:
-        """Return why a command of this size may not add data: DiskReserve, or Overloaded if it may later. None while no
-        disk is `short`."""
+        """Return the error with which to refuse a command of `size` bytes that adds data, or None if it fits on all
+        disks.
+
+        The error is DiskReserve, or Overloaded if the command may fit once the waiting commands are applied.
+        """
         if full := self._without_room(size):
             return DiskReserve(", and ".join(map(self.describe, full)))
         if self._without_room(waiting_bytes + size):
@@ -141,15 +155,18 @@ class DiskSpace:
         return sorted(node for node, disk in self.almost_full.items() if disk is None or not disk.has_room(size))
 
     def describe(self, node: str) -> str:
-        """Return the name of a node that is short of disk, and the numbers."""
+        """Return a text for users with the name of a node that is low on disk space, and its numbers."""
         where = f" ({self._environment.folder})" if node == self._node else ""
         return f"{node}{where} has {self.shortage(node)}"
 
     def shortage(self, node: str) -> str:
-        """Return how much room a node has that is short of disk, and how much it needs."""
+        """Return a text that says how much disk space `node` has left, and how much it needs."""
         disk = self.almost_full.get(node)
         return disk.shortage() if disk else "less free disk than its reserve"
 
     def log_bytes_max(self) -> float:
-        """Return how long the log may be because a member lags."""
+        """Return how large the log may grow for the sake of a lagging member.
+
+        The limit applies only while a disk is almost full.
+        """
         return _SHORT_LOG_BYTES if self.almost_full else float("inf")

@@ -1,7 +1,7 @@
-"""The log entries that a state machine applies: clocks and commands.
+"""The binary format of a log entry for the state machine: two timestamps, and a list of encoded commands.
 
 Layout: `u64 lease_ms, u64 wall_ms, u32 count, count times u32 bytes, the commands`, little-endian. A new leader
-continues the clocks of the last entry in its log, so they never decrease.
+continues from the timestamps of the last entry in its log, so they never decrease.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ class Clocks(NamedTuple):
 
 
 def encode(clocks: Clocks, commands: Sequence[bytes], prefix: bytes = b"") -> bytes:
-    """Encode an entry. `prefix` is put before it, for a log that marks its entries."""
+    """Encode an entry. `prefix` is prepended, for a log that stores a type byte before each entry."""
     count = len(commands)
     sizes = struct.pack(f"<{count}I", *map(len, commands))
     return b"".join((prefix, _HEADER.pack(clocks.lease_ms, clocks.wall_ms, count), sizes, *commands))
@@ -31,7 +31,7 @@ def clocks(entry: bytes, offset: int = 0) -> Clocks:
 
 
 def decode(entry: bytes, offset: int = 0) -> tuple[Clocks, list[memoryview]]:
-    """Return the clocks and the encoded commands of the entry that starts at `offset`."""
+    """Return the timestamps and the encoded commands of the entry that starts at `offset`."""
     lease_ms, wall_ms, count = _HEADER.unpack_from(entry, offset)
     sizes = struct.unpack_from(f"<{count}I", entry, offset + _HEADER.size)
     view = memoryview(entry)

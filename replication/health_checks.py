@@ -1,4 +1,4 @@
-"""Clock and free disk of this node, which it tells in answers to the leader, and warnings about them in the log."""
+"""Checks this node's clock, disk space and log size: logs warnings, and reports clock and disk to the leader."""
 
 from __future__ import annotations
 
@@ -33,7 +33,10 @@ class Health:
         return self._monotonic() - self._checked_at >= _CHECK_SECONDS
 
     def check(self, log_bytes: int, raft: Raft, ahead_ms: int) -> None:
-        """Check clock, disk and length of the log, which is long when a member lags. Log warnings now and then."""
+        """Check the clock, the disk space and the log size, which grows when a member lags.
+
+        Log warnings at most once a minute.
+        """
         self._checked_at = self._monotonic()
         warnings = []
         if self._clock.is_skewed:

@@ -1,7 +1,8 @@
-"""Proposes the leader's own commands: those of the state machine that time has made due, and new versions of its rules.
+"""Proposes the commands that the leader issues itself: timer-driven commands of the state machine, and version
+upgrades.
 
-It asks the state machine only when something can be due, not in each cycle, and not while such commands are on their
-way.
+The state machine is polled only when a timer can be due, not in every cycle, and not while earlier such commands are in
+flight.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ class LeaderTasks:
         self, config: ReplicaConfig, monotonic: Callable[[], float], disks: DiskSpace, proposals: Proposals
     ) -> None:
         self._config, self._monotonic, self._disks, self._proposals = config, monotonic, disks, proposals
-        #: Number of own commands that are not applied yet.
+        #: Number of commands proposed here that are not applied yet.
         self._in_flight = 0
-        #: Monotonic time of the next look.
+        #: Monotonic time at which to poll the state machine for due commands again.
         self.next_poll_at = NEVER
 
     def propose(self, command: Any, weight: int) -> None:
@@ -34,9 +35,11 @@ class LeaderTasks:
         self._proposals.add(commands.encode(command), weight, LocalProposal(command, None))
 
     def poll(self, machine: StateMachine[Any], clocks: Clocks | None, ahead_ms: int) -> None:
-        """Propose what is due, and note when the next thing is. `clocks` is None while this node makes no entries.
+        """Propose the state machine's due commands, and schedule the next poll.
 
-        ahead_ms: how far wall time is ahead of the nodes' clocks, and so runs at half speed."""
+        `clocks` is None while this node may not append entries. `ahead_ms` is how far the cluster's wall time is ahead
+        of the nodes' clocks; until they catch up, wall time runs at half speed.
+        """
         now = self._monotonic()
         if clocks is None:
             self.next_poll_at = now + self._config.members_pause
@@ -54,23 +57,23 @@ class LeaderTasks:
             )
 
     def poll_soon(self, now: float) -> None:
-        """Entries were applied, so something new may be due: look soon."""
+        """Schedule a poll within one tick. Called after entries were applied, because they may have set new timers."""
         self.next_poll_at = min(self.next_poll_at, now + self._config.tick)
 
     def on_applied(self) -> None:
-        """One of these commands was applied."""
+        """Called when a command that was proposed here is applied. After the last one, poll again at once."""
         self._in_flight -= 1
         if not self._in_flight:
             self.next_poll_at = 0.0
 
     def reset(self) -> None:
-        """This node stopped leading."""
+        """Forget the commands in flight and stop polling. Called when this node loses leadership."""
         self._in_flight = 0
         self.next_poll_at = NEVER
 
 
 def _to_monotonic(now: float, due_ms: int | None, now_ms: int, ahead_ms: int = 0) -> float:
-    """Return the monotonic time of a moment by cluster time. None: never."""
+    """Convert the cluster time `due_ms` to this node's monotonic time. If `due_ms` is None, return NEVER."""
     if due_ms is None:
         return NEVER
     left_ms = due_ms - now_ms

@@ -1,13 +1,14 @@
-"""Commands that clients propose: first in a queue for the next entry, then in an entry until it is committed.
+"""The leader's pending proposals: commands that wait for the next log entry, and then for that entry's commit.
 
-Each client has a queue of its own, and the queues take turns. So a client that proposes more than entries can hold
-delays itself, not others. The commands of one client keep their order.
+Each client has its own queue, and the queues are served round robin. So a client that proposes more than the entries
+can hold delays only itself. The commands of one client keep their order.
 
-Invariant: each future given here ends, once. A command that never reached the log ends as `NotLeader`: it certainly was
-not applied. If it reached the log and this node stopped leading before the commit, it ends as `OutcomeUnknown`.
+Invariant: every future passed in is completed exactly once. A command that never reached the log fails with
+`NotLeader`: it was certainly not applied. A command that reached the log fails with `OutcomeUnknown` if this node loses
+leadership before the commit.
 
-Invariant: `waiters` returns the commands that the log has at that index. Before another leader can replace the entry,
-`give_up` forgets them.
+Invariant: `waiters` returns the commands that the log has at that index. `fail_appended` forgets them before another
+leader can overwrite the entry.
 """
 
 from __future__ import annotations
@@ -26,28 +27,32 @@ from raftq.replication.state_machine import AppendGuard, NextEntry
 
 
 class LocalProposal(NamedTuple):
-    """A command that this node has encoded itself. It applies this object, and need not decode the command again."""
+    """A command that was proposed on this node.
+
+    The node applies this object, which saves decoding the command again.
+    """
 
     command: Any
-    #: None for a command of the replica itself.
+    #: The client's future. None for an internal command, which the leader proposed itself.
     future: asyncio.Future[Committed] | None
 
 
 class ForwardedProposal(NamedTuple):
-    """A follower's client waits for the command."""
+    """A command that a follower forwarded for its client, identified by the follower's id and command number."""
 
     node: str
     number: int
-    #: Tells the follower that the command did not enter the log.
+    #: Callback that tells the follower that the command did not enter the log.
     refuse: Callable[[str, int, ReplicaError], None]
 
 
 #: Where a command came from, and who waits for its reply.
 Waiter = LocalProposal | ForwardedProposal
 
-#: A client with much to propose fills at most this fraction of an entry before the next client gets its turn.
+#: Round-robin quantum: a busy client fills at most 1/TURNS of an entry before the next client gets its turn.
 TURNS = 8
-#: A large command that has waited for this long enters next, and others wait for it.
+#: A large command that has waited this long is appended next, and blocks the others until then. This prevents
+#: starvation.
 LARGE_WAIT_SECONDS_MAX = 0.1
 
 
@@ -68,7 +73,7 @@ class _ClientQueue:
 
 
 class _EntryBuilder:
-    """An entry that is being gathered."""
+    """Collects the commands for one log entry, up to the entry's size and weight limits."""
 
     __slots__ = (
         "_config",
@@ -87,17 +92,19 @@ class _EntryBuilder:
         self._config, self._next = config, entry
         self.commands: list[bytes] = []
         self.waiters: list[Waiter] = []
-        #: Commands that must not enter any more, and why.
+        #: Commands that their append guard has refused, each with its error.
         self.failed: list[tuple[_Proposal, ReplicaError]] = []
         self.bytes = self.weight = 0
         self.first_proposed_at = float("inf")
-        #: The next command did not fit.
+        #: True if the next command did not fit into the entry.
         self.full = False
-        #: The next command of the last queue must wait for a later entry.
+        #: True if the append guard made the next command of the last served queue wait for a later entry.
         self.deferred = False
 
     def take(self, queue: _ClientQueue, *, alone: bool) -> None:
-        """Move commands from `queue` into this entry: one turn, or if the queue is `alone`, as many as fit."""
+        """Move commands from a client's `queue` into this entry: one round-robin quantum, or as many as fit if the
+        queue is `alone`.
+        """
         self.deferred = False
         bytes_max, weight_max = self._config.entry_bytes, self._config.entry_weight
         turn_bytes, turn_weight = self.bytes + bytes_max // TURNS, self.weight + weight_max // TURNS
@@ -137,20 +144,22 @@ class Proposals:
     def __init__(
         self, config: ReplicaConfig, clock: Callable[[], float], stages: Stages, schedule: Callable[[], None]
     ) -> None:
-        """`clock` returns monotonic seconds. `schedule` is called when an entry should be made."""
+        """`clock` returns monotonic seconds. `schedule` is called when a log entry should be built."""
         self._config, self._clock, self._stages = config, clock, stages
-        #: Queues that are not empty. The first one has the next turn.
+        #: Client -> its non-empty queue of commands. The first one has the next round-robin turn.
         self._queues: dict[str, _ClientQueue] = {}
         self._queued = self._queued_bytes = 0
-        #: (index, term) of an entry -> who waits for its commands.
+        #: (index, term) of an appended entry -> the waiter of each of its commands.
         self._waiters_by_entry: dict[tuple[int, int], list[Waiter]] = {}
         self._uncommitted: deque[_Uncommitted] = deque()
         self._uncommitted_bytes = 0
         self._schedule = schedule
         self._batcher = ProposalBatcher(clock, lambda: self._queued, self._on_batching_done)
-        #: The queued commands have waited for others: the next entry takes them.
+        #: True if the queued commands have already waited for more commands, so that the next entry takes them without
+        #: delay.
         self._batching_done = False
-        #: Number of commands in the last entry, and how long one took, from its first command to its commit.
+        #: Number of commands in the last entry, and the seconds from an entry's first proposal to its commit, as last
+        #: measured.
         self._last_entry_commands, self._last_latency = 0, 0.0
 
     @property
@@ -159,24 +168,25 @@ class Proposals:
 
     @property
     def idle(self) -> bool:
-        """Whether no client waits for a command. The commands of the replica itself do not count."""
+        """Whether no client waits for a command. The leader's internal commands do not count."""
         queued = (proposal.waiter for queue in self._queues.values() for proposal in queue.proposals)
         appended = (waiter for waiters in self._waiters_by_entry.values() for waiter in waiters)
         return all(map(_is_internal, chain(queued, appended)))
 
     @property
     def waiting_bytes(self) -> int:
-        """Size of the commands that are not committed yet."""
+        """Total size of the commands that are queued, or appended but not committed."""
         return self._queued_bytes + self._uncommitted_bytes
 
     def add(
         self, encoded: bytes, weight: int, waiter: Waiter, client: str = "", append_guard: AppendGuard | None = None
     ) -> None:
-        """Let a command wait for an entry, and have that made soon, except for one of the replica itself. `weight` is
-        the work of applying it (`StateMachine.weight_of`).
+        """Queue a command for a log entry and, unless it is an internal command, schedule that entry. `weight` is the
+        cost of applying the command (`StateMachine.weight_of`).
 
-        Raises Overloaded if too much waits and `client` has at least an equal share of it. A client for which nothing
-        waits may always add one command, however large."""
+        Raises Overloaded if the queues are over their limit and `client` has at least its fair share of them. A client
+        with no queued command may always add one, however large.
+        """
         size, config, queue = len(encoded), self._config, self._queues.get(client)
         is_crowded = self._queued_bytes + size > config.waiting_bytes or self._queued >= config.waiting_commands
         if queue is None:
@@ -196,8 +206,11 @@ class Proposals:
             raise Overloaded(f"{count} operations of {queue.bytes} bytes are waiting")
 
     def _schedule_entry(self) -> None:
-        """Have an entry made of the new commands. They wait for each other if the last ones shared an entry: clients
-        that were answered together send their next commands together."""
+        """Schedule a log entry for the new commands.
+
+        If the last entry had several commands, wait briefly for more first: clients that got their responses together
+        send their next commands together.
+        """
         if self._last_entry_commands > 1 and not self._batching_done:
             self._batcher.begin(self._last_latency)
         else:
@@ -209,13 +222,14 @@ class Proposals:
 
     @property
     def is_entry_due(self) -> bool:
-        """Whether commands should enter the log now."""
+        """Whether there are queued commands that should be appended to the log now."""
         return bool(self._queues) and not self._batcher.active
 
     def build_entry(self, entry: NextEntry) -> list[bytes]:
-        """Return the commands for an entry: none while too many bytes are uncommitted.
+        """Dequeue and return the commands for the next log entry. Return none while too many bytes are uncommitted.
 
-        From here on they count as in the log, whatever fails."""
+        From here on the commands count as being in the log, whatever fails afterwards.
+        """
         if self._uncommitted_bytes > self._config.uncommitted_bytes:
             return []
         builder = _EntryBuilder(self._config, entry)
@@ -230,7 +244,7 @@ class Proposals:
                 deferred[client] = self._queues.pop(client)
             elif not builder.full:
                 self._queues[client] = self._queues.pop(client)
-        if deferred:  # they have the next turns
+        if deferred:  # the deferred clients go first next time
             self._queues = deferred | self._queues
         for proposal, error in builder.failed:
             self._queued -= 1
@@ -248,7 +262,11 @@ class Proposals:
         return builder.commands
 
     def _next_client(self) -> str | None:
-        """Return whose turn it is. Skip large commands while others are uncommitted, so a small one waits for one."""
+        """Return the client whose turn it is, or None.
+
+        Large commands are skipped while too many bytes are uncommitted, so that a small command waits behind at most
+        one of them.
+        """
         for client, queue in self._queues.items():
             first = queue.proposals[0]
             size = len(first.encoded)
@@ -261,8 +279,10 @@ class Proposals:
         return None
 
     def waiters(self, index: int, term: int) -> list[Waiter] | None:
-        """Return who waits for each command of the entry. None if this node did not propose it. Another leader's entry
-        may have the same index, but never the same term."""
+        """Return the waiter of each command in the entry, or None if this node did not propose the entry.
+
+        Another leader's entry may have the same index, but never the same term.
+        """
         return self._waiters_by_entry.get((index, term))
 
     def on_applied(self, index: int, term: int) -> None:
@@ -278,7 +298,10 @@ class Proposals:
             self._stages.latency.observe(self._last_latency)
 
     def fail_appended(self) -> None:
-        """This node stopped leading. Another leader may still commit what is in the log."""
+        """Fail the commands in the log with OutcomeUnknown after a loss of leadership.
+
+        The next leader may still commit them.
+        """
         appended, self._waiters_by_entry = self._waiters_by_entry, {}
         self._uncommitted.clear()
         self._uncommitted_bytes = 0
@@ -286,7 +309,7 @@ class Proposals:
         _fail_all(waiters, lambda: OutcomeUnknown("leadership was lost before a majority confirmed"))
 
     def refuse_pending(self, leader: str | None) -> None:
-        """End the commands that never reached the log: they certainly were not applied."""
+        """Fail the queued commands with NotLeader. They never reached the log, so they were certainly not applied."""
         queues, self._queues = self._queues, {}
         self._queued = self._queued_bytes = 0
         _fail_all(
@@ -295,7 +318,7 @@ class Proposals:
 
 
 def _is_internal(waiter: Waiter) -> bool:
-    """Return whether the command is one of the replica itself, for which no client waits."""
+    """Return whether the leader proposed the command itself, so that no client waits for it."""
     return isinstance(waiter, LocalProposal) and waiter.future is None
 
 
@@ -305,7 +328,10 @@ def _fail_all(waiters: Iterable[Waiter], error: Callable[[], ReplicaError]) -> N
 
 
 def _fail_waiter(waiter: Waiter, error: ReplicaError) -> None:
-    """A follower finds out by itself that the outcome of its commands is unknown."""
+    """Report `error` to the waiter of a command.
+
+    OutcomeUnknown is not sent to a follower, which detects that case itself.
+    """
     if isinstance(waiter, ForwardedProposal):
         if not isinstance(error, OutcomeUnknown):
             waiter.refuse(waiter.node, waiter.number, error)

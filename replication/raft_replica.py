@@ -1,4 +1,4 @@
-"""`RaftReplica`: a replica as the rest of a node sees it. It starts and ends, and shows that it lives."""
+"""`RaftReplica`, the entry point of the replication package: startup, shutdown, status, and the periodic tick."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ class RaftReplica(Cycle[View]):
             self._write_started_at is not None and self._monotonic() - self._write_started_at > self.config.slow_commit
         )
         stepped_down = raft.is_leader and applier.leading_term is None
-        # The first client of a new cluster may need a command that only the newest rules have.
+        # Not ready during a version switch: the first client of a new cluster may need a command that only the newest
+        # state machine version has.
         ready = raft.has_active_leader() and not (
             applier.stopping or hangs or stepped_down or applier.is_switching_version
         )
@@ -73,7 +74,7 @@ class RaftReplica(Cycle[View]):
         )
 
     def api_url(self, node: str) -> str | None:
-        """Return what a node said to be its API's URL, or None."""
+        """Return the API URL that `node` advertised in its handshake, or None."""
         hello = self._members.hello_of(node)
         return hello.api_url or None if hello else None
 
@@ -91,7 +92,7 @@ class RaftReplica(Cycle[View]):
         return await self._snapshots.backup(path)
 
     async def _checkpoint_now(self) -> None:
-        """Return when everything that is applied now is on disk."""
+        """Wait until a checkpoint has written everything that is applied now."""
         self._schedule()
         await self._applier.checkpoints.wait_for(self._raft.applied_index)
 
@@ -106,7 +107,7 @@ class RaftReplica(Cycle[View]):
     # Start and stop
 
     async def start(self) -> None:
-        """Listen to peers and begin. Raises OSError when the peer address is in use."""
+        """Start listening for peers and running the replication loop. Raises OSError if the peer address is in use."""
         self._loop = asyncio.get_running_loop()
         await self._peers.start()
         self._ticked_at = self._monotonic()
@@ -114,7 +115,9 @@ class RaftReplica(Cycle[View]):
         self._schedule()
 
     async def stop(self, grace: float = 5.0) -> None:
-        """Refuse new commands, answer those in flight, hand over leadership, write what was applied, and close."""
+        """Shut down gracefully: refuse new commands, finish those in flight, transfer leadership, write a checkpoint,
+        and close.
+        """
         applier = self._applier
         applier.stopping = True
         self._raft.may_lead = False
@@ -126,13 +129,16 @@ class RaftReplica(Cycle[View]):
             await asyncio.sleep(0.005)
         await self._leadership.hand_over(within=1.0)
         if not self._closed:
-            with suppress(TimeoutError, SnapshotError):  # the next start applies from the log what is not written
+            with suppress(TimeoutError, SnapshotError):  # without this checkpoint, the next start replays the log
                 async with asyncio.timeout(1.0):
                     await self._checkpoint_now()
         await self.close()
 
     async def close(self) -> None:
-        """End at once, like a crash, but close sockets and threads. Pending commands end as unknown."""
+        """Shut down immediately, as in a crash, but close sockets and threads.
+
+        Pending commands fail with an unknown outcome.
+        """
         if not self._closed:
             self._shut_down()
         await self._administration.rpc.close()
@@ -142,7 +148,7 @@ class RaftReplica(Cycle[View]):
             await asyncio.gather(self._installing, return_exceptions=True)
         await self._close_data()
 
-    # Time
+    # The periodic tick
 
     def _tick(self) -> None:
         self._ticker = self._loop.call_later(self.config.tick, self._tick)
@@ -153,12 +159,14 @@ class RaftReplica(Cycle[View]):
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)
         if self._write_started_at is not None:
-            # If this process stood still, first let it see whether the commit has ended.
+            # If this process was stalled, do not judge the log write yet: its completion may be waiting in the event
+            # loop.
             self._tick_during_write(
                 now, now - self._write_started_at, may_step_down=elapsed <= self.config.timing.heartbeat
             )
         elif elapsed > self.config.timing.heartbeat:
-            # This process stood still. Read first what arrived meanwhile, or a living leader counts as silent.
+            # This process was stalled. First read the messages that arrived meanwhile, or a live leader would seem
+            # silent.
             self._loop.call_later(0.001, self._schedule)
         elif self._is_due(now):
             self._schedule()
@@ -166,17 +174,23 @@ class RaftReplica(Cycle[View]):
             self._echo(self._raft.round)
 
     def _is_due(self, now: float) -> bool:
-        """Return whether a cycle has something to do although nothing has arrived. Checkpoints wait for the chores."""
+        """Return whether a timer needs a cycle although no message has arrived.
+
+        Checkpoints are covered by the maintenance timer.
+        """
         raft = self._raft
         return (
             now >= min(self._maintenance_at, self._applier.leader_tasks.next_poll_at, raft.due_at)
             or raft.election_in < self.config.tick
         )
 
-    # Long commits
+    # Slow log writes
 
     def _tick_during_write(self, now: float, elapsed: float, *, may_step_down: bool) -> None:
-        """During a long commit tell the others that this node lives. A leader that is too slow stops leading."""
+        """During a slow log write, tell the peers that this node is alive.
+
+        A leader whose disk is too slow steps down.
+        """
         if may_step_down and self._applier.leading_term is not None:
             too_slow, successor = self._slow_disk.too_slow(now, self._inbox)
             if too_slow:
@@ -185,16 +199,21 @@ class RaftReplica(Cycle[View]):
                     self._peers.send([successor], {"type": "timeout_now", "term": self._raft.term})
                     self._has_handed_over = True
         if self._is_write_stalled(now):
-            self._applier.forwarder.refuse_reads()  # this node applies nothing: another one can answer them
+            # this node cannot apply entries now, but another node can serve the reads
+            self._applier.forwarder.refuse_reads()
         elif elapsed > self.config.timing.heartbeat / 2:
             self._ping()
 
     def _is_write_stalled(self, now: float) -> bool:
-        """Whether a commit takes so long that this node does not take part, and hears less from the others."""
+        """Return whether the running log write has taken so long that this node has stopped taking part, and so hears
+        less from its peers.
+        """
         return self._write_started_at is not None and now - self._write_started_at > self.config.slow_commit
 
     def _ping(self) -> None:
-        """A leader's ping shows its followers that it lives. A follower echoes the leader's last round."""
+        """Send a keepalive during a log write: a leader pings its followers, and a follower echoes the leader's last
+        heartbeat round.
+        """
         raft = self._raft
         if raft.is_leader:
             if self._applier.leading_term is not None:
@@ -208,8 +227,12 @@ class RaftReplica(Cycle[View]):
             self._echo(raft.round)
 
     def _echo(self, number: int) -> None:
-        """Tell the leader that this follower lives, and has heard of round `number`. It promises nothing about the log.
-        During a long commit, or while a large append arrives, this node gives no other answer."""
+        """Tell the leader that this follower is alive and has seen heartbeat round `number`. This acknowledges no
+        entries.
+
+        It is the only response that this node can send during a slow log write, or while a large AppendEntries is
+        arriving.
+        """
         raft = self._raft
         if raft.leader is not None:
             self._peers.send([raft.leader], {"type": "echo", "term": raft.term, "round": number})

@@ -1,8 +1,7 @@
-"""The interface of replication for the rest of a node: one Raft group that runs one state machine.
+"""The interface that replication offers to the rest of a node: one Raft group that runs one state machine.
 
-Every node takes commands and reads. A follower sends them to the leader.
-
-Nothing outside `replication/` sees the engine behind it.
+Every node accepts commands and reads; a follower forwards them to the leader. Code outside `replication/` does not see
+the Raft engine behind this interface.
 """
 
 from __future__ import annotations
@@ -14,16 +13,16 @@ import msgspec
 
 from raftq.replication.stage_metrics import Stages
 
-#: Result of a read: see `state_machine.StateMachine.view`.
+#: The type of a read's result, see `state_machine.StateMachine.view`.
 View = TypeVar("View")
 
 
 class ReplicaError(Exception):
-    """Base class of the errors with which a replica refuses."""
+    """Base class of the errors with which a replica refuses or fails a request."""
 
 
 class NotLeader(ReplicaError):
-    """Not applied: this node does not lead. `leader` is the id of the leader, as far as known."""
+    """Not applied: this node is not the leader. `leader` is the id of the leader, if known."""
 
     def __init__(self, leader: str | None) -> None:
         super().__init__(f"the leader is {leader}" if leader else "there is no leader now")
@@ -31,7 +30,7 @@ class NotLeader(ReplicaError):
 
 
 class OutcomeUnknown(ReplicaError):
-    """It may have been applied or not: leadership was lost before a majority confirmed."""
+    """The command may or may not have been applied: leadership was lost before a majority confirmed it."""
 
 
 class Overloaded(ReplicaError):
@@ -43,14 +42,15 @@ class ForwardLimitReached(Overloaded):
 
 
 class TokenRefused(ReplicaError):
-    """Not applied: the token was revoked, or has expired."""
+    """Not applied: the client's access token was revoked, or has expired."""
 
 
 class NothingReady(ReplicaError):
-    """Not applied: it would have had no effect, such as a lease without a request id that finds no message."""
+    """Not applied: the command would have had no effect, such as a lease without a request id that finds no message."""
 
 
-#: Maximum size of a command: it must fit a frame between nodes. A request of 32 MiB can take more when it is stored.
+#: Maximum size of an encoded command, which must fit into a frame between nodes. A request of 32 MiB can be larger once
+#: it is encoded.
 COMMAND_BYTES_MAX = 40 << 20
 
 
@@ -63,7 +63,7 @@ class TooLarge(ReplicaError):
 
 
 class DiskReserve(ReplicaError):
-    """Not applied: a node's free disk is below its reserve."""
+    """Not applied: a node's free disk space is below its reserve."""
 
 
 class Stopping(ReplicaError):
@@ -71,49 +71,51 @@ class Stopping(ReplicaError):
 
 
 class ChangeRefused(ReplicaError):
-    """Not applied: this change of the members is not possible now. The message says why, and what to do."""
+    """Not applied: this membership change is not possible now. The message says why, and what to do."""
 
 
 class ChangeUnderway(ChangeRefused):
-    """Another change of the members is under way: try again in a moment."""
+    """Not applied: another membership change is in progress. Retry shortly."""
 
 
 class Fenced(ReplicaError):
-    """This folder may not take part any more: it was removed, emptied, or is an old copy."""
+    """This node's data folder is permanently excluded from the cluster: it was removed, emptied, or is an old copy."""
 
 
 class Committed(msgspec.Struct, gc=False):
-    """The outcome of a proposed command, which is on the disks of a majority."""
+    """The result of a proposed command that a majority has on disk, with its log index and position in the entry."""
 
     index: int
     position: int
     reply: Any
-    #: See `state_machine.Detailed`.
+    #: Extra data for the client that proposed the command, such as message bodies. See `state_machine.DetailedReply`.
     details: list[Any] | None = None
     #: Wall time of the entry in milliseconds.
     wall_ms: int = 0
-    #: Size of the details in bytes. With their encoding, if another node has sent them.
+    #: Size of `details` in bytes. If another node has sent them, this includes their encoding.
     size: int = 0
 
 
 class PeerStatus(msgspec.Struct):
-    """A member, as this node or its leader sees it."""
+    """The status of one member, as seen by this node or its leader."""
 
     id: str
     api_url: str
     peer_address: str
     role: Literal["leader", "follower", "candidate", "learner", "unknown"]
     voter: bool
-    #: This node is connected to it, and it was heard within the last 3 seconds.
+    #: True if this node is connected to the member, and the member was heard from within the last 3 seconds.
     reachable: bool
     match_index: int | None
     applied_index: int | None
     version: str | None
-    #: For how long it has not answered, at least: this node may have started later. None: it answers.
+    #: For how long the member has been silent. A lower bound, because this node may have started later. None if the
+    #: member responds.
     silent_seconds: float | None = None
-    #: It said that it stops, and has not started again. None: its version is older, and may not say that.
+    #: True if the member announced a shutdown and has not restarted. None if it runs an older version, which may not
+    #: announce one.
     stopping: bool | None = False
-    #: How often a node has started on its data folder. None: it was not met yet.
+    #: How many times the member has started with its data folder. None if it has not connected yet.
     starts: int | None = None
 
 
@@ -121,16 +123,17 @@ ProblemKind = Literal["disk-low", "disk-near", "clock", "ahead", "lag", "behind"
 
 
 class MemberProblem(msgspec.Struct, frozen=True):
-    """Trouble of a member that answers, as its leader sees it."""
+    """A health problem of a member that still responds, as seen by the leader."""
 
     kind: ProblemKind
-    #: None: all nodes.
+    #: The affected node, or None if the problem concerns all nodes.
     node: str | None
-    #: For how long, at least: a new leader counts from its election.
+    #: How long the problem has lasted. A lower bound, because a new leader counts from its election.
     seconds: float
-    #: Free bytes on a disk, entries that it is behind, or milliseconds that a clock is ahead.
+    #: Depending on `kind`: free bytes on the disk, entries that the member is behind, or milliseconds that a clock is
+    #: ahead.
     amount: int
-    #: Says of a disk that is low how much it has and needs.
+    #: For a disk that is low: a text with how much space it has and how much it needs.
     text: str = ""
 
 
@@ -145,24 +148,27 @@ class Status(msgspec.Struct):
     last_index: int
     first_index: int
     log_bytes: int
-    #: This node leads and a majority confirmed it within the last election timeout, or it hears such a leader.
+    #: True if this node is a leader that a majority confirmed within the last election timeout, or hears from such a
+    #: leader.
     ready: bool
     peers: list[PeerStatus]
-    #: Milliseconds that this node's clock is ahead of the cluster's. None before it is known.
+    #: Milliseconds by which this node's clock is ahead of the cluster's. None until it is known.
     clock_offset_ms: float | None
-    #: For how long this node has neither led nor heard a leader.
+    #: For how long this node has neither been the leader nor heard from one.
     leaderless_seconds: float = 0.0
-    #: Leader: what is wrong with members that answer.
+    #: On the leader: the health problems of the members that respond.
     troubles: list[MemberProblem] = []
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
-    """Return how many entries of its leader a member lacks, or has on disk but has not applied, whichever is more."""
+    """Return how far a member is behind the leader: the entries that it has not replicated or the committed entries
+    that it has not applied, whichever is more.
+    """
     return max(last - (match or 0), committed - (applied or 0))
 
 
 class Token(Protocol):
-    """The token of a client, as the state machine stores it."""
+    """A client's access token, as the state machine stores it."""
 
     @property
     def id(self) -> str: ...
@@ -173,82 +179,101 @@ class Token(Protocol):
 
 class Replica(Protocol[View]):
     def propose(self, command: Any, client: str = "", token: Token | None = None) -> asyncio.Future[Committed]:
-        """Add a command to the log, in the next entry with room for it. Nothing in it may change from here on.
+        """Propose a command for the next log entry that has room for it. The command must not be modified afterwards.
 
-        While more commands wait than an entry can hold, the clients take turns; the commands of one `client` keep their
-        order. When a follower sends the command on, the leader checks the `token` again.
+        While more commands wait than an entry can hold, the clients are served round robin; the commands of one
+        `client` keep their order. When a follower forwards the command, the leader checks `token` again.
 
-        Raises ReplicaError at once, or through the future, which always ends. The command certainly was not applied,
-        unless the error is OutcomeUnknown."""
+        Raises ReplicaError immediately or through the future, which always completes. After an error the command was
+        certainly not applied, unless the error is OutcomeUnknown.
+        """
         ...
 
     def accepts_commands(self) -> bool:
-        """Return whether this node leads, or has a leader to which it can send commands."""
+        """Return whether this node is the leader, or has a leader to which it can forward commands."""
         ...
 
     @property
     def forwards(self) -> int:
-        """Commands and reads that wait for the leader."""
+        """Number of this follower's commands and reads that wait for the leader."""
         ...
 
     def read(self) -> asyncio.Future[View]:
-        """Return a linearizable view. Use it before the next await.
+        """Return a linearizable view of the state machine. The view is valid only until the next await.
 
-        Raises NotLeader or Stopping, at once or through the future."""
+        Raises NotLeader or Stopping, immediately or through the future.
+        """
         ...
 
     def stale(self) -> View:
-        """Return a view of what this node has applied. Use it before the next await.
+        """Return a view of what this node has applied, which may be stale. The view is valid only until the next await.
 
-        Raises NotLeader while a snapshot replaces the tables, and when they are closed."""
+        Raises NotLeader while a snapshot replaces the tables, and after they are closed.
+        """
         ...
 
     def wall_ms(self) -> int:
-        """Return the cluster's wall time as far as this node knows it, never earlier than in applied entries."""
+        """Return this node's estimate of the cluster's wall time.
+
+        It is never earlier than the time of an applied entry.
+        """
         ...
 
     def ahead_ms(self) -> int:
-        """Return how far the cluster's wall time is ahead of the nodes' clocks, because these were ahead. Subtract it
-        from a time that is compared with a client's. 0 up to one second: clocks always differ a little."""
+        """Return by how much the cluster's wall time is ahead of the nodes' clocks, after those were set back.
+
+        Subtract this from a cluster time before comparing it with a client's clock. A difference of up to one second is
+        returned as 0, because clocks always differ a little.
+        """
         ...
 
     def status(self) -> Status: ...
 
     def notify(self, node: str | None, message: dict[str, Any]) -> None:
-        """Send a message of `wire` to the API of `node`, or of the leader. It may be lost; then that API hears of a new
-        role."""
+        """Send a one-way message (see `wire.MESSAGES`) to the API layer of `node`, or of the leader if `node` is None.
+
+        The message may be lost. The receiving API layer is then told of a role change.
+        """
         ...
 
     async def call_peer(self, node: str, name: str, data: bytes, within: float = 10.0) -> bytes:
-        """Return what the API of `node` answers. Raises ReplicaError."""
+        """Call the procedure `name` in the API layer of `node`, and return its response. Raises ReplicaError."""
         ...
 
     @property
     def stages(self) -> Stages:
-        """How long each stage of replication takes on this node."""
+        """Latency histograms of the stages of replication on this node."""
         ...
 
     async def transfer(self, target: str | None = None, *, token: Token | None = None) -> str:
-        """Make `target` the leader, or the most advanced follower. Return the id of the new leader.
+        """Transfer leadership to `target`, or to the most up-to-date follower. Return the id of the new leader.
 
-        For a follower, the leader does this and the following, and checks the `token` again.
-
-        Raises NotLeader, ChangeRefused, or OutcomeUnknown when no node took over in time."""
+        A follower forwards this operation, and `add`, `remove` and `digest`, to the leader, which checks `token` again.
+        Raises NotLeader, ChangeRefused, or OutcomeUnknown if no node took over in time.
+        """
         ...
 
     async def add(
         self, node: str, peer_address: str, *, replaces: str | None = None, token: Token | None = None
     ) -> int:
-        """Add `node` as a learner, and return the index of the committed change.
+        """Add `node` to the cluster as a learner, and return the log index of the committed change.
 
-        When it has caught up it becomes a voter, and then `replaces` is removed. If `replaces` is its own name, it
-        returns with a new, empty folder. Raises NotLeader, Stopping, ChangeRefused (not applied), or OutcomeUnknown."""
+        When the learner has caught up it is promoted to voter, and then `replaces` is removed. If `replaces` is the
+        node's own name, it rejoins with a new, empty data folder. Raises NotLeader, Stopping, ChangeRefused (not
+        applied), or OutcomeUnknown.
+        """
         ...
 
     async def remove(self, node: str, *, token: Token | None = None) -> int:
-        """Like `add`. If `node` is this leader, it hands over leadership and raises NotLeader: ask the new leader."""
+        """Remove `node` from the cluster.
+
+        Result and errors are those of `add`. If `node` is this leader, it transfers leadership and raises NotLeader:
+        repeat the request at the new leader.
+        """
         ...
 
     async def digest(self, *, token: Token | None = None) -> tuple[int, dict[str, str | None]]:
-        """Return (index, node id -> digest of its tables at that index, or None if it did not answer in time)."""
+        """Return (log index, node id -> hash of its tables at that index, or None if the node did not
+        respond in time).
+        """
         ...

@@ -1,4 +1,4 @@
-"""The settings of one replica."""
+"""The settings of one replica: identity, addresses, timeouts and limits."""
 
 from __future__ import annotations
 
@@ -12,59 +12,62 @@ from raftq.replication.state_machine import FIRST_VERSION
 
 
 class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """Durations are in seconds, sizes in bytes."""
+    """The settings of one replica. Durations are in seconds, sizes in bytes."""
 
     node_id: str
     cluster_id: str
     node_uuid: str
     boot: int
     boot_id: str = ""
-    #: Node id -> peer address of the first members, or with `join`, of any members. Used until the folder holds a
-    #: configuration. After that, a member that is not reached at its known address is also dialed at this one.
+    #: Node id -> peer address of the initial members or, with `join`, of any members. Used until the data folder has a
+    #: cluster configuration. After that, these are fallback addresses for members that are unreachable at their known
+    #: ones.
     members: dict[str, str]
-    #: This node has an empty folder, and waits to be added to a cluster.
+    #: If true, this node starts with an empty data folder and waits to be added to an existing cluster.
     join: bool = False
-    #: Nodes with empty folders wait this long for an absent member before they start a new cluster without it.
+    #: Nodes with empty data folders wait this long for an absent member before they bootstrap a new cluster without it.
     bootstrap_wait: float = 5.0
     peer_listen: str
     #: Address at which the other nodes reach this one.
     peer_address: str
-    #: Proofs between nodes. None: any process that reaches the port can be a peer.
+    #: Authentication between nodes. With None, any process that reaches the port can be a peer.
     peer_security: PeerSecurity | None = None
     api_url: str = ""
     version: str = ""
-    #: Newest version of the state machine that this node can run.
+    #: Newest state machine version that this node supports.
     machine_version: int = FIRST_VERSION
     timing: Timing = Timing()
     flow: Flow = Flow()
     disk_reserve_bytes: int = 256 * 1024 * 1024
-    #: Maximum size of the commands in one entry, or one larger command.
+    #: Maximum size of the commands in one log entry. A larger command gets an entry of its own.
     entry_bytes: int = 512 * 1024
-    #: Maximum work in one entry (`StateMachine.weight_of`), or one heavier command: nodes do nothing else meanwhile.
+    #: Maximum cost of applying one entry (`StateMachine.weight_of`), because a node does nothing else meanwhile. A
+    #: heavier command gets an entry of its own.
     entry_weight: int = 1_000
-    #: Limits of commands that wait for an entry. Beyond them, a client with more than an equal share is `Overloaded`.
+    #: Limits on the commands that wait for a log entry. Beyond them, a client with more than its fair share gets
+    #: `Overloaded`.
     waiting_bytes: int = 64 * 1024 * 1024
     waiting_commands: int = 20_000
     #: Follower: maximum number of commands and reads that wait for the leader.
     forwards: int = 4_000
-    #: Maximum size of entries that are not committed yet.
+    #: Maximum total size of the entries that are not committed yet.
     uncommitted_bytes: int = 32 * 1024 * 1024
-    #: The same for commands larger than `entry_bytes`, or a single larger one.
+    #: Limit on uncommitted bytes that applies to commands larger than `entry_bytes`. A single command may exceed it.
     large_bytes: int = 8 * 1024 * 1024
-    #: Size of the log that is kept in memory.
+    #: Size of the in-memory cache of the newest log entries.
     tail_bytes: int = TAIL_BYTES
     tick: float = 0.01
-    #: Time from one checkpoint to the next. One begins earlier when its changes have more bytes than this.
+    #: Interval between checkpoints. A checkpoint starts earlier when the buffered changes exceed `checkpoint_bytes`.
     checkpoint_pause: float = 0.5
     checkpoint_bytes: int = 8 * 1024 * 1024
-    #: Pause between two steps of a change of the members.
+    #: Interval between the automatic steps of a membership change.
     members_pause: float = 0.1
-    #: A leader whose commit takes longer stops leading.
+    #: A leader steps down if one write to its log takes longer than this.
     slow_commit: float = 2.0
-    #: A longer log is reported as a problem: a member lags.
+    #: A log larger than this is reported as a problem, because it means that a member lags.
     long_log_bytes: int = 1024 * 1024 * 1024
     #: Size of one chunk of a snapshot.
     chunk_bytes: int = CHUNK_BYTES
-    #: Limits of what is applied at once, before other tasks of the event loop run.
+    #: Limits on how much is applied in one go, before other tasks of the event loop get to run.
     apply_bytes: int = 4 * 1024 * 1024
     apply_seconds: float = 0.02

@@ -1,6 +1,6 @@
-"""Measures how long each stage of replication takes, in histograms for Prometheus.
+"""Latency histograms for the stages of replication, for export to Prometheus.
 
-One observation takes about 0.3 µs. It is made once per entry or per commit, never per message.
+One observation takes about 0.3 µs. Observations are made once per log entry or log write, never per queue message.
 """
 
 from __future__ import annotations
@@ -8,12 +8,12 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 
-#: Upper limits of the buckets, in seconds. One more bucket holds larger values.
+#: Upper bounds of the histogram buckets, in seconds. One more bucket holds larger values.
 BOUNDS = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0)
 
 
 class Histogram:
-    """Counts values by bucket: each is in the first bucket whose limit it does not exceed."""
+    """Counts values by bucket. A value goes into the first bucket whose upper bound it does not exceed."""
 
     __slots__ = ("counts", "sum")
 
@@ -27,25 +27,25 @@ class Histogram:
 
 
 class Stages:
-    """The histograms of one replica on this node."""
+    """The latency histograms of one replica."""
 
     __slots__ = ("applied", "checkpointed", "committed", "lag", "latency", "peer_lags", "replicated", "waited")
 
     def __init__(self) -> None:
-        #: Leader, per entry: how long its first command waited before the entry was made.
+        #: Leader, per log entry: how long its first command was queued before the entry was appended.
         self.waited = Histogram()
-        #: Leader, per entry: from when it was made until a majority has it on disk.
+        #: Leader, per log entry: time from appending it until a majority has it on disk.
         self.replicated = Histogram()
-        #: Leader, per entry: from when its first command was proposed until a majority has it on disk.
+        #: Leader, per log entry: time from the proposal of its first command until a majority has it on disk.
         self.latency = Histogram()
-        #: Per record of the log: the time to write it, until it is on this node's disk.
+        #: Per log record: time to write and sync it to this node's disk.
         self.committed = Histogram()
-        #: Per checkpoint: the time to write the changed tables, until they are on this node's disk.
+        #: Per checkpoint: time to write and sync the changed tables to this node's disk.
         self.checkpointed = Histogram()
-        #: Per cycle that applied entries: the time to apply them all.
+        #: Per cycle that applied entries: time to apply all of them.
         self.applied = Histogram()
-        #: Per tick: how late it was because the event loop was busy.
+        #: Per tick: how late it ran because the event loop was busy.
         self.lag = Histogram()
-        #: Node id -> leader, per answered append: from sending it until the answer. The peer answers when the entries
-        #: are on its disk.
+        #: Leader, by follower id: round-trip time of an AppendEntries. The follower responds when the entries are on
+        #: its disk.
         self.peer_lags: defaultdict[str, Histogram] = defaultdict(Histogram)

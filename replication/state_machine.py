@@ -1,7 +1,8 @@
-"""The interface of a replicated state machine. `examples/counter.py` is a small one.
+"""The interface that a replicated state machine implements. `examples/counter.py` is a small example.
 
-All nodes apply the same commands in the same order. So a state machine reads no clock, no random numbers and no
-unordered set, and keeps everything in its tables: memory is only a cache of them.
+All nodes apply the same commands in the same order, and must reach the same state. So a state machine uses no clock, no
+random numbers and no iteration over unordered sets, and stores everything in its tables: memory is only a cache of
+them.
 """
 
 from __future__ import annotations
@@ -15,12 +16,13 @@ from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
 from raftq.replication.replica import ReplicaError, View
 
-#: Version of a state machine whose rules never changed. Nodes of lower ones take no commands of each other's clients.
+#: Version of a state machine whose rules have never changed. Nodes with a lower version do not support command
+#: forwarding.
 FIRST_VERSION: Final = 5
 
 
 class Tables(Protocol):
-    """An ordered map of bytes to bytes. A state machine reads and writes only through it."""
+    """An ordered key-value map of bytes. A state machine reads and writes its state only through this interface."""
 
     def get(self, key: bytes) -> bytes | None: ...
 
@@ -30,39 +32,46 @@ class Tables(Protocol):
         """Remove `key`, if it exists."""
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the items with low <= key < high in order.
+        """Yield the items with low <= key < high, in key order.
 
-        The map may change meanwhile: each step searches again from the last key.
+        The map may be modified during the scan, because each step seeks again from the last key.
         """
 
     def keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """Yield the same keys, and read no value. So damage is not noticed: use it only where values are large."""
+        """Yield the keys that `scan` would, without reading the values.
+
+        Corrupt values then go unnoticed, so use this only where values are large.
+        """
 
 
 class Meta(msgspec.Struct, gc=False):
-    """Position and clocks of a command. Equal on every node."""
+    """The log position and the timestamps of a command. They are the same on every node."""
 
-    #: Log index of the entry, and position of the command in it.
+    #: Log index of the entry, and position of the command within the entry.
     index: int
     position: int
     term: int
-    #: Lease time: the sum of the time that leaders measured on monotonic clocks. It never decreases.
+    #: Lease time: the total time that the leaders have measured on their monotonic clocks. It never decreases.
     lease_ms: int
-    #: Wall time since 1970: the median clock of a majority of nodes. It never decreases.
+    #: Wall time since the Unix epoch: the median clock of a majority of nodes. It never decreases.
     wall_ms: int
 
 
 class DetailedReply(NamedTuple):
-    """A reply with details that only the client who asked gets, such as the bodies of leased messages."""
+    """A reply with details that only the client that proposed the command gets, such as the bodies of
+    leased messages.
+    """
 
     reply: Any
     details: list[Any]
-    #: Their size in bytes.
+    #: Size of `details` in bytes.
     size: int
 
 
 class RemoteClient(NamedTuple):
-    """The client of another node: the token with which that node admitted it, or "", and the time now."""
+    """The client behind a forwarded command: id and digest of the token with which the follower admitted it (empty
+    without one), and the current wall time.
+    """
 
     token: str
     digest: bytes
@@ -70,20 +79,24 @@ class RemoteClient(NamedTuple):
 
 
 class NextEntry(NamedTuple):
-    """The entry that the leader is about to make."""
+    """Describes the log entry that the leader is about to append."""
 
     term: int
     entry_index: int
-    #: Index of the last entry that it has applied.
+    #: Index of the last entry that the leader has applied.
     applied_index: int
 
 
-#: Whether a command may be in that entry. If not, it waits for a later one. Raises ReplicaError to refuse it.
+#: Returns whether a queued command may go into the next log entry. If not, the command waits for a later entry. Raises
+#: ReplicaError to refuse the command.
 AppendGuard = Callable[[NextEntry], bool]
 
 
 class DueWork(NamedTuple):
-    """Commands that are due now, and when to ask again, by lease time and by wall time. None: no more by that time."""
+    """The timer-driven commands that are due now, and when to poll again, in lease time and in wall time.
+
+    None means that no timer is set on that clock.
+    """
 
     commands: Sequence[Any] = ()
     lease_ms: int | None = None
@@ -91,56 +104,67 @@ class DueWork(NamedTuple):
 
 
 class StateMachine(Generic[View]):
-    """Only `decode`, `apply` and `view` must be written.
+    """Base class of a replicated state machine. A subclass must implement only `decode`, `apply` and `view`.
 
-    A command is a `msgspec.Struct` with `array_like` and an integer as its `tag`; 10 to 12 are the engine's. It equals
-    what its encoded form decodes to, with the same types: the node that was asked applies the command as it was given,
-    and the others decode it."""
+    A command is an `array_like` `msgspec.Struct` with an integer `tag`; the tags 10 to 12 are reserved for control
+    commands. A command must equal what its encoding decodes to, with the same types, because the node on which it was
+    proposed applies the original object, and the other nodes decode it.
+    """
 
-    #: Types of the replies and their details, which one node decodes when another one sends them.
+    #: Types of the replies and of their details. A follower needs them to decode the replies that the leader sends.
     reply_type: Any = Any
     details_type: Any = Any
 
     @property
     def version(self) -> int:
-        """Version of the rules that apply now, see `commands.SetVersion`."""
+        """The state machine version whose rules apply now, see `commands.SetVersion`."""
         return FIRST_VERSION
 
-    # On every node
+    # Called on every node
 
     def decode(self, data: bytes | memoryview) -> Any:
-        """Decode a command of the log. Raises UnknownCommand."""
+        """Decode a command from the log. Raises UnknownCommand."""
         raise NotImplementedError
 
     def apply(self, meta: Meta, command: Any, *, asked: bool) -> Any:
-        """Apply a command of the log without changing it, and return its reply: a value that msgspec can encode.
+        """Apply a committed command without modifying it, and return its reply: a value that msgspec can encode.
 
-        asked: a client may wait for the reply, which may be `DetailedReply` then. An invalid command gets a reply that says
-        so. An exception ends the node: use it for broken invariants, and UnknownCommand."""
+        `asked` is true if a client may be waiting for the reply, which may then be a `DetailedReply`. An invalid
+        command must get a reply that says so. An exception shuts the node down: raise one only for a broken invariant,
+        or UnknownCommand.
+        """
         raise NotImplementedError
 
     def control(self, meta: Meta, command: Control) -> Any:
-        """Apply a command of the engine, and return its reply."""
+        """Apply a control command of the replication layer (see `commands`), and return its reply."""
 
     def end_entry(self, meta: Meta) -> None:
-        """The last command of an entry was applied: write everything that waits in memory to the tables."""
+        """Called after the last command of an entry was applied.
+
+        Flush all state that is buffered in memory to the tables.
+        """
 
     def view(self) -> View:
-        """Return what reads get. It is used before the next entry is applied."""
+        """Return the read-only view that reads receive. It is used before the next entry is applied."""
         raise NotImplementedError
 
     def weight_of(self, command: Any) -> int:
-        """Return the estimated work of applying a command, in units of about 20 µs."""
+        """Return the estimated cost of applying a command, in units of about 20 µs."""
         return 1
 
-    # On the leader
+    # Called only on the leader
 
     def admit(self, command: Any, sender: RemoteClient | None, full: ReplicaError | None) -> AppendGuard | None:
-        """Check a command before it can enter the log. Raises ReplicaError to refuse it.
+        """Check a command before it may enter the log. Raises ReplicaError to refuse it.
 
-        command: None if the sender asks for something else, such as another leader. sender: None for a client of this
-        node, which has checked it. full: why no command may add data now."""
+        - `command` is None if the client requests an administrative operation, such as a leadership transfer.
+        - `sender` is None for a client of this node, whose token this node has already checked.
+        - `full`, if not None, is the error for commands that add data, because a disk is almost full.
+        """
 
     def due(self, clocks: Clocks, *, has_room: bool) -> DueWork:
-        """Return the commands that time has made due. The next question comes when they are applied."""
+        """Return the timer-driven commands that are due at the time `clocks`.
+
+        This is called again only after they are applied.
+        """
         return DueWork()

@@ -1,4 +1,4 @@
-"""The size of LMDB's memory map, which limits the size of the tables and never grows."""
+"""Chooses the size of LMDB's memory map, which limits the size of the tables and never grows."""
 
 from __future__ import annotations
 
@@ -9,16 +9,19 @@ from typing import Final
 
 MAP_BYTES_MAX: Final = 1 << 40
 _MAP_BYTES_MIN: Final = 1 << 30
-#: The node's tables, those of a snapshot that it loads next to them, and as much for the rest of the process.
+#: Number of maps that must fit into the address space: the node's tables, the tables of a snapshot that is being
+#: loaded, and the same size for the rest of the process.
 _MAPS: Final = 3
 _PROT_NONE: Final = 0
 
 
 @cache
 def largest_map_bytes() -> int:
-    """Return the size for all maps of this process: 1 TiB, or less if the kernel or `ulimit -v` allows no more.
+    """Return the size for all LMDB maps of this process: 1 TiB, or less if the kernel or `ulimit -v` does not allow
+    that.
 
-    Many kernels for Arm boards give a process 39 bits of address space, which results in 128 GiB."""
+    Many kernels for Arm boards give a process 39 bits of address space, which results in 128 GiB.
+    """
     size = MAP_BYTES_MAX
     while size > _MAP_BYTES_MIN and not _fits(size):
         size //= 2
@@ -26,7 +29,10 @@ def largest_map_bytes() -> int:
 
 
 def _fits(size: int) -> bool:
-    """Reserve the addresses for a moment. A map that cannot be accessed needs no memory."""
+    """Return whether `_MAPS` maps of this size fit, by briefly reserving the address space.
+
+    A PROT_NONE map uses no memory.
+    """
     try:
         with ExitStack() as maps:
             for _ in range(_MAPS):

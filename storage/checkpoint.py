@@ -1,6 +1,6 @@
-"""Checkpoints: changes of the state machine's tables that become durable together, with the index that they belong to.
+"""Writes a checkpoint: one LMDB transaction with the changes to the state machine's tables and their applied index.
 
-LMDB blocks the next writer forever if a transaction begins in one thread and is committed in another.
+A write transaction must begin and commit in the same thread. Otherwise LMDB blocks the next writer forever.
 """
 
 from __future__ import annotations
@@ -19,25 +19,26 @@ if TYPE_CHECKING:
 
 
 class Checkpoint(msgspec.Struct):
-    #: Values of the table `meta`.
+    #: Values to write to the `meta` table, by name.
     values: dict[str, bytes] = {}
-    #: Changed keys of the tables. None deletes the key.
+    #: Changed records of the state machine's tables. None deletes the key.
     tables: dict[bytes, bytes | None] = {}
-    #: Segments of the log to delete after the commit.
+    #: Log segments to delete after the LMDB commit.
     segments: list[Path] = []
-    #: While less disk is free, free pages of the tables are given back to the file system. 0: they are kept.
+    #: The disk reserve. When free disk space is low compared with it, free LMDB pages are returned to the file system.
+    #: 0 turns that off.
     reserve_bytes: int = 0
 
 
 def write(database: Database, checkpoint: Checkpoint) -> None:
-    """Return when the checkpoint is on disk. Raises lmdb.Error, OSError and StorageError."""
+    """Write the checkpoint, and return when it is on disk. Raises lmdb.Error, OSError and StorageError."""
     fill(database, checkpoint).commit()
     log_format.delete(checkpoint.segments)
     database.reclaim(checkpoint.reserve_bytes)
 
 
 def fill(database: Database, checkpoint: Checkpoint) -> Transaction:
-    """Begin a write transaction and fill it. Call its `commit` or `abort` in the same thread."""
+    """Begin a write transaction and put the checkpoint into it. Call its `commit` or `abort` in the same thread."""
     txn = database.begin_write()
     try:
         if checkpoint.values:

@@ -1,7 +1,7 @@
-"""The checksum of every value on disk: its last 8 bytes, xxh3_64 over key and value.
+"""Checksums for the values in LMDB: the last 8 bytes of each stored value are an xxh3_64 hash of key and value.
 
-A value gets its checksum when it is written to LMDB, and the checksum is verified at every read. A value that does not
-match raises EnvironmentDamaged with the table and the key.
+The checksum is added when a value is written, and verified at every read. A mismatch raises EnvironmentDamaged with the
+table and the key.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from xxhash import xxh3_64, xxh3_64_digest
 from raftq.storage.errors import EnvironmentDamaged
 
 CHECKSUM_BYTES = 8
-#: Copying a larger value takes longer than hashing key and value one after the other.
+#: From this value size on, hashing key and value incrementally is faster than concatenating them first.
 LARGE_BYTES = 8 * 1024
 
 
@@ -20,7 +20,7 @@ def add_checksum(key: bytes, value: bytes) -> bytes:
 
 
 def digest(key: bytes, value: bytes) -> bytes:
-    """Return the checksum of a value."""
+    """Return the checksum of a key and its value."""
     if len(value) < LARGE_BYTES:
         return xxh3_64_digest(key + value)
     hasher = xxh3_64(key)

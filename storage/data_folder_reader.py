@@ -1,6 +1,6 @@
-"""Reads the data folder of a stopped node, in any released format, and changes nothing. The disk may be read-only.
+"""Opens the data folder of a stopped node read-only, in any released format. The disk itself may be read-only.
 
-So a damaged or torn end of the log stays as it is, and an old folder keeps its format.
+Nothing is repaired or converted: a corrupt or torn end of the log stays as it is, and an old folder keeps its format.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class FolderReader(Database):
     log: LogReader | Format1Log
 
     def __init__(self, folder: Path) -> None:
-        """Raises StorageError, but not for a damaged log: see `log.damage`."""
+        """Open `folder`. Raises StorageError, except for a corrupt log, which is reported in `log.damage`."""
         try:
             self._lock = lock_folder(folder, shared=True)
         except OSError as exc:

@@ -1,10 +1,10 @@
-"""The LMDB file of a node: the state machine's tables, and values that must change together with them.
+"""A node's LMDB database: the state machine's tables, and the metadata that must change atomically with them.
 
-`tables` has the records of the state machine, `meta` small named values. Commits use LMDB's default sync. The map has
-its full size from the start, as a sparse file, and never grows.
+The LMDB table `tables` has the state machine's records, and `meta` has small named values such as the applied index.
+Commits use LMDB's default sync. The memory map has its full size from the start, as a sparse file, and never grows.
 
-Invariant: the checksum of every value is verified when it is read, and those of its neighbours when it is missing.
-Damage raises EnvironmentDamaged. Nothing is ever truncated, skipped or recreated to get past it.
+Invariant: a value's checksum is verified whenever it is read. When a key is missing, the checksums of its neighbours
+are verified. Corruption raises EnvironmentDamaged, and nothing is ever truncated, skipped or recreated to get past it.
 """
 
 from __future__ import annotations
@@ -30,37 +30,42 @@ from raftq.storage.tables_reader import TablesReader
 if TYPE_CHECKING:
     from raftq.storage.tables_reader import Transaction
 
-#: Version of the layout on disk. A folder with a newer version is refused, and an older one is converted.
+#: Version of the on-disk format. A data folder with a newer version is refused, and one with an older version is
+#: converted.
 FORMAT_VERSION = 4
 
-#: Integers on disk are u64, big-endian, so that keys sort as numbers.
+#: Integers on disk are big-endian u64, so that keys sort numerically.
 _U64 = struct.Struct(">Q")
 u64 = _U64.pack
 
 
 def from_u64(data: bytes) -> int:
-    """Raises struct.error unless `data` has 8 bytes."""
+    """Decode a big-endian u64. Raises struct.error unless `data` has 8 bytes."""
     return int(_U64.unpack(data)[0])
 
 
-#: Value of "applied" before the first checkpoint.
+#: The applied index before the first checkpoint.
 APPLIED_FIRST = 1
 
 DATA, LOCK = "data.mdb", "lock.mdb"
-#: Size of LMDB's table of 126 readers, its default.
+#: Size of LMDB's lock file, with its default table of 126 readers.
 _LOCK_BYTES = 8192
 _NO_READER = 1 << 64
-#: `log` has the log in format 1, and the parts of large values since format 4. Raftq 0.1 looks for all three before it
-#: says that the format is too new for it.
+#: Names of the LMDB tables. `log` held the Raft log in format 1, and holds the parts of large values since format 4.
+#: raftq 0.1 looks for all three tables before it reports that the format is too new.
 _TABLES = (b"log", b"meta", b"tables")
 
 
 class Database:
     def __init__(self, folder: Path, *, map_bytes: int | None = None, read_only: bool = False) -> None:
-        """`read_only`: nothing in the folder changes, and no process may write there. Raises StorageError."""
+        """Open or create the database in `folder`.
+
+        With `read_only`, nothing in the folder changes, and no other process may write there. Raises StorageError.
+        """
         self.folder = folder
         self._map_bytes, self._read_only = map_bytes or largest_map_bytes(), read_only
-        #: A disk may be larger than such a map. The node must then refuse messages before the map is full.
+        #: True if the address space forced a smaller map. The disk may then be larger than the map, and the node must
+        #: refuse messages before the map is full.
         self._is_map_reduced = map_bytes is None and self._map_bytes < MAP_BYTES_MAX
         try:
             if not read_only:
@@ -80,7 +85,7 @@ class Database:
             mode=0o600,
             readonly=self._read_only,
             lock=not self._read_only,
-            lib_version=0,  # layout version of a new file: the one that `pages` reads
+            lib_version=0,  # LMDB file format for a new file: the one that `lmdb_page_check` can parse
         )
         try:
             self._lmdb.reader_check()
@@ -96,16 +101,16 @@ class Database:
             raise
 
     def _after_open(self) -> None:
-        """Open what else belongs to the data."""
+        """Hook for subclasses: open the rest of the data folder, once LMDB is open."""
 
     def close(self) -> None:
-        """Close all readers first, and end what writes."""
+        """Close LMDB. The caller must first close all readers and stop all writers."""
         self._lmdb.close()
 
     def _check_size(self) -> None:
-        """Check a file that ends before the last allocated page.
+        """Check for truncation if the file ends before LMDB's last allocated page.
 
-        LMDB reads through a memory map: reading a used page beyond the end of the file would end the process with
+        LMDB reads through a memory map, so reading a used page beyond the end of the file would kill the process with
         SIGBUS.
         """
         allocated = (self._lmdb.info()["last_pgno"] + 1) * self._page_bytes
@@ -113,7 +118,7 @@ class Database:
             check_reachable(self.folder / DATA, self._page_bytes)
 
     def _open_tables(self) -> None:
-        """Open the three tables, or create them and the format version in one transaction."""
+        """Open the three LMDB tables. In a new database, create them and the format version in one transaction."""
         with self._lmdb.begin() as txn:
             existing = set(self._lmdb.dbs(txn))
         if (existing and existing != set(_TABLES)) or self._lmdb.stat()["entries"] != len(existing):
@@ -124,7 +129,7 @@ class Database:
             self.old_log, self.meta_table, self.tables = (self._lmdb.open_db(name, create=False) for name in _TABLES)
             self._check_format()
             return
-        with self._lmdb.begin(write=True) as txn:  # handles opened in a read transaction would be lost
+        with self._lmdb.begin(write=True) as txn:  # table handles opened in a read transaction would be lost
             self.old_log, self.meta_table, self.tables = (
                 self._lmdb.open_db(name, txn, create=not existing) for name in _TABLES
             )
@@ -144,7 +149,10 @@ class Database:
             )
 
     def begin_read(self) -> Transaction:
-        """Begin a read transaction on `tables`. Keep it short or renew it: it stops LMDB from reusing pages."""
+        """Begin a read transaction on `tables`.
+
+        Keep it short or renew it, because it stops LMDB from reusing freed pages.
+        """
         with reading(str(self.folder)):
             return self._lmdb.begin(self.tables)
 
@@ -160,7 +168,7 @@ class Database:
             return self.value_in(txn, name)
 
     def value_in(self, txn: Transaction, name: str) -> bytes | None:
-        """Return the named value as `txn` sees it."""
+        """Return the value `name` of the `meta` table as `txn` sees it, or None."""
         key = name.encode()
         with reading(f"table 'meta' at {name!r}"):
             stored = txn.get(key, db=self.meta_table)
@@ -169,44 +177,51 @@ class Database:
         return None if stored is None else verify_checksum("meta", key, stored)
 
     def applied(self, txn: Transaction | None = None) -> int:
-        """Return the index of the last entry that `tables` includes, as `txn` sees it."""
+        """Return the index of the last log entry that the tables include, as `txn` sees it."""
         stored = self.value("applied") if txn is None else self.value_in(txn, "applied")
         return APPLIED_FIRST if stored is None else from_u64(stored)
 
     def tables_bytes(self) -> int:
-        """Return the size of the pages with the state machine's records."""
+        """Return the size of the pages that hold the state machine's records."""
         with reading("table 'tables'"), self.begin_read() as txn:
             return self._page_bytes * sum(_pages(**txn.stat(table)) for table in (self.old_log, self.tables))
 
     def disk_bytes(self) -> int:
-        """Return the size of the file system, or that of a reduced map if it is smaller."""
+        """Return the size of the file system, or the size of the memory map if that was reduced and is smaller."""
         stat = os.statvfs(self.folder)
         size = stat.f_blocks * stat.f_frsize
         return min(size, self._map_bytes) if self._is_map_reduced else size
 
     def free_bytes(self) -> int:
-        """Return the free bytes of the file system for this user, or those of a reduced map if they are fewer."""
+        """Return the file system's free bytes for this user, or the room left in the memory map if that was reduced and
+        has less.
+        """
         stat = os.statvfs(self.folder)
         free = stat.f_bavail * stat.f_frsize
         return min(free, max(self._map_bytes - self._file_bytes(), 0)) if self._is_map_reduced else free
 
     @property
     def reusable_bytes(self) -> int:
-        """The space of free pages in the file, which new records can use, as of the last checkpoint."""
+        """Bytes in free LMDB pages, which new records can use, as of the last checkpoint."""
         return self._free_pages.reusable_bytes
 
     def bytes_to_reclaim(self, reserve_bytes: int) -> int:
-        """Return how much disk is wanted, if more checkpoints can get it from free pages.
+        """Return how many bytes of free LMDB pages to give back to the file system, or 0 if more checkpoints would not
+        help.
 
-        A node that gets a snapshot needs disk for the file and for the new tables. Below four reserves, operators are
-        alerted."""
+        The goal is enough free disk space for a snapshot file and the tables loaded from it, plus four times the
+        reserve, below which operators are alerted.
+        """
         if not reserve_bytes or self._free_pages.is_settled:
             return 0
         return max(4 * reserve_bytes + 2 * self._free_pages.used_bytes - self.free_bytes(), 0)
 
     def reclaim(self, reserve_bytes: int) -> None:
-        """Count the free pages, and give some back. Call this only in the thread that writes the tables."""
-        with suppress(OSError):  # without a descriptor for the file, the last count stays
+        """Count the free LMDB pages, and return some to the file system if disk space is low.
+
+        Call this only in the thread that writes the tables.
+        """
+        with suppress(OSError):  # if the file cannot be opened, keep the previous count
             self._count_free_pages()
         if wanted := self.bytes_to_reclaim(reserve_bytes):
             self._free_pages.reclaim(wanted, self._oldest_reader())
@@ -217,12 +232,12 @@ class Database:
         self._free_pages.count(used + _pages(**self._lmdb.stat()), self._oldest_reader())
 
     def _oldest_reader(self) -> int:
-        """Return the oldest transaction that a reader has open."""
+        """Return the id of the oldest LMDB transaction that a reader has open."""
         readers = [line.split() for line in self._lmdb.readers().splitlines()[1:]]
         return min([int(txn) for _pid, _thread, txn in readers if txn != "-"], default=_NO_READER)
 
     def used_bytes(self) -> int:
-        """Return the bytes used on disk, free pages included: the file never shrinks, but LMDB reuses its pages."""
+        """Return the bytes used on disk, including free pages. The file never shrinks, but LMDB reuses its pages."""
         return self._file_bytes()
 
     def _file_bytes(self) -> int:
@@ -237,8 +252,8 @@ def _pages(*, branch_pages: int, leaf_pages: int, overflow_pages: int, **_other:
 
 
 def _allocate_lock_file(file: Path) -> None:
-    """Allocate the file that LMDB writes through a memory map. On a full disk, that write would end the process with
-    SIGBUS.
+    """Allocate disk space for LMDB's lock file. LMDB writes it through a memory map, which on a full disk would kill
+    the process with SIGBUS.
 
     Raises OSError.
     """

@@ -1,7 +1,7 @@
-"""A digest of the state machine's tables. Nodes with equal tables have equal digests.
+"""Computes a digest (hash) of the state machine's tables. Nodes with equal tables have equal digests.
 
-Snapshots contain the tables in the same form as they are hashed here (`packed`). Reading uses a transaction of its own
-and may run in a thread. It changes nothing.
+Snapshots contain the tables in the same serialized form that is hashed here (`pack_chunks`). Hashing uses its own read
+transaction, may run in a thread, and changes nothing.
 """
 
 from __future__ import annotations
@@ -21,23 +21,27 @@ if TYPE_CHECKING:
     from raftq.storage.records import Records
     from raftq.storage.tables_reader import Transaction
 
-#: Sizes of a key and its value in bytes. They precede the two: otherwise ("ab", "c") and ("a", "bc") would be equal.
+#: Length prefix of an item: the sizes of its key and value. Without it, ("ab", "c") and ("a", "bc") would hash the
+#: same.
 SIZES = struct.Struct("<II")
 
 CHUNK_BYTES = 256 * 1024
 
 
 class TablesState:
-    """The tables as they are now, kept by an open read transaction. Call `digest` or `close` soon, from one thread."""
+    """A point-in-time state of the tables, pinned by an open read transaction.
+
+    Call `digest` or `close` soon, from one thread.
+    """
 
     def __init__(self, database: Database) -> None:
         with reading("table 'tables'"):
             self._records, self._txn = database.records, database.begin_read()
-            #: Index of the last applied entry.
+            #: Index of the last log entry that this state includes.
             self.applied = database.applied(self._txn)
 
     def digest(self) -> str:
-        """Return the hexadecimal digest of all keys and values in key order. Ends the transaction."""
+        """Return the hexadecimal digest of all keys and values in key order, and close the read transaction."""
         hashed = xxh3_128()
         with self._txn as txn:
             for _count, chunk in pack_chunks(self._records, txn):
@@ -45,7 +49,7 @@ class TablesState:
         return hashed.hexdigest()
 
     def close(self) -> None:
-        """End the transaction without a digest."""
+        """Close the read transaction without computing a digest."""
         self._txn.abort()
 
 
@@ -58,9 +62,10 @@ def digest(database: Database) -> tuple[int, str]:
 def pack_chunks(
     records: Records, txn: Transaction, first: bytes = b"", chunk_bytes: int = CHUNK_BYTES
 ) -> Iterator[tuple[int, bytes]]:
-    """Yield all items from the key `first` on, in key order, as (number of items, their sizes, keys and values).
+    """Serialize all items from the key `first` on, in key order. Yield (number of items, chunk), where a chunk has each
+    item's sizes, key and value.
 
-    Each chunk has about `chunk_bytes`, or one larger item. Raises EnvironmentDamaged.
+    A chunk has about `chunk_bytes`, or one larger item. Raises EnvironmentDamaged.
     """
     parts: list[bytes] = []
     size = count = 0

@@ -1,9 +1,11 @@
-"""The data folder of one node: its lock, the tables in LMDB, and the log beside them.
+"""`Environment` opens a node's data folder: it takes the lock, and opens the tables in LMDB and the Raft log next to
+them.
 
-A new log counts from the moment when it is durable and LMDB names it (`log_place`). So a crash leaves the old state or
-the new one.
+A new log takes effect when it is durable and LMDB refers to it (see `log_location`). So a crash leaves either the old
+state or the new one.
 
-Invariant: the log has the entry at the applied index and all later ones. Nothing is deleted that may be the only copy.
+Invariant: the log has the entry at the applied index and all later entries. Nothing is deleted that may be the only
+copy.
 """
 
 from __future__ import annotations
@@ -26,21 +28,28 @@ from raftq.storage.fsync import create_folder, sync_folder
 from raftq.storage.log import Log
 from raftq.storage.log_format import Record
 
-#: Log entry that stands for all entries that a snapshot replaced: pysyncobj's NO_OP.
+#: Content of the log entry that stands for all entries that a snapshot replaced: a no-op, in pysyncobj's encoding.
 BOUNDARY = b"\x01"
 
 
-#: Looks at the named values of a log.
+#: Callback that validates the log's metadata (its named values) when a data folder is opened.
 Accept = Callable[[dict[str, bytes]], object]
 
 
 class Environment(Database):
-    """Raises StorageError (EnvironmentBusy, -Damaged, -Unusable, StorageFailed) when the folder cannot be opened."""
+    """An open, locked data folder.
+
+    Raises StorageError (EnvironmentBusy, -Damaged, -Unusable, StorageFailed) if the folder cannot be opened.
+    """
 
     def __init__(self, folder: Path, *, map_bytes: int | None = None, accept: Accept | None = None) -> None:
-        """`accept` gets the named values of the log before anything in the folder changes, and may raise an error."""
+        """`accept` is called with the log's metadata values before anything in the folder changes.
+
+        It may raise to refuse the folder.
+        """
         self._accept = accept
-        #: Folder for a database that will replace the one here. Remains of an interrupted installation are deleted.
+        #: Directory for a snapshot's database that will replace this one. Leftovers of an interrupted installation are
+        #: deleted.
         self.incoming = folder / "incoming"
         try:
             create_folder(folder)
@@ -61,13 +70,13 @@ class Environment(Database):
             _log, names = self._prepare_log(1)
             checkpoint.write(self, Checkpoint(names))
         self._open_log()
-        if self.format in (2, 3):  # what they have stays as it is: new segments and large values have the new format
+        if self.format in (2, 3):  # existing data stays as it is: only new segments and large values use the new format
             checkpoint.write(self, Checkpoint({"format": u64(FORMAT_VERSION)}))
         discard(self.incoming)
         sync_folder(self.folder)
 
     def close(self) -> None:
-        """Close all readers and writers first."""
+        """Close the log and LMDB, and release the lock. The caller must first close all readers and writers."""
         self.log.close()
         super().close()
         os.close(self._lock)
@@ -81,7 +90,7 @@ class Environment(Database):
         location = log_location.find(self)
         assert location is not None
         path, seed = location
-        if path.suffix == log_location.PART:  # a crash came before the end of an installation
+        if path.suffix == log_location.PART:  # a crash interrupted the installation of this log before the rename
             path = path.rename(path.with_suffix(""))
             sync_folder(self.folder)
         self.log = self._new_log(path, seed)
@@ -94,7 +103,10 @@ class Environment(Database):
                 shutil.rmtree(leftover)
 
     def _prepare_log(self, number: int) -> tuple[Log, dict[str, bytes]]:
-        """Return an empty log in `log.<number>.part/`, and the values that let LMDB name it."""
+        """Create an empty log in `log.<number>.part/`.
+
+        Return it, and the `meta` values with which LMDB will refer to it.
+        """
         part = self.folder / f"log.{number}{log_location.PART}"
         shutil.rmtree(part, ignore_errors=True)
         part.mkdir(mode=0o700)
@@ -103,7 +115,7 @@ class Environment(Database):
         return self._new_log(part, seed), {"log": u64(number), "seed": u64(seed)}
 
     def _convert(self) -> None:
-        """Move the log of a folder of format 1 out of LMDB."""
+        """Migrate a data folder of format 1 by moving its log out of LMDB."""
         log_location.find(self)
         old = Format1Log(self)
         if self._accept is not None:
@@ -115,15 +127,17 @@ class Environment(Database):
         format1_migration.finish(self, names)
 
     def append(self, named: dict[str, bytes], entries: Sequence[tuple[int, bytes]] = ()) -> None:
-        """Write values and entries (term, command) to the end of the log, while no node runs on the folder.
+        """Append metadata values and (term, command) entries to the log. For offline tools: no node may be running on
+        the folder.
 
-        Raises StorageError."""
+        Raises StorageError.
+        """
         try:
             self.log.append(Record(self.log.last + 1, list(entries), named))
         except OSError as exc:
             raise commit_failure(self.folder, exc) from exc
 
-    # Another state
+    # Installing a snapshot
 
     def install(
         self,
@@ -134,12 +148,13 @@ class Environment(Database):
         named: dict[str, bytes] | None = None,
         entries: Sequence[tuple[int, bytes]] = (),
     ) -> None:
-        """Replace tables and log with the tables of a snapshot in the folder `incoming`, and a new log.
+        """Replace the tables with the snapshot's tables in the directory `incoming`, and the log with a new one.
 
-        The new database gets `values`. The new log begins with `boundary` (index, term), followed by
-        `entries`. It keeps the named values of the old one, except for those in `named`. Close all readers and writers
-        first. A crash at any point leaves the old state or the new one, complete. Raises StorageError; then the process
-        must end.
+        `values` are written to the new database's `meta` table. The new log starts with an entry at `boundary` (index,
+        term), followed by `entries`. It inherits the old log's metadata, overridden by `named`.
+
+        Close all readers and writers first. A crash at any point leaves either the complete old state or the complete
+        new one. Raises StorageError, after which the process must exit.
         """
         index, term = boundary
         assert from_u64(values["applied"]) == index, "the tables and the boundary have different indexes"
@@ -155,7 +170,7 @@ class Environment(Database):
         except (OSError, lmdb.Error) as exc:
             raise commit_failure(self.folder, exc, "installing a snapshot") from exc
 
-    # The steps of `install`. The simulator crashes a node between them.
+    # The steps of `install`. They are separate methods so that the simulator can crash a node between them.
 
     def _install_log(self, record: Record) -> dict[str, bytes]:
         log, names = self._prepare_log(int(self.log.folder.suffix[1:]) + 1)
@@ -171,14 +186,14 @@ class Environment(Database):
             database.close()
 
     def _install_close(self) -> None:
-        """Close the data. The folder stays locked."""
+        """Close the log and LMDB. The data folder stays locked."""
         self.log.close()
         self._lmdb.close()
 
     def _install_rename(self, incoming: Path) -> None:
-        """Move the new data file into place. From here on, this is the new state.
+        """Move the new data file into place. This rename is the atomic switch to the new state.
 
-        LMDB's lock file is deleted because it counts the transactions of the old environment.
+        LMDB's lock file is deleted, because it has the transaction ids of the old database.
         """
         (self.folder / LOCK).unlink(missing_ok=True)
         (incoming / DATA).rename(self.folder / DATA)
@@ -200,21 +215,22 @@ class Environment(Database):
 
 
 def discard(folder: Path) -> None:
-    """Delete the data in a folder, and the folder if nothing else is in it."""
+    """Delete the LMDB files and logs in a directory, and the directory itself if nothing else is in it."""
     if folder.is_dir():
         (folder / DATA).unlink(missing_ok=True)
         (folder / LOCK).unlink(missing_ok=True)
         for log in folder.glob("log.*"):
             if log_location.number_of(log) is not None:
                 shutil.rmtree(log)
-        with suppress(OSError):  # the folder has other files
+        with suppress(OSError):  # the directory has other files
             folder.rmdir()
 
 
 def lock_folder(folder: Path, *, shared: bool = False) -> int:
-    """Lock the folder until the returned descriptor is closed. LMDB itself would let a second process write.
+    """Lock the data folder until the returned descriptor is closed. LMDB alone would let a second process write.
 
-    Raises OSError and EnvironmentBusy."""
+    Raises OSError and EnvironmentBusy.
+    """
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)

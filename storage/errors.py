@@ -1,7 +1,7 @@
-"""Errors of a node's data on disk. LMDB's errors are converted to these here.
+"""The exceptions of the storage layer, and the conversion of LMDB's and the operating system's errors to them.
 
-No other part of raftq sees LMDB's own errors. Each of these ends the process. No operation is retried, and no data is
-deleted, truncated or skipped.
+No other part of raftq sees LMDB's own errors. Each of these exceptions terminates the process. No operation is retried,
+and no data is deleted, truncated or skipped.
 """
 
 from __future__ import annotations
@@ -19,11 +19,14 @@ from raftq import disk_errors
 
 
 class StorageError(Exception):
-    """Base of all errors that end a node because of its data folder. The message is one line: which folder, and why."""
+    """Base class of the errors that terminate a node because of its data folder.
+
+    The message is one line: which folder, and why.
+    """
 
 
 class EnvironmentDamaged(StorageError):
-    """The data on disk is not what was written, or does not belong to raftq.
+    """The data on disk is corrupt, or was not written by raftq.
 
     Restore the node, or let it join as a new one.
     """
@@ -38,14 +41,14 @@ class EnvironmentUnusable(StorageError):
 
 
 class StorageFailed(StorageError):
-    """A write failed, usually a commit. The process must end because its memory is ahead of its disk."""
+    """A write failed, usually a commit. The process must exit, because its memory is ahead of its disk."""
 
 
 class StorageFull(StorageFailed):
     """A write failed because the disk is full."""
 
 
-#: LMDB's errors for invalid data on disk.
+#: LMDB's exceptions for corrupt data on disk.
 _DAMAGE = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
@@ -56,7 +59,7 @@ _DAMAGE = (
     lmdb.BadDbiError,
 )
 
-#: LMDB reports a short write as EIO. If less than this is free, the cause was a full disk.
+#: LMDB reports a short write as EIO. If less than this is free, the cause is taken to be a full disk.
 _FREE_BYTES_MIN = 1 << 20
 
 
@@ -76,7 +79,7 @@ def read_failure(what: str, exc: lmdb.Error) -> StorageError:
 
 
 def open_failure(folder: Path, exc: OSError | lmdb.Error) -> StorageError:
-    """Return the reason why the data in `folder` cannot be opened."""
+    """Return the StorageError that explains why the data in `folder` cannot be opened."""
     code = exc.errno if isinstance(exc, OSError) else exc.code
     if isinstance(exc, lmdb.Error) and isinstance(exc, _DAMAGE):
         return EnvironmentDamaged(f"{folder}: the data is damaged, or was not written by raftq: {exc}")
@@ -95,7 +98,7 @@ def open_failure(folder: Path, exc: OSError | lmdb.Error) -> StorageError:
 
 
 def commit_failure(folder: Path, exc: BaseException, what: str = "commit") -> StorageError:
-    """Return the reason why a write to the environment in `folder` failed."""
+    """Return the StorageError that explains why a write to the data in `folder` failed."""
     if isinstance(exc, StorageError):
         return exc
     if isinstance(exc, _DAMAGE):
@@ -104,7 +107,7 @@ def commit_failure(folder: Path, exc: BaseException, what: str = "commit") -> St
         return StorageFailed(f"{folder}: {what} failed: the map is full")
     code = exc.code if isinstance(exc, lmdb.Error) else exc.errno if isinstance(exc, OSError) else None
     failure = _write_failure(folder, exc, code, what)
-    failure.__cause__ = exc  # such as MemoryError, which decides the exit code
+    failure.__cause__ = exc  # the cause, such as MemoryError, decides the exit code
     return failure
 
 

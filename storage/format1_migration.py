@@ -1,4 +1,4 @@
-"""Reads data folders of format 1, the format of raftq 0.1, whose log is a table of LMDB."""
+"""Reads and migrates data folders of format 1 (raftq 0.1), which stored the Raft log in an LMDB table."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from raftq.storage.log import SEGMENT_BYTES, Log
 from raftq.storage.log_format import Record
 from raftq.storage.missing_key_check import AFTER_ALL, BEFORE_ALL, neighbours
 
-#: Named values that format 2 has in the log.
+#: Metadata values that format 1 stored in LMDB, and that later formats store in the log.
 _MOVED: Final = ("term", "vote", "roster", "identity", "fenced")
-#: Size of one record of the new log, if no entry is larger.
+#: Size of one record of the migrated log, unless a single entry is larger.
 _RECORD_BYTES: Final = 1 << 20
 
 
 class Format1Log:
-    """The log as `LogReader` shows it."""
+    """Reads a format 1 log from LMDB, with the same interface as `LogReader`."""
 
     damage: Final = None
     torn: Final = None
 
     def __init__(self, database: Database) -> None:
-        """Raises StorageError."""
+        """Read the log's metadata and bounds. Raises StorageError."""
         self._database = database
         with database.begin_read() as txn, reading("table 'log'"):
             self.named = {name: value for name in _MOVED if (value := database.value_in(txn, name)) is not None}
@@ -34,7 +34,7 @@ class Format1Log:
             self.committed = min(database.applied(txn), self.last)
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[tuple[bytes, int, int]]:
-        """Return (command, index, term) of the entries from index `first` on, up to both limits, but at least one."""
+        """Return (command, index, term) of the entries from index `first` on, within both limits, but at least one."""
         entries: list[tuple[bytes, int, int]] = []
         with self._database.begin_read() as txn, reading("table 'log'"):
             for index in range(first, min(first + count_max, self.last + 1)):
@@ -50,7 +50,7 @@ class Format1Log:
 
 
 def copy_log(database: Database, old: Format1Log, log: Log) -> None:
-    """Write the entries and the named values to `log`, which is empty. Raises OSError and StorageError."""
+    """Copy the entries and the metadata of the old log to the empty new `log`. Raises OSError and StorageError."""
     with database.begin_read() as txn:
         stat = txn.stat(database.old_log)
     pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
@@ -70,7 +70,9 @@ def copy_log(database: Database, old: Format1Log, log: Log) -> None:
 
 
 def finish(database: Database, names: dict[str, bytes]) -> None:
-    """Turn the folder into one of the present format, whose new log `names` identify, in one transaction."""
+    """Complete the migration in one LMDB transaction: drop the old log, set the current format version, and store
+    `names`, which refer to the new log.
+    """
     with database.begin_write() as txn:
         stored = txn.get(u64(database.applied(txn)), db=database.old_log)
         if stored is not None:

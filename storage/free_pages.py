@@ -1,10 +1,11 @@
-"""Free pages of LMDB's file. New messages use them again, but the file never gets smaller.
+"""Counts the free pages in LMDB's file, and returns their space to the file system. LMDB reuses free pages, but never
+shrinks its file.
 
-`count` says how much room they are. `give_back` turns long runs of them into holes, so that the log and snapshots can
-use that disk space. Call both only between two write transactions, in the thread that writes.
+`count` measures the free pages. `reclaim` punches holes for long runs of them, so that the log and snapshots can use
+that disk space. Call both only between write transactions, in the writer's thread.
 
-Invariant: only pages that the next write transaction may overwrite count as free: neither a reader nor one of the last
-two commits needs them. LMDB writes such a page before it reads it again.
+Invariant: a page counts as free only if the next write transaction may overwrite it, that is, if neither a reader nor
+one of the last two commits needs it. LMDB writes such a page before it reads it again.
 """
 
 from __future__ import annotations
@@ -19,43 +20,45 @@ from typing import Final, NamedTuple
 from raftq.storage import hole_punching
 from raftq.storage.lmdb_page_check import BRANCH, HEADER_BYTES, NO_ROOT, NODE_BYTES, OVERFLOW_DATA
 
-#: Shorter runs of free pages stay allocated, because making a hole takes about 0.1 ms.
+#: Shorter runs of free pages stay allocated, because punching a hole takes about 0.1 ms.
 _RUN_PAGES: Final = 64
-#: `give_back` is not worth its time for less.
+#: `reclaim` is not worth its time for fewer bytes than this.
 _RECLAIM_BYTES_MIN: Final = 8 * 1024 * 1024
-#: Size of one hole, and how long `give_back` looks for pages and makes holes. Commits wait meanwhile.
+#: Maximum size of one hole, and the time budget of `reclaim` for finding pages and for punching holes. Checkpoints wait
+#: meanwhile.
 _HOLE_BYTES: Final = 16 * 1024 * 1024
 _STEP_SECONDS: Final = 0.05
 
-#: Later than any transaction.
+#: A transaction id higher than any real one.
 _NEVER: Final = 1 << 64
 
-#: Tree of free pages: branch, leaf and overflow pages, and its root. Then the transaction.
+#: The fields read from an LMDB meta page: the free list's numbers of branch, leaf and overflow pages, its root page,
+#: and the transaction id.
 _META: Final = struct.Struct("=24x 8xQQQ8xQ 48x 8xQ")
 _NODE: Final = struct.Struct("=HHHH")
 _NUMBER: Final = struct.Struct("=Q")
 
 
 class _Tree(NamedTuple):
-    """The tree of free pages as of a commit."""
+    """LMDB's free list, a B-tree, as of one commit."""
 
     transaction: int
-    #: Pages of the tree itself.
+    #: Number of pages that the B-tree itself takes.
     pages: int
     root: int
 
 
 class _Record(NamedTuple):
-    """Pages that one transaction has freed."""
+    """One record of LMDB's free list: the pages that one transaction has freed."""
 
     transaction: int
     pages: int
-    #: Where their numbers are in the file, sorted, the highest first.
+    #: File offset of the list of page numbers, which is sorted in descending order.
     offset: int
 
 
 class _PageCount(NamedTuple):
-    """Pages that the transactions from `oldest` to `newest` have freed."""
+    """The number of pages that the transactions from `oldest` to `newest` have freed."""
 
     oldest: int
     newest: int
@@ -65,22 +68,25 @@ class _PageCount(NamedTuple):
 class FreePages:
     def __init__(self, file: Path, page_bytes: int) -> None:
         self._path, self._page_bytes = file, page_bytes
-        #: Disk space of the free pages, which new messages can use, and of the others.
+        #: Disk space of the free pages, which new messages can use, and of the pages in use.
         self.reusable_bytes = self.used_bytes = 0
-        #: Part of `used_bytes` that is free after two more commits.
+        #: The part of `used_bytes` that becomes free after two more LMDB commits.
         self.released_bytes = 0
-        #: Runs that `give_back` left because they are too short.
+        #: Free bytes that `reclaim` has left allocated, because their runs of pages are too short.
         self._scattered_bytes = 0
-        #: Whether the file system can take pages back, as far as known.
+        #: False once punching a hole has failed on this file system.
         self._supports_holes = True
         self._last_count = _PageCount(0, 0, 0)
-        #: `give_back` continues with the records before this transaction. None: with the newest.
+        #: Where `reclaim` resumes: with the free list records before this transaction id. With None, it starts at the
+        #: newest record.
         self._next: int | None = None
-        #: It has made a hole since it began with the newest.
+        #: True if `reclaim` has punched a hole in its current pass over the free list.
         self._has_punched = False
 
     def count(self, used_pages: int, oldest_reader: int) -> None:
-        """`used_pages` are the pages of all tables, `oldest_reader` is the oldest transaction that is still read."""
+        """Update the byte counts. `used_pages` is the number of pages of all tables, and `oldest_reader` the id of the
+        oldest open read transaction.
+        """
         with self._path.open("rb", buffering=0) as opened:
             file = opened.fileno()
             tree = self._tree(file)
@@ -91,7 +97,10 @@ class FreePages:
             self._scattered_bytes = min(self._scattered_bytes, self.reusable_bytes)
 
     def _count_pinned(self, file: int, tree: _Tree, oldest_reader: int) -> int:
-        """Return how many free pages are still needed. While the oldest reader is the same, count only new ones."""
+        """Return how many freed pages a reader or a recent commit still needs.
+
+        While the oldest reader stays the same, only new records are counted.
+        """
         oldest = min(oldest_reader, tree.transaction)
         if self._last_count.oldest != oldest:
             self._last_count = _PageCount(oldest, oldest - 1, 0)
@@ -105,7 +114,7 @@ class FreePages:
 
     @property
     def is_settled(self) -> bool:
-        """Whether more commits would neither free much space nor give it back."""
+        """Whether further commits would neither free much space nor return any to the file system."""
         return self.released_bytes < _RECLAIM_BYTES_MIN and not self._can_reclaim
 
     @property
@@ -113,18 +122,18 @@ class FreePages:
         return self._supports_holes and self.reusable_bytes >= self._scattered_bytes + _RECLAIM_BYTES_MIN
 
     def reclaim(self, wanted_bytes: int, oldest_reader: int) -> None:
-        """Give back `wanted_bytes`, or as much as is possible in a short time."""
+        """Return `wanted_bytes` to the file system by punching holes, or as much as is possible in a short time."""
         if self._can_reclaim:
             try:
                 self._punch_holes(wanted_bytes, oldest_reader)
-            except OSError:  # for example, because this file system has no holes
+            except OSError:  # for example, this file system does not support holes
                 self._supports_holes = False
 
     def _punch_holes(self, wanted_bytes: int, oldest_reader: int) -> None:
         with self._path.open("r+b", buffering=0) as opened:
             file = opened.fileno()
             runs = self._runs(file, oldest_reader)
-            until = float("inf")  # until there is a first hole
+            until = float("inf")  # the time limit starts with the first hole
             for first, pages in runs:
                 offset, end = first * self._page_bytes, (first + pages) * self._page_bytes
                 while (
@@ -138,14 +147,16 @@ class FreePages:
                     self.reusable_bytes = max(self.reusable_bytes - size, 0)
                     wanted_bytes -= size
                     offset = start + size
-        if self._next is None:  # all free pages were looked at
+        if self._next is None:  # the pass over the free list is complete
             if not self._has_punched:
                 self._scattered_bytes = self.reusable_bytes
             self._has_punched = False
 
     def _runs(self, file: int, oldest_reader: int) -> list[tuple[int, int]]:
-        """Return long runs of free pages, the longest first: (first page, number of pages). Continue after those of the
-        last call."""
+        """Return long runs of free pages as (first page, number of pages), longest first.
+
+        Each call resumes where the previous one stopped.
+        """
         tree = self._tree(file)
         free_runs: list[tuple[int, int]] = []
         until = perf_counter() + _STEP_SECONDS
@@ -176,7 +187,7 @@ class FreePages:
         return max(trees)
 
     def _records(self, file: int, page: int, before: int = _NEVER) -> Iterator[_Record]:
-        """Yield the records below a page of the tree from transactions `before` one, the newest first."""
+        """Yield the free list records in the subtree at `page` whose transaction id is below `before`, newest first."""
         if page == NO_ROOT:
             return
         start = page * self._page_bytes
@@ -184,7 +195,7 @@ class FreePages:
         words = memoryview(data).cast("H")
         for offset in reversed(words[HEADER_BYTES // 2 : words[6] // 2]):
             low, high, flags, key_bytes = _NODE.unpack_from(data, offset)
-            # The first key of a branch stands for all lower ones, and may be empty.
+            # The first key of a branch page stands for all lower keys, and may be empty.
             transaction = _NUMBER.unpack_from(data, offset + NODE_BYTES)[0] if key_bytes else 0
             if transaction >= before:
                 continue
@@ -202,12 +213,12 @@ class FreePages:
 
 
 def _consecutive_runs(pages: memoryview) -> Iterator[tuple[int, int]]:
-    """Yield (first page, count) of the pages that follow each other. `pages` is sorted, the highest first."""
+    """Yield (first page, count) for each run of consecutive page numbers. `pages` is sorted in descending order."""
     at = 0
     while at < len(pages):
         highest, step = pages[at], 1
         end = at + 1
-        while step:  # double the step as long as the pages follow each other, then halve it
+        while step:  # galloping search: double the step while the pages are consecutive, then halve it
             if end + step <= len(pages) and highest - pages[end + step - 1] == end + step - 1 - at:
                 end += step
                 step *= 2

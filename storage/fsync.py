@@ -1,4 +1,4 @@
-"""Makes files, their space and their names durable, on Linux and macOS."""
+"""Helpers that sync files, directories and preallocated space to disk, on Linux and macOS."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ import sys
 from pathlib import Path
 from typing import Final
 
-#: Errors of F_FULLFSYNC on file systems that do not have it, such as network shares.
+#: Error codes of F_FULLFSYNC on file systems that do not support it, such as network shares.
 _UNSUPPORTED: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 
 
 def sync_data(file: int) -> None:
-    """Return when the content of the open file is on disk, like LMDB's commits. Times of the file may not be."""
+    """Sync the content of the open file to disk, as LMDB's commits do. The file's timestamps may not be synced."""
     if sys.platform == "darwin":
         sync_file(file)
     else:
@@ -22,8 +22,8 @@ def sync_data(file: int) -> None:
 
 
 def sync_file(file: int) -> None:
-    """Return when the open file or folder is on disk: the content and size of a file, the names in a folder."""
-    if sys.platform == "darwin":  # fsync leaves them in the cache of the disk there
+    """Sync an open file or directory to disk: a file's content and size, or a directory's entries."""
+    if sys.platform == "darwin":  # on macOS, fsync leaves the data in the disk's write cache
         try:
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)
         except OSError as exc:
@@ -35,7 +35,7 @@ def sync_file(file: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Return when the names in the folder are on disk."""
+    """Sync the directory's entries to disk."""
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         sync_file(descriptor)
@@ -44,7 +44,7 @@ def sync_folder(folder: Path) -> None:
 
 
 def create_folder(folder: Path, mode: int = 0o700) -> None:
-    """Create the folder and its missing parents, and sync each parent."""
+    """Create the directory and its missing parents, and sync each parent."""
     if folder.is_dir():
         return
     create_folder(folder.parent, mode=0o777)
@@ -53,7 +53,7 @@ def create_folder(folder: Path, mode: int = 0o700) -> None:
 
 
 def allocate(file: int, size: int) -> None:
-    """Give the new file `size` bytes of disk that read as zeros, durably. Later writes there need no more space."""
+    """Preallocate `size` bytes of zeros for a new file, durably. Later writes in that range need no more disk space."""
     if sys.platform == "darwin":
         os.pwrite(file, bytes(size), 0)
     else:

@@ -1,4 +1,7 @@
-"""Gives a part of a file back to the file system. The part then reads as zeros, and the file keeps its size."""
+"""Punches holes in files, to return disk space to the file system.
+
+A hole reads as zeros, and the file keeps its size.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ _PUNCH_HOLE: Final = 0x02
 
 
 def punch(file: int, offset: int, size: int) -> None:
-    """Raises OSError, also where the system or the file system has no holes."""
+    """Deallocate `size` bytes at `offset` of the open file.
+
+    Raises OSError, also if the system or the file system does not support holes.
+    """
     if sys.platform != "linux":
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
     fallocate = ctypes.CDLL(None, use_errno=True).fallocate
@@ -25,7 +31,7 @@ def punch(file: int, offset: int, size: int) -> None:
 
 
 def can_punch(folder: Path) -> bool:
-    """Return whether files in this folder can have holes."""
+    """Return whether the file system of this directory supports punching holes."""
     try:
         with TemporaryFile(dir=folder, buffering=0) as file:
             file.write(bytes(1 << 16))

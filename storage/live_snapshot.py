@@ -1,7 +1,7 @@
-"""A snapshot without a file, for a node whose disk has no room for one.
+"""A snapshot that is served directly from LMDB, for a node whose disk has no room for a snapshot file.
 
-Its bytes are made of the tables each time they are read, and equal those of a file. A read transaction keeps the tables
-as they were, so LMDB cannot use the pages again that are freed meanwhile: close it soon.
+Its bytes are generated from the tables each time they are read, and equal those of a snapshot file. An open read
+transaction pins the tables, so LMDB cannot reuse the pages that are freed meanwhile: close the snapshot soon.
 """
 
 from __future__ import annotations
@@ -14,17 +14,21 @@ from threading import Lock
 from raftq.storage.database import Database
 from raftq.storage.snapshot import SnapshotContent
 
-#: Parts that are kept in memory: those that one reader wants at about the same time.
+#: Number of generated snapshot parts to cache. It covers the parts that one follower requests at about the same time.
 _CACHED_PARTS = 4
 
 
 class LiveSnapshot:
-    """Use it from any thread."""
+    """A snapshot whose bytes are generated on demand. It is thread-safe."""
 
     def __init__(self, database: Database, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None) -> None:
-        """Read all tables once. `between` is called after each chunk, and may raise. Raises EnvironmentDamaged."""
+        """Read all tables once, to compute the size and the digest.
+
+        `on_chunk` is called after each chunk, and may raise to cancel. Raises EnvironmentDamaged.
+        """
         self._lock, self._closed = Lock(), False
-        #: Where each part begins, and the key from which it is made again. The first and the last part are kept.
+        #: The byte offset of each part of the snapshot, and the first key from which to regenerate the part. The first
+        #: and the last part have no key, and are stored.
         self._offsets: list[int] = []
         self._keys: list[bytes | None] = []
         self._fixed_parts: dict[int, bytes] = {}
@@ -47,7 +51,7 @@ class LiveSnapshot:
         self._part = lru_cache(_CACHED_PARTS)(content.part)
 
     def read(self, offset: int, count: int) -> bytes:
-        """Raises EnvironmentDamaged, and OSError after `close`."""
+        """Return `count` bytes of the snapshot at `offset`. Raises EnvironmentDamaged, and OSError after `close`."""
         slices = []
         with self._lock:
             if self._closed:

@@ -1,9 +1,9 @@
-"""Check that an LMDB file has every page that LMDB can reach, although it ends before the last allocated page.
+"""Checks that an LMDB file which ends before its last allocated page still has every page that LMDB can reach.
 
-Such a file may be complete: LMDB never writes a page that one transaction allocated and freed again. If the file was
-truncated instead, LMDB would read a page beyond its end through the memory map, and SIGBUS would end the process. This
-check uses `pread` only. It follows every page reachable from the newest commit: the tree of free pages and all tables.
-It keeps only the page numbers of one path in memory.
+Such a file may be complete, because LMDB never writes a page that one transaction allocated and freed again. If the
+file was truncated instead, LMDB would read beyond its end through the memory map, and SIGBUS would kill the process. So
+this check uses only `pread`. It follows every page reachable from the newest commit, in the free list and in all
+tables, and keeps only the page numbers along one path in memory.
 
 The layout is data version 1, which LMDB 0.9 writes (`mdb.c`: MDB_page, MDB_meta, MDB_db, MDB_node).
 """
@@ -23,9 +23,10 @@ _DATA_VERSION: Final = 1
 HEADER_BYTES: Final = 16
 NODE_BYTES: Final = 8
 _NUMBER: Final = struct.Struct("=Q")
-#: Root pages of the free pages and of the main table, last allocated page, transaction number.
+#: The fields read from an LMDB meta page: magic, version, root pages of the free list and of the main table, last
+#: allocated page, transaction id.
 _META: Final = struct.Struct("=II16x 40xQ 40xQ QQ")
-#: Root page in the record of a table.
+#: The root page number in a named table's record (MDB_db).
 _TABLE: Final = struct.Struct("=40xQ")
 NO_ROOT: Final = (1 << 64) - 1
 
@@ -34,7 +35,7 @@ OVERFLOW_DATA, _TABLE_RECORD = 0x01, 0x02
 
 
 class _Run(NamedTuple):
-    """Consecutive pages that hold one long value."""
+    """Consecutive overflow pages that hold one large value."""
 
     first: int
     pages: int
@@ -72,7 +73,9 @@ class _Pages:
         raise self._damaged(f"its pages form a circle at page {stack[-1]}")
 
     def _meta(self, page: int) -> tuple[int, int, int, int]:
-        """Return (transaction, last page, two root pages)."""
+        """Parse an LMDB meta page. Return (transaction id, last page, root of the free list, root of the
+        main table).
+        """
         magic, version, free, main, last, transaction = _META.unpack_from(self._read(page), HEADER_BYTES)
         if (magic, version) != (_MAGIC, _DATA_VERSION):
             raise self._damaged(
@@ -81,7 +84,10 @@ class _Pages:
         return transaction, last, free, main
 
     def _next(self, number: int, page: bytes) -> Iterator[int | _Run]:
-        """Yield the pages that this page refers to. Fast for leaves: most of their nodes refer to no page."""
+        """Yield the pages that this page refers to.
+
+        This is fast for leaf pages, most of whose nodes refer to no page.
+        """
         words = memoryview(page).cast("H")
         flags, offsets_end = words[5], words[6]
         if flags & _KEYS_ONLY:

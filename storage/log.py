@@ -1,8 +1,9 @@
-"""The Raft log of one node: entries, and the values that must be on disk before another node learns of them.
+"""Writes a node's Raft log (write-ahead log): the entries, and metadata such as term and vote that must be durable
+before other nodes learn of it.
 
-Invariants: one record is written at a time, and the next one only when that is on disk. So a crash can tear only the
-last record. What is read at the start is on disk before it counts, because a killed process may not have synced it. A
-segment is shortened only when the mark of its end is on disk.
+Invariants: one record is written at a time, and the next one only when the previous one is on disk. So a crash can tear
+only the last record. What is read at startup is synced before it counts, because a killed process may not have synced
+it. A segment file is truncated only when its end marker is on disk.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ SEGMENT_BYTES: Final = 16 * 1024 * 1024
 
 
 class Log(LogReader):
-    """`write` and `sync` may run in one thread while another reads entries that are on disk."""
+    """The writable log. `write` and `sync` may run in one thread while another thread reads entries that
+    are on disk.
+    """
 
     def __init__(
         self,
@@ -34,18 +37,22 @@ class Log(LogReader):
         segment_bytes: int = SEGMENT_BYTES,
         sync: Callable[[int], None] = sync_data,
     ) -> None:
-        """Read the log in `folder`, which exists. Raises OSError and EnvironmentDamaged."""
+        """Read the log in the existing directory `folder`. Raises OSError and EnvironmentDamaged."""
         super().__init__(folder, seed)
         if self.damage is not None:
             raise self.damage
         self._segment_bytes, self._sync = segment_bytes, sync
-        #: The newest segment, and its size while records are written to it. 0: its end is marked.
+        #: Descriptor of the newest segment file, and its preallocated size. The size is 0 once the segment has its end
+        #: marker.
         self._file: int | None = None
         self._size = 0
         self._is_synced = True
 
     def recover(self) -> None:
-        """Make durable what was read, and remove what a crash left after it. Call this before anything else."""
+        """Recover after a start: sync what was read, and remove what a crash left after it.
+
+        Call this before any other method.
+        """
         if self._segments:
             self._rewrite_last_record()
         if self._empty_segment is not None:
@@ -53,12 +60,12 @@ class Log(LogReader):
 
     @property
     def used_bytes(self) -> int:
-        """Size of its records."""
+        """Total size of the log's records."""
         return sum(segment.bytes for segment in self._segments)
 
     @property
     def middle(self) -> int:
-        """Index of the first entry of the segment in which the newer half of the bytes begins."""
+        """Index of the first entry of the segment in which the newer half of the log's bytes begins."""
         left = self.used_bytes / 2
         for segment in reversed(self._segments):
             left -= segment.bytes
@@ -67,7 +74,10 @@ class Log(LogReader):
         return self.first
 
     def bytes_after(self, index: int) -> int:
-        """Return the size of the records after the entry `index`, up to one record or 64 KiB too much."""
+        """Return the size of the records after the entry `index`.
+
+        The result may be too high by up to one record or 64 KiB.
+        """
         total = 0
         for segment in reversed(self._segments if index < self.last else ()):
             total += segment.bytes
@@ -80,14 +90,17 @@ class Log(LogReader):
         return sum(segment.path.stat().st_blocks for segment in self._segments) * 512
 
     def _rewrite_last_record(self) -> None:
-        """Write the last record once more, and sync it. Syncing alone may not do: after a failed write the kernel can
-        hold a page that it takes for written."""
+        """Write the last record again, and sync it.
+
+        A sync alone may not suffice: after a failed write, the kernel can keep a page that it considers clean although
+        it is not on disk.
+        """
         self._file = os.open(self._segments[-1].path, os.O_RDWR | os.O_CLOEXEC)
         _write(self._file, os.pread(self._file, self._end - self._begin, self._begin), self._begin)
         self._seal_segment(continues=False)
 
     def _seal_segment(self, *, continues: bool) -> None:
-        """Mark the end of the newest segment, and give back the disk space after it."""
+        """Write the end marker of the newest segment, and release the preallocated space after it."""
         assert self._file is not None
         end, self._is_synced = self._end, False
         if self._segments[-1].marked:
@@ -98,18 +111,23 @@ class Log(LogReader):
         self._size = 0
 
     def close(self) -> None:
-        """Call it when nothing is being written. A record that could not be synced stays as after a crash."""
+        """Close the log, while no write is running.
+
+        If the last record could not be synced, the segment stays as after a crash.
+        """
         if self._file is not None:
             if self._size and self._is_synced:
                 self._seal_segment(continues=False)
             os.close(self._file)
             self._file = None
 
-    # Write
+    # Writing
 
     def write(self, record: Record) -> None:
-        """Write `record` after the last one, but do not wait for the disk: call `sync`. Raises OSError. After any error
-        write nothing more."""
+        """Append `record` without waiting for the disk: call `sync` for that.
+
+        Raises OSError. After any error, write nothing more.
+        """
         number = self._number + 1
         data = log_format.encode_record(record, number, self._seed, self._end)
         assert not self._segments or self._file is not None, "the log is not open"
@@ -136,7 +154,10 @@ class Log(LogReader):
         self.sync()
 
     def _begin_segment(self, first: int, number: int, min_bytes: int) -> None:
-        """Begin a segment, and then mark that the one before continues there: so none can be missing unnoticed."""
+        """Create a new segment, and then write the previous segment's end marker, which says that the log continues.
+
+        So a missing segment is always detected.
+        """
         path = log_format.path_after(self.folder, self._segments[-1].path if self._segments else None)
         size = max(self._segment_bytes, min_bytes)
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -152,11 +173,13 @@ class Log(LogReader):
         self._file, self._size, self._end = file, size, 0
         self._segments.append(Segment(path, first, number, marked=True))
 
-    # Cut
+    # Compaction
 
     def compact(self, first: int) -> list[Path]:
-        """Forget the oldest segments, as long as the entries from index `first` on stay. Return their files, for
-        `log_format.delete`."""
+        """Drop the oldest segments, keeping all entries from index `first` on.
+
+        Return the dropped files, for `log_format.delete`.
+        """
         first_retained = next(
             (at for at in reversed(range(len(self._segments))) if self._segments[at].first <= first), 0
         )
@@ -166,7 +189,7 @@ class Log(LogReader):
 
 
 def _size_with_marker(data: bytes) -> int:
-    """Return the size of a record with the mark that may follow it."""
+    """Return the space that a record needs, including the end marker that may follow it."""
     return aligned(len(data)) + ALIGNED
 
 

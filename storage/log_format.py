@@ -1,18 +1,18 @@
-"""The format of the log on disk: records in segments.
+"""The on-disk format of the Raft log: checksummed records in segment files.
 
-A segment is a file of zeros that is written once, from its start to its end. Each record begins at a multiple of 32
-bytes, so its front lies in one sector of the disk:
+A segment is a file preallocated with zeros and written once, from start to end. Each record starts at a multiple of 32
+bytes, so that its header lies within one disk sector:
 
     length u32 | blank u32 | number u64 | checksum u64 of the payload | checksum u64 of these 24 bytes
 
 The payload follows, and zeros up to the next record. `blank` is 1 + the number of the record's sectors that are all
-zeros. A torn record has more of them, a damaged one does not. Format 2 always has 0 there.
+zeros. A torn record has more such sectors, and a corrupt one does not. Format 2 always has 0 in this field.
 
-Records are numbered without a gap over all segments of a log. The front's checksum is seeded with a random number of
-the log, so no message body can pass for a record. The payload is msgpack (`Record`).
+Records are numbered consecutively across all segments of a log. The header's checksum is seeded with the log's random
+seed, so that no message body can pass for a record. The payload is a msgpack `Record`.
 
-After its last record, a segment has a mark, unless it is still being written: a front without a payload, with the
-number of the next record. So a file that was cut short is noticed. Format 2 has no marks.
+A segment that is no longer being written has an end marker after its last record: a header without a payload, with the
+number of the next record. So a truncated file is detected. Format 2 has no end markers.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.fsync import sync_folder
 
 ALIGNED: Final = 32
-#: Bytes that a disk writes as a unit.
+#: Size of a disk sector, the unit that a disk writes atomically.
 SECTOR: Final = 512
 _ZEROS: Final = bytes(SECTOR)
 _MANY: Final = 32
@@ -41,15 +41,16 @@ _CHECKSUM: Final = struct.Struct("<Q")
 
 
 class Record(msgspec.Struct, array_like=True):
-    """The changes of one cycle. A crash keeps all of them or none."""
+    """One atomic write to the log, with the changes of one replication cycle. A crash preserves all of them or none."""
 
-    #: Index of the first entry, or of the entry that will follow. Older entries from this index on no longer count.
+    #: Index of the record's first entry or, without entries, of the next entry. Previously written entries from this
+    #: index on are truncated.
     first: int
     #: (term, command) of each entry.
     entries: list[tuple[int, bytes]] = []
-    #: Changed values by name.
+    #: Changed metadata values by name, such as term and vote.
     named: dict[str, bytes] = {}
-    #: The commit index that the node knows. The first record of a segment has this and all named values.
+    #: The commit index known to the node. The first record of each segment repeats it, and all metadata values.
     committed: int = 0
 
     @property
@@ -58,21 +59,21 @@ class Record(msgspec.Struct, array_like=True):
 
 
 class RecordHeader(NamedTuple):
-    #: Size of the payload. 0: this is a mark.
+    #: Size of the payload. 0 for a segment's end marker.
     length: int
     blank: int
     number: int
-    #: Checksum of the payload. In a mark: whether another segment follows.
+    #: Checksum of the payload. In an end marker: 1 if another segment follows, else 0.
     checksum: int
 
 
 class StoredRecord(NamedTuple):
-    #: Where the record begins in its segment, and where the next one does.
+    #: Byte offsets in the segment at which this record and the next one start.
     offset: int
     end: int
     number: int
     record: Record
-    #: Whether its segment ends with a mark when it is complete.
+    #: True if the record's segment is of a format that has end markers.
     marked: bool = True
 
 
@@ -81,14 +82,20 @@ _decode: Final = msgspec.msgpack.Decoder(Record).decode
 
 
 def encode_record(record: Record, number: int, seed: int, offset: int) -> bytes:
-    """Return the record for `offset` of a segment, without the zeros after it, which the segment already has."""
+    """Encode a record that will be written at `offset` of a segment.
+
+    The padding is left out, because the segment is already zeroed.
+    """
     payload = _encode(record)
     blank = 1 + blank_sectors(payload, offset + ALIGNED)
     return _encode_header(len(payload), blank, number, xxh3_64_intdigest(payload), seed) + payload
 
 
 def end_marker(number: int, seed: int, *, continues: bool) -> bytes:
-    """Return the mark before record `number`. `continues`: the log has another segment."""
+    """Return a segment's end marker.
+
+    `number` is that of the next record, and `continues` says whether another segment follows.
+    """
     return _encode_header(0, 1, number, int(continues), seed)
 
 
@@ -98,7 +105,10 @@ def _encode_header(length: int, blank: int, number: int, checksum: int, seed: in
 
 
 def blank_sectors(payload: bytes, offset: int) -> int:
-    """Return the number of sectors of a payload at `offset` that are all zeros. The one with the front never is."""
+    """Return how many disk sectors of a payload at `offset` are all zeros.
+
+    The sector with the record's header never is.
+    """
     edge = -offset % SECTOR
     first_bytes = payload[edge::SECTOR]
     count, at = 0, first_bytes.find(0)
@@ -118,7 +128,7 @@ def aligned(size: int) -> int:
 
 
 def read(path: Path, seed: int, offset: int = 0) -> Iterator[StoredRecord]:
-    """Yield the records from `offset` on, up to a mark or the first record that is not valid."""
+    """Yield the segment's records from `offset` on, up to the end marker or the first invalid record."""
     with path.open("rb") as file:
         file.seek(offset)
         while (header := decode_header(file.read(ALIGNED), seed)) is not None and header.length:
@@ -132,7 +142,7 @@ def read(path: Path, seed: int, offset: int = 0) -> Iterator[StoredRecord]:
 
 
 def decode_header(data: bytes, seed: int) -> RecordHeader | None:
-    """Return the front at the start of `data`, or None if there is no valid one."""
+    """Return the record header at the start of `data`, or None if there is no valid one."""
     if len(data) < ALIGNED or _CHECKSUM.unpack_from(data, _HEADER.size)[0] != xxh3_64_intdigest(data[:24], seed):
         return None
     return RecordHeader(*_HEADER.unpack_from(data))
@@ -157,7 +167,7 @@ def path_after(folder: Path, segment: Path | None) -> Path:
 
 
 def delete(paths: list[Path]) -> None:
-    """Delete segments, the oldest first. Each is gone from the disk before the next, so that no gap can appear."""
+    """Delete segments, oldest first. Each deletion is synced before the next, so that a crash cannot leave a gap."""
     for path in paths:
         path.unlink()
         sync_folder(path.parent)

@@ -1,7 +1,7 @@
-"""Where the log of a data folder is, and whether it continues the tables.
+"""Finds the Raft log's directory in a data folder, and checks that the log matches the tables in LMDB.
 
-The log is in `log.<number>/`, and LMDB names that number. A new log is first prepared in `log.<number>.part/`. It
-counts from the moment when it is durable and LMDB names it.
+The log is in `log.<number>/`, and LMDB stores that number. A new log is first prepared in `log.<number>.part/`. It
+takes effect when it is durable and LMDB has its number.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ PART: Final = ".part"
 
 
 def number_of(log: Path) -> int | None:
-    """Return the number of a log, complete or not, or None if the path is not one."""
+    """Return the number in the name of a log directory, complete or not, or None if the path is not a log directory."""
     number = log.name.removesuffix(PART).removeprefix("log.")
     return int(number) if number.isdecimal() else None
 
 
 def find(database: Database) -> tuple[Path, int] | None:
-    """Return the folder and the seed of the log, or None if LMDB names none yet. Raises EnvironmentDamaged.
+    """Return the log's directory and checksum seed, or None if LMDB refers to no log yet. Raises EnvironmentDamaged.
 
-    The folder has the suffix PART if a crash came before it was renamed."""
+    The directory still has the suffix PART if a crash came before it was renamed.
+    """
     folder, stored = database.folder, database.value("log")
     number = 0 if stored is None else from_u64(stored)
     for path in folder.glob("log.*"):
@@ -47,7 +48,10 @@ def find(database: Database) -> tuple[Path, int] | None:
 
 
 def check(database: Database, log: LogReader) -> None:
-    """Check that the log continues the tables. Raises EnvironmentDamaged."""
+    """Check that the log contains the applied index of the tables, so that it continues them without a gap.
+
+    Raises EnvironmentDamaged.
+    """
     applied = database.applied()
     if log.first > applied or (log.last < applied and database.value("applied") is not None):
         raise EnvironmentDamaged(

@@ -1,8 +1,8 @@
-"""Reads the log of one node, and changes nothing: not even what a crash left at its end.
+"""Reads a node's Raft log without modifying it, not even a torn record that a crash left at its end.
 
-The log is a folder of segments (`log_format`). Each start and each truncation begins a new segment, whose first record
-has all named values. So an old segment can be deleted whole. An entry is in the newest segment that begins at or below
-its index.
+The log is a directory of segment files (`log_format`). Each start of the node and each truncation begins a new segment,
+whose first record repeats all metadata values, so that old segments can be deleted whole. An entry is read from the
+newest segment that starts at or below its index.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.log_format import ALIGNED, StoredRecord, damaged
 from raftq.storage.torn_writes import SegmentTail
 
-#: Distance of the records whose place is kept in memory.
+#: The in-memory index of a segment has one record offset per this many bytes.
 _INDEX_INTERVAL_BYTES: Final = 64 * 1024
 
 
@@ -25,37 +25,40 @@ class Segment:
 
     def __init__(self, path: Path, first: int, number: int, *, marked: bool, used_bytes: int = 0) -> None:
         self.path = path
-        #: Index of its first entry, and number of its first record.
+        #: Index of the segment's first entry, and number of its first record.
         self.first, self.number = first, number
-        #: Whether it ends with a mark when it is complete.
+        #: True if the segment is of a format that has end markers.
         self.marked = marked
         self.bytes = used_bytes
-        #: (index, offset) of some of its records. Empty: it was not read yet.
+        #: Sparse index: (entry index, byte offset) of some of the segment's records. Empty until the segment has been
+        #: read.
         self.offsets: list[tuple[int, int]] = []
 
     def add_offset(self, index: int, offset: int) -> None:
-        """The record with the entry `index`, or after which that follows, is at `offset`."""
+        """Add the record at `offset`, whose `first` is `index`, to the sparse index, unless it is too close to the
+        previous one.
+        """
         if not self.offsets or offset >= self.offsets[-1][1] + _INDEX_INTERVAL_BYTES:
             self.offsets.append((index, offset))
 
 
 class LogReader:
     def __init__(self, folder: Path, seed: int) -> None:
-        """Read the newest segment, and look at the others. Raises OSError."""
+        """Read the newest segment completely, and check the start and end of the others. Raises OSError."""
         self.folder, self._seed = folder, seed
-        #: The named values and the highest commit index that were written.
+        #: The log's metadata values (such as term and vote), and the highest commit index that was written.
         self.named: dict[str, bytes] = {}
         self.committed = 0
         #: Index of the last entry.
         self.last = 0
-        #: Number of the last record, and where it begins and ends in the newest segment.
+        #: Number of the last record, and its start and end offsets in the newest segment.
         self._number = self._begin = self._end = 0
         self._segments: list[Segment] = []
-        #: A segment after the others without a record: a crash came before the first one was on disk.
+        #: A last segment file without any record, left by a crash before its first record was on disk.
         self._empty_segment: Path | None = None
-        #: File and offset of a record at the end that is incomplete, and does not count.
+        #: File and offset of a torn (incomplete) record at the end of the log, which is ignored.
         self.torn: tuple[Path, int] | None = None
-        #: Why the log has not all entries that it should have. The readable ones are here.
+        #: The corruption that was found in the log, if any. The readable entries are still available.
         self.damage: EnvironmentDamaged | None = None
         try:
             self._read()
@@ -69,7 +72,7 @@ class LogReader:
 
     @property
     def end(self) -> str:
-        """Return where the last record ends, for messages."""
+        """The position at which the last record ends, as a text for error messages."""
         newest = self._segments[-1].path if self._segments else self._empty_segment
         return "" if newest is None else f", up to byte {self._end} of {newest.name}"
 
@@ -94,7 +97,7 @@ class LogReader:
             raise damaged(path, 0, "it has no record")
 
     def _advance(self, stored: StoredRecord) -> None:
-        """Note the record as the last one."""
+        """Update the reader's state with a record that is now the last one of the log."""
         record, segment = stored.record, self._segments[-1]
         segment.add_offset(record.first, stored.offset)
         self._begin = stored.offset
@@ -104,8 +107,11 @@ class LogReader:
         self.last, self._number = record.last, stored.number
 
     def _add_older_segment(self, path: Path, newer: Segment) -> None:
-        """Look at the segment before `newer`, and read it if its mark is not at its end. That is so after a power cut
-        that undid how it was shortened, and if the file itself was cut short."""
+        """Check and add the segment before `newer`.
+
+        It is read completely only if its end marker is not at the end of the file. That happens if a power cut undid
+        the file's truncation, or if the file was cut short.
+        """
         head = next(log_format.read(path, self._seed), None)
         if head is None or head.number >= newer.number:
             raise damaged(path, 0, f"its first record does not come before those of {newer.path.name}")
@@ -123,7 +129,8 @@ class LogReader:
                 if empty is None:
                     missing = log_format.path_after(self.folder, newest.path).name
                     raise damaged(newest.path, self._end, f"the log continues in {missing}, which is missing")
-                if (size := empty.stat().st_size) < 2 * ALIGNED:  # the space was on disk before the mark
+                # its space was allocated before the end marker was written
+                if (size := empty.stat().st_size) < 2 * ALIGNED:
                     raise damaged(empty, size, "the file was cut short, and has no record")
         elif empty is not None and empty != log_format.path_after(self.folder, None):
             raise damaged(empty, 0, "it has no record")
@@ -136,12 +143,13 @@ class LogReader:
             self.torn = path, offset
         return tail
 
-    # Entries
+    # Reading entries
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[tuple[bytes, int, int]]:
         """Return (command, index, term) of the entries from index `first` on, which must be in the log.
 
-        The result has at least one entry. It ends at a limit, or with the segment."""
+        The result has at least one entry. It stops at either limit, or at the end of the segment.
+        """
         at = next(at for at in reversed(range(len(self._segments))) if self._segments[at].first <= first)
         segment = self._segments[at]
         offsets = segment.offsets or self._index_segment(segment, self._segments[at + 1])
@@ -161,7 +169,9 @@ class LogReader:
         return entries
 
     def _index_segment(self, segment: Segment, newer: Segment) -> list[tuple[int, int]]:
-        """Read a segment of an earlier start, and check that no record is missing before the `newer` one."""
+        """Read a segment from an earlier run to build its sparse index, and check that no record is missing before the
+        segment `newer`.
+        """
         number, end = segment.number, 0
         for stored in log_format.read(segment.path, self._seed):
             if stored.number != number:

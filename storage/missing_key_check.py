@@ -1,10 +1,10 @@
-"""Proves that a table of LMDB has no key in some range.
+"""Verifies that a key is really absent from an LMDB table, and not hidden by corruption.
 
-A checksum covers its key, but a look-up that misses reads no checksum: a record with a damaged key would seem not to
-exist. Two adjacent records that are intact and in order prove that no record belongs between them.
+A record's checksum covers its key, but a lookup that misses reads no checksum, so a record with a corrupt key would
+seem not to exist. Two adjacent records that are intact and in order prove that no record belongs between them.
 
-Damage that removes records from a page, such as a lower count in its header, leaves intact neighbours. Only a scan of
-the whole table finds it, by the number of records (`digest.packed`).
+Corruption that removes records from a page, such as a lower count in the page header, leaves intact neighbours. Only a
+scan of the whole table detects that, by the number of records (`digest.pack_chunks`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftq.storage.errors import EnvironmentDamaged
 if TYPE_CHECKING:
     import lmdb
 
-#: Stand for a missing neighbour. A key of LMDB has 1 to 511 bytes.
+#: Sentinels for a missing neighbour, which sort before and after all keys. An LMDB key has 1 to 511 bytes.
 BEFORE_ALL: Final = b""
 AFTER_ALL: Final = b"\xff" * 512
 
@@ -28,9 +28,9 @@ def neighbours(
 ) -> tuple[bytes, bytes]:
     """Return the adjacent keys with before < key <= after, both verified. Raises EnvironmentDamaged and lmdb.Error.
 
-    `is_divided` returns whether there are parts for a key. A divided value may have megabytes, so it is not read: its
-    parts have a second copy of its key. If damage turned the key into that of another divided value, the table has that
-    key twice, so the next record on the far side is out of order.
+    `is_split` returns whether a key's value is split into parts. Such a value may have megabytes, so it is not read:
+    its parts carry a second copy of the key. If corruption turned the key into that of another split value, the table
+    has that key twice, and so the next record on the far side is out of order.
     """
     before, after = BEFORE_ALL, AFTER_ALL
     if cursor.set_range(key):

@@ -1,7 +1,7 @@
-"""The records of the state machine's tables in LMDB, each with its checksum. A large value is divided into parts.
+"""Writes the state machine's records to LMDB, each with its checksum, and splits large values into page-sized parts.
 
-For a value larger than a page, LMDB needs free pages that follow each other, and searches all free pages for them. A
-part fits into any free page. The record of a divided value is empty, and its parts are in a table of their own.
+For a value larger than a page, LMDB needs consecutive free pages, and searches its whole free list for them. A part
+fits into any free page. The record of a split value is empty, and its parts are in a separate table.
 
 Invariant: a record and its parts change in the same transaction.
 """
@@ -21,9 +21,10 @@ if TYPE_CHECKING:
 
     Transaction = lmdb.Transaction[bytes]
 
-#: A part has the key of its record, followed by its number.
+#: The key of a part of a split value is the record's key followed by this part number.
 _NUMBER: Final = struct.Struct(">I")
-#: A record with a longer key is never divided: LMDB's keys have at most 511 bytes.
+#: The value of a record with a longer key is never split, because an LMDB key has at most 511 bytes, including the part
+#: number.
 _KEY_BYTES_MAX: Final = 511 - _NUMBER.size
 
 
@@ -33,18 +34,24 @@ class Records:
         self._part_bytes = page_bytes - HEADER_BYTES
 
     def join_parts(self, txn: Transaction, key: bytes) -> bytes:
-        """Return the value of an empty record, with its checksum. If a part is missing, the checksum is wrong."""
+        """Reassemble a split value from its parts, and return it with its checksum.
+
+        If a part is missing, the checksum will not match.
+        """
         parts: list[bytes] = []
         while (part := txn.get(key + _NUMBER.pack(len(parts)), db=self._parts)) is not None:
             parts.append(part)
         return b"".join(parts)
 
     def split_checker(self, txn: Transaction) -> Callable[[bytes], bool]:
-        """Return a function that says whether a key has parts, without copying any."""
+        """Return a function that says whether a key's value is split into parts, without copying any part."""
         return lambda key: len(key) <= _KEY_BYTES_MAX and txn.cursor(self._parts).set_key(key + _NUMBER.pack(0))
 
     def add(self, txn: Transaction, items: Iterable[tuple[bytes, bytes]], *, append: bool = False) -> None:
-        """Write sorted records that have no parts yet. With `append`, they follow all others."""
+        """Write records, sorted by key, that have no stored parts yet.
+
+        With `append`, their keys must sort after all existing keys.
+        """
         large: list[tuple[bytes, bytes]] = []
 
         def records() -> Iterator[tuple[bytes, bytes]]:

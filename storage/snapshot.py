@@ -1,11 +1,12 @@
-"""Snapshots: the state machine's tables, the clocks and the configuration at one index, as one file.
+"""Writes, verifies and loads snapshot files: the state machine's tables, cluster time and configuration at one log
+index.
 
-The file has a prelude with the format version, a head, the tables in chunks (`digest.packed`), and an end with the
-number of items and their digest. Each part has its length and checksum. The file holds items, not LMDB pages, and no
-data of the node that made it: no log, term, vote or identity.
+The file has a prelude with the format version, a head, the tables in chunks (`digest.pack_chunks`), and a trailer with
+the number of items and their digest. Each part has a length and a checksum. The file holds key-value items, not LMDB
+pages, and nothing specific to the node that wrote it: no log, term, vote or identity.
 
-Invariants: a file appears under its final name only when it is complete and durable. Nothing from a file is used before
-its checksum is verified, and no loaded environment before its digest is verified.
+Invariants: a file appears under its final name only when it is complete and durable. No part of a file is used before
+its checksum is verified, and no loaded database before its digest is verified.
 """
 
 from __future__ import annotations
@@ -35,21 +36,24 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 
-#: Increase it when the file's layout or the meaning of the tables in it changes. A newer version is refused.
+#: Version of the snapshot format. Increase it when the file's layout or the meaning of its tables changes. A newer
+#: version is refused.
 FORMAT_VERSION: Final = 1
 
-#: Suffix of unfinished files. Their creator may delete them.
+#: Suffix of unfinished files, which their creator may delete.
 PART = ".part"
 
-#: `write` syncs the file, and `load` commits, each time after this many bytes.
+#: `write` syncs the file, and `load` commits its LMDB transaction, after every this many bytes.
 _SYNC_BYTES = 2 * 1024 * 1024
 
 _MAGIC = b"RAFTQSNP"
 _GZIP_MAGIC = b"\x1f\x8b"
-#: Magic bytes and format version, followed by their checksum. Equal in every version.
+#: Start of the file: magic bytes and format version, followed by their checksum. This layout is the same in every
+#: version.
 _PRELUDE = struct.Struct(">8sI")
 _CHECKSUM = struct.Struct(">Q")
-#: Header of each part: kind, number of items, size, checksum of the data; followed by a checksum of this header.
+#: Header of each part of the file: kind, number of items, size, checksum of the data. A checksum of the header follows
+#: it.
 _PART = struct.Struct(">BIIQ")
 _HEAD, _CHUNK, _END = 1, 2, 3
 
@@ -59,7 +63,7 @@ class SnapshotError(Exception):
 
 
 class SnapshotDamaged(SnapshotError):
-    """The file was changed or truncated."""
+    """The snapshot file is corrupt or truncated."""
 
 
 class SnapshotForeign(SnapshotError):
@@ -70,20 +74,21 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     term: int
     cluster_id: str
-    #: Values of the table `meta`: clocks of the entry at `index`, and the configuration in force there, or b"".
+    #: Values of the `meta` table: the timestamps of the entry at `index`, and the cluster configuration at that index.
+    #: Either may be empty.
     clocks: bytes
     membership: bytes
-    #: Number of items and digest of the tables. Set after the whole file was written or read.
+    #: Number of items in the tables, and their digest. Set only after the whole file was written or read.
     items: int = 0
     digest: str = ""
 
     @property
     def id(self) -> str:
-        """Identify the content: files with equal ids have equal content."""
+        """A hash that identifies the snapshot: files with equal ids have equal content."""
         return xxh3_128_hexdigest(msgspec.msgpack.encode(self))
 
     def values(self) -> dict[str, bytes]:
-        """Return the named values for an environment with these tables."""
+        """Return the `meta` values for a database that is loaded from this snapshot."""
         found = {"applied": u64(self.index), "clocks": self.clocks, "membership": self.membership}
         return {name: value for name, value in found.items() if value}
 
@@ -91,10 +96,10 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
 def write(
     database: Database, path: Path, cluster_id: str, *, on_chunk: Callable[[], None] = lambda: None
 ) -> SnapshotHead:
-    """Write the tables of the last checkpoint to `path` while the node continues to work.
+    """Write a snapshot of the last checkpoint to `path`, while the node keeps running.
 
-    It uses one read transaction and may run in any thread. `between` is called after each chunk: it may sleep or raise.
-    Raises OSError and EnvironmentDamaged; then the file does not exist.
+    This uses one read transaction and may run in any thread. `on_chunk` is called after each chunk, and may sleep or
+    raise. Raises OSError and EnvironmentDamaged, in which case the file does not exist.
     """
     with database.begin_read() as txn, _atomic_file(path) as file:
         content = SnapshotContent(database, txn, cluster_id)
@@ -104,7 +109,7 @@ def write(
             while rest:
                 rest = rest[file.write(rest) :]
             unsynced += len(part)
-            if unsynced >= _SYNC_BYTES:  # one sync at the end would delay the node's commits
+            if unsynced >= _SYNC_BYTES:  # one large sync at the end would delay the node's log writes
                 sync_data(file.fileno())
                 unsynced = 0
             if key is not None:
@@ -113,12 +118,12 @@ def write(
 
 
 class SnapshotContent:
-    """The bytes of a snapshot, made of the tables as `txn` sees them."""
+    """Generates the bytes of a snapshot from the tables as `txn` sees them."""
 
     def __init__(self, database: Database, txn: Transaction, cluster_id: str) -> None:
         self._records, self._txn = database.records, txn
         index = database.applied(txn)
-        #: Complete after the last of `parts`.
+        #: The snapshot's metadata. Its item count and digest are set once `parts` is exhausted.
         self.head = SnapshotHead(
             index=index,
             term=_term(database, txn, index),
@@ -128,7 +133,10 @@ class SnapshotContent:
         )
 
     def parts(self) -> Iterator[tuple[bytes | None, bytes]]:
-        """Yield the parts in order, each with the key for `part`, or None for the first and the last one."""
+        """Yield (key, bytes) for each part of the file in order.
+
+        `part(key)` regenerates a part. The key is None for the first and the last part.
+        """
         prelude = _PRELUDE.pack(_MAGIC, FORMAT_VERSION)
         head = _part(_HEAD, 0, msgspec.msgpack.encode(self.head))
         yield None, prelude + _CHECKSUM.pack(xxh3_64_intdigest(prelude)) + head
@@ -141,12 +149,12 @@ class SnapshotContent:
         yield None, _part(_END, 0, msgspec.msgpack.encode((self.head.items, self.head.digest)))
 
     def part(self, key: bytes) -> bytes:
-        """Make a part again that begins with the item `key`."""
+        """Regenerate the chunk that starts with the item `key`."""
         return _part(_CHUNK, *next(digest.pack_chunks(self._records, self._txn, key)))
 
 
 def check(path: Path) -> SnapshotHead:
-    """Read and verify the whole file. Raises OSError, SnapshotDamaged and SnapshotForeign."""
+    """Read and verify the whole snapshot file. Raises OSError, SnapshotDamaged and SnapshotForeign."""
     with path.open("rb", buffering=0) as file:
         reader = _SnapshotReader(path, file)
         for _count, _chunk in reader.chunks():
@@ -157,11 +165,12 @@ def check(path: Path) -> SnapshotHead:
 def load(
     path: Path, folder: Path, *, on_chunk: Callable[[], None] = lambda: None, consume: bool = False
 ) -> SnapshotHead:
-    """Create a database in the new folder `folder` with the tables of the snapshot at `path`, durably.
+    """Load the snapshot at `path` into a new, durable LMDB database in the new directory `folder`.
 
-    `Environment.install` adds the rest. `between` is called after each chunk: it may sleep or raise. With `spend`, what
-    was loaded makes room for the rest, if the file system has holes: delete the file then, also after an error. Raises
-    the errors of `check`, and StorageError; then the folder does not exist.
+    `Environment.install` adds the log and the metadata. `on_chunk` is called after each chunk, and may sleep or raise.
+    With `consume`, holes are punched in the snapshot file as it is loaded, if the file system allows, to make room: the
+    caller must then delete the file, even after an error. Raises the errors of `check`, and StorageError, in which case
+    `folder` does not exist.
     """
     if folder.exists():
         raise EnvironmentUnusable(f"{folder}: already exists: load the snapshot into a new folder")
@@ -192,10 +201,11 @@ def restore(
     command: bytes | None = None,
     on_chunk: Callable[[], None] = lambda: None,
 ) -> SnapshotHead:
-    """Turn `folder`, new or empty, into the data folder of a node that starts from the snapshot at `path`.
+    """Turn the new or empty `folder` into the data folder of a node that starts from the snapshot at `path`.
 
-    The log begins at the snapshot's index, and has the values `named`. `command` is appended as one more entry with the
-    next index and term. `values` override those of the snapshot. Raises the errors of `load`; then nothing is restored.
+    The log starts at the snapshot's index, and gets the metadata `named`. `command` is appended as one more entry, with
+    the next index and term. `values` override the snapshot's `meta` values. Raises the errors of `load`, in which case
+    nothing is restored.
     """
     is_new = not (folder / "data.mdb").exists()
 
@@ -235,7 +245,7 @@ def _term(database: Database, txn: Transaction, index: int) -> int:
 
 @contextmanager
 def _atomic_file(path: Path) -> Iterator[FileIO]:
-    """Create a file that gets its name when it is complete and durable."""
+    """Create a file atomically: write it under a temporary name, and rename it when it is complete and durable."""
     part = path.with_name(path.name + PART)
     try:
         with part.open("wb", buffering=0) as file:
@@ -254,7 +264,9 @@ def _part(kind: int, count: int, data: bytes) -> bytes:
 
 
 def _fill(path: Path, database: Database, on_chunk: Callable[[], None], consume: bool) -> SnapshotHead:
-    """Fill the tables in several transactions, because LMDB keeps the changes of a transaction in memory."""
+    """Load the snapshot into the tables in several transactions, because LMDB holds a transaction's
+    changes in memory.
+    """
     with path.open("r+b" if consume else "rb", buffering=0) as file:
         reader = _SnapshotReader(path, file)
         chunks = reader.chunks()
@@ -271,7 +283,7 @@ def _fill(path: Path, database: Database, on_chunk: Callable[[], None], consume:
 def _fill_some(
     chunks: Iterator[tuple[int, bytes]], records: Records, txn: Transaction, on_chunk: Callable[[], None]
 ) -> bool:
-    """Return False after the last chunk."""
+    """Load about `_SYNC_BYTES` of chunks into `txn`. Return False after the last chunk."""
     filled = 0
     for _count, chunk in chunks:
         records.add(txn, _items(chunk), append=True)
@@ -293,7 +305,7 @@ def _items(chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
 
 
 class _SnapshotReader:
-    """Reads a file once, from start to end, with one part in memory."""
+    """Reads and verifies a snapshot file once, from start to end, with one part in memory at a time."""
 
     def __init__(self, path: Path, file: FileIO) -> None:
         self._path, self._file = path, file
@@ -303,11 +315,11 @@ class _SnapshotReader:
         kind, _count, data = self._part()
         if kind != _HEAD:
             raise self._damaged("the head is missing")
-        #: `items` and `digest` are set after the last chunk.
+        #: The snapshot's metadata. Its `items` and `digest` are set after the last chunk was read.
         self.head = self._decoded(data, SnapshotHead)
 
     def chunks(self) -> Iterator[tuple[int, bytes]]:
-        """Yield (number of items, chunk). Raises at the end if the file is incomplete."""
+        """Yield (number of items, chunk). Raises SnapshotDamaged at the end if the file is incomplete."""
         items, hashed = 0, xxh3_128()
         while True:
             kind, count, data = self._part()
@@ -338,7 +350,7 @@ class _SnapshotReader:
             )
 
     def _part(self) -> tuple[int, int, bytes]:
-        """Read the next part. Its length is used only after the header's checksum was verified."""
+        """Read the next part of the file. Its length is trusted only after the header's checksum was verified."""
         header = self._take(_PART.size + _CHECKSUM.size)
         self._compare(header[: _PART.size], header[_PART.size :])
         kind, count, size, checksum = _PART.unpack_from(header)

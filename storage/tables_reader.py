@@ -1,7 +1,8 @@
-"""A long-lived reader of the state machine's tables.
+"""A long-lived reader of the state machine's tables in LMDB, which verifies checksums.
 
-It owns one LMDB read transaction and one cursor, and never writes. Renew it after each commit: an old read transaction
-stops LMDB from reusing pages. The values it returns are copies with checked checksums, so they outlive the transaction.
+It owns one read transaction and one cursor, and never writes. Renew it after each LMDB commit, because an old read
+transaction stops LMDB from reusing pages. The values that it returns are verified copies, so they outlive the
+transaction.
 
 Invariant: it reports that a key or a range has no record only after it has verified the records on both sides.
 """
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     Transaction = lmdb.Transaction[bytes]
     Cursor = lmdb.Cursor[bytes]
 
-#: Pairs of neighbours that are cached. Most misses and seeks fall between the same few records.
+#: Maximum number of cached pairs of verified adjacent keys. Most misses and seeks fall between the same few records.
 _PAIRS_MAX: Final = 256
 
 
@@ -53,16 +54,18 @@ class TablesReader:
         self._get = self._txn.get
         self._cursor = self._txn.cursor()
         self._is_split = self._records.split_checker(self._txn)
-        #: The cursor is at a verified record, and this is the lowest key after it: where a scan continues.
+        #: If the cursor is at a verified record: the lowest possible key after it, from which a scan can continue
+        #: without a seek.
         self._next_low: bytes | None = None
         self._clear_pairs()
 
     def _clear_pairs(self) -> None:
-        #: Verified pairs of adjacent keys, in order. The last pair encloses no key, so that every search finds a pair.
+        #: Cache of verified pairs of adjacent keys, sorted. The last pair is a sentinel that encloses no key, so that
+        #: every bisection finds a pair.
         self._befores, self._afters = [AFTER_ALL], [AFTER_ALL]
 
     def renew(self) -> None:
-        """Continue with the state of the last commit."""
+        """Switch to a new read transaction, which sees the latest LMDB commit."""
         self._txn.abort()
         self._begin()
 
@@ -97,7 +100,10 @@ class TablesReader:
         return key if key < high else None
 
     def _seek(self, low: bytes) -> bytes:
-        """Return the first key from `low` on. A step of a scan has to verify only the record that it finds."""
+        """Return the first key at or after `low`.
+
+        Fast path: the next step of a scan has to verify only the record that it finds.
+        """
         cursor = self._cursor
         try:
             if low == self._next_low and cursor.next():
@@ -120,7 +126,7 @@ class TablesReader:
         return key if key and key >= low else None
 
     def _verify_pair(self, key: bytes) -> tuple[bytes, bytes]:
-        """Return the adjacent keys with before < key <= after, and cache them."""
+        """Verify, cache and return the adjacent keys with before < key <= after."""
         self._next_low = None
         try:
             pair = before, after = neighbours("tables", self._cursor, key, self._is_split)
@@ -134,7 +140,7 @@ class TablesReader:
         return pair
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the items with low <= key < high in order. Each step searches again from the last key."""
+        """Yield the items with low <= key < high, in key order. Each step seeks again from the last key."""
         while (key := self.last(low, high) if reverse else self.first(low, high)) is not None:
             yield key, self.get(key)  # type: ignore[misc]
             if reverse:

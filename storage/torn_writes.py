@@ -1,8 +1,8 @@
-"""Tells what follows the last record of a segment: nothing, a mark, a part of the next record, or damage.
+"""Classifies what follows the last valid record of a log segment: zeros, an end marker, a torn write, or corruption.
 
-A power cut may leave any of the sectors of the record that was being written, and the others as zeros. A killed
-process leaves its first pages. Everything else is damage, and raises EnvironmentDamaged with the file and the offset.
-A record is begun only when the one before is on disk, so no other can follow a torn one.
+A power cut may persist any subset of the sectors of the record that was being written, and leave the others as zeros. A
+killed process leaves the record's first pages. Everything else is corruption, and raises EnvironmentDamaged with the
+file and the offset. A record is written only when the previous one is on disk, so no record can follow a torn one.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from raftq.storage.log_format import ALIGNED, SECTOR, RecordHeader, blank_sector
 
 class SegmentTail(Enum):
     ZEROS = auto()
-    #: A part of the next record, which was never on disk as a whole.
+    #: A torn write: part of the next record, which never reached the disk completely.
     TORN = auto()
-    #: The mark of a log that ends here, and of one that has another segment.
+    #: End markers: END if the log ends with this segment, CONTINUED if another segment follows.
     END = auto()
     CONTINUED = auto()
 
 
 def inspect_tail(path: Path, seed: int, offset: int, number: int, *, marked: bool) -> SegmentTail:
-    """Return what is at `offset` of the newest segment, where record `number` or its mark would be.
+    """Return what is at `offset` of the newest segment, where record `number` or the end marker would be.
 
-    `marked`: the segment ends with a mark when it is complete.
+    `marked` is true if the segment's format has an end marker.
     """
     with path.open("rb") as file:
         file.seek(offset)
@@ -51,7 +51,9 @@ def inspect_tail(path: Path, seed: int, offset: int, number: int, *, marked: boo
 
 
 def _is_torn(rest: bytes, offset: int, number: int, header: RecordHeader | None) -> bool:
-    """Return whether a sector is all zeros that was not when the record was written."""
+    """Return whether the invalid record is a torn write: one of its sectors is all zeros, but was not when the record
+    was written.
+    """
     if header is None:
         return not rest[: SECTOR - offset % SECTOR].strip(b"\0")
     payload = rest[ALIGNED : ALIGNED + header.length].ljust(header.length, b"\0")
@@ -59,7 +61,9 @@ def _is_torn(rest: bytes, offset: int, number: int, header: RecordHeader | None)
 
 
 def has_end_marker(path: Path, seed: int, number: int) -> bool:
-    """Return whether the file ends with the mark before record `number`, as a complete segment does."""
+    """Return whether the file ends with the marker that says the log continues with record `number`, as a complete
+    segment does.
+    """
     with path.open("rb") as file:
         file.seek(max(file.seek(0, 2) - ALIGNED, 0))
         return file.read() == end_marker(number, seed, continues=True)

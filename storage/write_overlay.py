@@ -1,10 +1,10 @@
-"""The state machine's tables with the changes that are not on disk yet (`replication.state_machine.Tables`).
+"""An in-memory write buffer on top of the tables in LMDB. It implements `replication.state_machine.Tables`.
 
-It has three layers: the current changes, the changes of the running checkpoint, and the committed tables. It
-never writes to disk. Invariant: get and scan return the newest value of these layers, so a reader sees all applied
-entries before LMDB has them.
+There are three layers: the current changes, the changes that the running checkpoint is flushing, and the tables
+committed to LMDB. The overlay never writes to disk. Invariant: `get` and `scan` return the newest value in these
+layers, so a reader sees all applied entries before LMDB has them.
 
-Only keys with a value are kept in order. A deleted key only hides the value in the layers below.
+Only keys with a value are kept sorted. A deleted key is a tombstone that hides the value in the layers below.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftq.storage.database import Database
 
 KEY_BYTES_MAX: Final = 511
 
-#: The layer does not know the key. None means that it deletes the key.
+#: Sentinel for a key that a layer does not contain. None, in contrast, means that the layer deletes the key.
 _UNKNOWN: Final[Any] = object()
 
 
@@ -29,7 +29,7 @@ class Layer:
     def __init__(self) -> None:
         self.changes: dict[bytes, bytes | None] = {}
         self._order: list[bytes] = []
-        #: New keys, which are not in `_order` yet. Many are deleted before anything needs the order.
+        #: New keys that are not in `_order` yet. Many of them are deleted before a scan needs the sort order.
         self.unsorted: dict[bytes, None] = {}
 
     def delete(self, key: bytes) -> None:
@@ -44,7 +44,8 @@ class Layer:
         """Return the sorted keys that have a value. New keys are sorted only when this is called."""
         order, unsorted = self._order, self.unsorted
         if unsorted:
-            # Sorting costs time for each key in the order, and inserting mostly for each new one.
+            # A full sort costs time for every existing key, and insertion mostly for every new key. So sort only if
+            # many keys are new.
             if len(unsorted) > min(8 + len(order) // 32, 256):
                 order += unsorted
                 order.sort()
@@ -56,9 +57,10 @@ class Layer:
 
 
 class Gaps:
-    """Ranges of keys in which nothing is left to find, so that a search need not step over them again.
+    """A set of key ranges known to contain only overridden or deleted keys, so that a seek can skip them at once.
 
-    They are in order and do not touch. Each includes its start, and not its end."""
+    The ranges are sorted and do not touch. Each includes its start and excludes its end.
+    """
 
     __slots__ = ("_ends", "_starts")
 
@@ -67,17 +69,17 @@ class Gaps:
         self._ends: list[bytes] = []
 
     def after(self, key: bytes) -> bytes:
-        """Return the first key from `key` on that is in no gap."""
+        """Return the end of the gap that contains `key`, or `key` if it is in no gap."""
         at = bisect_right(self._starts, key) - 1
         return self._ends[at] if at >= 0 and self._ends[at] > key else key
 
     def before(self, key: bytes) -> bytes:
-        """Return the start of the gap that reaches to `key`, or `key` if there is none."""
+        """Return the start of the gap that extends up to `key`, or `key` if there is no such gap."""
         at = bisect_left(self._starts, key) - 1
         return self._starts[at] if at >= 0 and self._ends[at] >= key else key
 
     def add(self, start: bytes, end: bytes) -> None:
-        """Add a gap, and join it with those that it touches."""
+        """Add a gap, and merge it with the gaps that it touches."""
         first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
         if first < last:
             start, end = min(start, self._starts[first]), max(end, self._ends[last - 1])
@@ -89,7 +91,10 @@ class Gaps:
 
 
 class Overlay:
-    """Use it from one thread. It can be read and changed between `take` and `landed`."""
+    """The tables with their buffered changes.
+
+    Use it from one thread. It can be read and modified between `begin_flush` and `end_flush`.
+    """
 
     def __init__(self, database: Database) -> None:
         self._committed = database.tables_reader()
@@ -97,12 +102,12 @@ class Overlay:
         self._changes = self._current.changes
         self._flushing: Layer | None = None
         self._flushing_changes: dict[bytes, bytes | None] = {}
-        #: Where every committed key is changed by a layer above. Correct until the committed tables are renewed: until
-        #: then, the set of changed keys only grows.
+        #: Key ranges in which every key in LMDB is overridden by a layer in memory. They stay valid until the LMDB
+        #: reader is renewed, because until then the set of changed keys only grows.
         self._gaps = Gaps()
-        #: The same for the keys of the running checkpoint, which the current changes hide.
+        #: Key ranges in which every key of the running checkpoint is overridden by the current changes.
         self._flushing_gaps = Gaps()
-        #: Bytes of the keys and values changed since the last `take`. A key that changed twice counts twice.
+        #: Bytes of the keys and values changed since the last `begin_flush`. A key that changed twice counts twice.
         self.pending_bytes = 0
 
     def close(self) -> None:
@@ -129,12 +134,12 @@ class Overlay:
         self.pending_bytes += len(key)
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the items with low <= key < high in order. Each step searches again from the last key."""
+        """Yield the items with low <= key < high, in key order. Each step seeks again from the last key."""
         for key in self.keys(low, high, reverse=reverse):
             yield key, self.get(key)  # type: ignore[misc]
 
     def keys(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[bytes]:
-        """Yield the same keys, and read no value."""
+        """Yield the keys with low <= key < high, in key order, without reading their values."""
         if reverse:
             while (key := self._last(low, high)) is not None:
                 yield key
@@ -145,7 +150,7 @@ class Overlay:
                 low = key + b"\0"
 
     def _first(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the first key in the range."""
+        """Return the first key with low <= key < high across all layers, or None."""
         order = self._current.order()
         at = bisect_left(order, low)
         above: bytes | None = None
@@ -156,7 +161,7 @@ class Overlay:
         return self._first_committed(low, high) or above
 
     def _first_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
-        """Return the first key of the running checkpoint in the range that was not changed since."""
+        """Return the first key in the range that the running checkpoint is flushing, and that has not changed since."""
         start = low
         while (at := bisect_left(order, start)) < len(order) and order[at] < high and order[at] in self._changes:
             start = self._flushing_gaps.after(order[at] + b"\0")
@@ -165,7 +170,7 @@ class Overlay:
         return order[at] if at < len(order) and order[at] < high else None
 
     def _first_committed(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the first committed key in the range that no layer above changes."""
+        """Return the first key in the range that is in LMDB, and that no layer in memory overrides."""
         start = self._gaps.after(low)
         skipped = False
         while (key := self._committed.first(start, high)) is not None:
@@ -178,7 +183,7 @@ class Overlay:
         return key
 
     def _last(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the last key in the range."""
+        """Return the last key with low <= key < high across all layers, or None."""
         order = self._current.order()
         at = bisect_left(order, high) - 1
         above: bytes | None = None
@@ -190,7 +195,7 @@ class Overlay:
         return self._last_committed(start, high) or above
 
     def _last_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
-        """Return the last key of the running checkpoint in the range that was not changed since."""
+        """Return the last key in the range that the running checkpoint is flushing, and that has not changed since."""
         end = high
         while (at := bisect_left(order, end) - 1) >= 0 and order[at] >= low and order[at] in self._changes:
             end = self._flushing_gaps.before(order[at])
@@ -199,7 +204,7 @@ class Overlay:
         return order[at] if at >= 0 and order[at] >= low else None
 
     def _last_committed(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the last committed key in the range that no layer above changes."""
+        """Return the last key in the range that is in LMDB, and that no layer in memory overrides."""
         end = self._gaps.before(high)
         skipped = False
         while (key := self._committed.last(low, end)) is not None:
@@ -212,7 +217,10 @@ class Overlay:
         return key
 
     def begin_flush(self) -> dict[bytes, bytes | None]:
-        """Return the current changes for a checkpoint. They stay in a layer of their own until `landed`."""
+        """Freeze the current changes and return them for a checkpoint.
+
+        They stay readable as a separate layer until `end_flush`.
+        """
         assert self._flushing is None, "the last changes are still being committed"
         self._flushing, self._flushing_changes = self._current, self._changes
         self._current = Layer()
@@ -221,7 +229,7 @@ class Overlay:
         return self._flushing_changes
 
     def end_flush(self) -> None:
-        """Forget the changes of the last checkpoint, and read them from disk from now on."""
+        """Drop the changes that the checkpoint has written, and read them from LMDB from now on."""
         assert self._flushing is not None
         self._flushing = None
         self._flushing_changes = {}

@@ -1,7 +1,7 @@
-"""A thread that writes to disk while the event loop continues.
+"""A background thread that writes log records or checkpoints to disk, while the event loop keeps running.
 
-Invariant: `done(None)` is called only when the whole batch is on disk. After a failure nothing more is written, because
-it would build on missing data.
+Invariant: `done(None)` is called only when the whole item is on disk. After a failure nothing more is written, because
+later writes would build on missing data.
 """
 
 from __future__ import annotations
@@ -21,28 +21,30 @@ Done = Callable[[BaseException | None], None]
 
 class Writer(Generic[Item]):
     def __init__(self, folder: Path, write: Callable[[Item], None], name: str) -> None:
-        """`write` returns when its batch is on disk. It runs in the thread `name`."""
+        """`write` writes one item and returns when it is on disk. It runs in a new thread with the name `name`."""
         self._folder, self._write = folder, write
         self._queue: SimpleQueue[tuple[Item, Done] | None] = SimpleQueue()
         self._busy = self._closed = False
-        #: The first failure. After it, nothing is written.
+        #: The first write error. After it, nothing more is written.
         self.failure: StorageError | None = None
-        #: Number of written batches, and the duration of the last one.
+        #: Number of completed writes, and the duration of the last one.
         self.written = 0
         self.last_seconds = 0.0
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
     def submit(self, data: Item, done: Done) -> None:
-        """Write `batch`, then call `done` in the writer's thread with None or the error. Call this again only after
-        `done`."""
+        """Write `data`, then call `done` in the writer thread, with None or the error.
+
+        Do not call this again before `done` was called.
+        """
         assert not self._busy, "the last batch is still being written"
         assert not self._closed, "the writer is closed"
         self._busy = True
         self._queue.put((data, done))
 
     def close(self) -> None:
-        """Finish the given batches and end the thread."""
+        """Finish the submitted writes, and stop the thread."""
         self._closed = True
         self._queue.put(None)
         self._thread.join()
@@ -59,16 +61,17 @@ class Writer(Generic[Item]):
         started_at = perf_counter()
         try:
             self._write(data)
-        except BaseException as exc:  # after any exception, the batch is not on disk
+        except BaseException as exc:  # after any exception, the item does not count as being on disk
             self.failure = commit_failure(self._folder, exc)
             return
         self.last_seconds = perf_counter() - started_at
         self.written += 1
 
     def _notify(self, done: Done) -> None:
-        """Call `done`.
+        """Call the completion callback `done`.
 
-        If that fails, for example because its event loop is closed, the thread must go on for the next caller.
+        If the callback raises, for example because its event loop is closed, the thread must keep running for the next
+        caller.
         """
         try:
             done(self.failure)

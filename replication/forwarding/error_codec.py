@@ -1,4 +1,4 @@
-"""Errors of a replica, as one node tells them to another."""
+"""Encodes and decodes a `ReplicaError` as (class name, message), to send it from one node to another."""
 
 from __future__ import annotations
 
@@ -21,12 +21,15 @@ _KINDS: dict[str, type[ReplicaError]] = {
 
 
 def encode_error(error: ReplicaError) -> tuple[str, str]:
-    """Return the kind and the text of an error. A node that stops is one that does not lead any more."""
+    """Return (class name, message) of the error.
+
+    `Stopping` is sent as NotLeader, because a stopping node no longer leads.
+    """
     if isinstance(error, NotLeader | replica.Stopping):
         return "NotLeader", getattr(error, "leader", None) or ""
     return type(error).__name__, str(error)
 
 
 def decode_error(kind: str, text: str) -> ReplicaError:
-    """Return the error. One of an unknown kind leaves the outcome unknown."""
+    """Rebuild an error that another node sent. An unrecognized class name becomes OutcomeUnknown."""
     return NotLeader(text or None) if kind == "NotLeader" else _KINDS.get(kind, OutcomeUnknown)(text)

@@ -1,15 +1,16 @@
-"""A follower's side of commands and reads that the leader must decide (`followers` is the leader's side).
+"""The follower's side of forwarding: sends its clients' commands and ReadIndex requests to the leader.
 
-    commands      to the leader   numbered commands of this node's clients, many in one frame (work lane)
-    placed        from it         the log index and position of each
-    outcomes      from it         refusals, and the replies to commands whose entry this node lacks (work lane)
-    committed     from it         the commit index, when no append tells it soon
-    index_asked   to it           asks from which index on a read may be answered
-    index         from it         the answer
+    commands      to the leader     numbered commands of this node's clients, many in one frame (work lane)
+    placed        from the leader   the log index and position of each command
+    outcomes      from the leader   refusals, and replies to commands whose entry this node lacks (work lane)
+    committed     from the leader   the commit index, when no AppendEntries will carry it soon
+    index_asked   to the leader     ReadIndex request: which index must be applied before the reads are served
+    index         from the leader   ReadIndex response
 
-A command is answered once: by the leader, by its own entry when this node applies that, or as unknown. It is unknown
-when the connection, the leader or the term changes first, and when a snapshot passes its entry. It is never sent twice.
-A leader that this node only believed to be silent may still answer.
+A command completes exactly once: with the leader's outcome, with the reply from applying its entry on this node, or
+with OutcomeUnknown. The outcome is unknown when the connection, the leader or the term changes first, and when a
+snapshot skips the entry. A command is never sent twice. A leader that this node wrongly believed to be down may still
+complete it. `leader_side` is the other half.
 """
 
 from __future__ import annotations
@@ -38,10 +39,11 @@ from raftq.replication.replica import (
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import StateMachine
 
-#: On a connection that works, no message is lost. These two times only matter when one is.
+#: Timeouts for resending a ReadIndex request, and for the outcome of a command. They matter only if a message is lost,
+#: which does not happen on a healthy connection.
 _READ_RETRY_SECONDS = 1.0
 _OUTCOME_TIMEOUT_SECONDS = 60.0
-#: How long commands wait for a leader that has become silent.
+#: How long forwarded commands keep waiting after this node has stopped hearing from the leader.
 _SILENT_SECONDS = 1.0
 
 
@@ -60,33 +62,35 @@ class Forwarder:
         rand: Callable[[], float],
         machine: StateMachine[Any],
     ) -> None:
-        """`clock` returns monotonic seconds, `dice` random numbers in [0, 1)."""
+        """`clock` returns monotonic seconds, and `rand` random numbers in [0, 1)."""
         self._decode_reply = msgspec.msgpack.Decoder(machine.reply_type).decode
         self._decode_details = msgspec.msgpack.Decoder(machine.details_type).decode
         self._config, self._raft, self._members, self._clock = config, raft, members, clock
-        #: Number of the next command. The leader may still have commands of an earlier process of this node: a random
-        #: first number keeps them apart.
+        #: Number for the next forwarded command. It starts at a random value, because the leader may still hold
+        #: commands from before this node's restart.
         self._next_number = 1 + int(rand() * (1 << 52))
-        #: Number -> a command without an answer, the oldest first.
+        #: Command number -> forwarded command that has no outcome yet, oldest first.
         self._pending: dict[int, _PendingCommand] = {}
-        #: Last leader and its term, and since when it is silent.
+        #: The last known leader with its term, and the time since which this node has not heard from that leader.
         self._last_leader: tuple[str | None, int] = (None, 0)
         self._silent_since: float | None = None
-        #: Commands for the next frame. Their numbers are the last ones.
+        #: Commands buffered for the next frame. They have the highest numbers assigned so far.
         self._unsent: list[tuple[bytes, int, str, str, bytes]] = []
         self._batcher = ProposalBatcher(clock, lambda: len(self._unsent), self._flush)
-        #: How long the last answer took.
+        #: Seconds from proposing the last forwarded command until its entry was applied here.
         self._last_latency = 0.0
-        #: Log index -> (term, position -> number) of commands in entries that are not applied here.
+        #: Log index -> (term, position in the entry -> command number), for forwarded commands whose entry is not
+        #: applied here yet.
         self._positions: dict[int, tuple[int, dict[int, int]]] = {}
-        #: Reads that no question covers; those of the question that is on its way, its number, and when it left.
+        #: Reads that wait for the next ReadIndex request. Below: the reads of the request in flight, its number, and
+        #: when it was sent.
         self._unsent_reads: list[asyncio.Future[Any]] = []
         self._requested_reads: list[asyncio.Future[Any]] = []
         self._read_request_number, self._read_requested_at = (
             self._next_number,
             0.0,
-        )  # also apart from those of an earlier process
-        #: (index, reads that may be answered once it is applied)
+        )  # random start, to differ from requests before a restart
+        #: (read index from the leader, reads to serve once that index is applied)
         self._confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
 
     @property
@@ -95,21 +99,21 @@ class Forwarder:
 
     @property
     def pending_count(self) -> int:
-        """Commands and reads that wait for the leader."""
+        """Number of commands and reads that wait for the leader."""
         indexed = sum(len(futures) for _, futures in self._confirmed_reads)
         return len(self._pending) + len(self._unsent_reads) + len(self._requested_reads) + indexed
 
     def leader(self) -> str | None:
-        """Return the leader, if it takes commands from this node."""
+        """Return the id of the leader if this node can forward commands to it, else None."""
         leader = self._raft.leader
         if leader is None or leader == self._raft.id or not self._members.supports_forwarding(leader):
             return None
         return leader
 
-    # Commands
+    # Forwarded commands
 
     def propose(self, command: bytes, weight: int, client: str, token: Token | None) -> asyncio.Future[Committed]:
-        """Raises NotLeader and Overloaded."""
+        """Queue a command for forwarding, and return a future of its outcome. Raises NotLeader and Overloaded."""
         self._schedule_flush()
         future: asyncio.Future[Committed] = asyncio.get_running_loop().create_future()
         self._pending[self._next_number] = _PendingCommand(future, self._clock())
@@ -119,7 +123,10 @@ class Forwarder:
         return future
 
     def _schedule_flush(self) -> None:
-        """Have a frame sent with the next command or read, once no more come. Raises NotLeader and Overloaded."""
+        """Schedule a frame to the leader, to be sent when no more commands or reads arrive.
+
+        Raises NotLeader and Overloaded.
+        """
         if (waiting := self.pending_count) >= self._config.forwards:
             raise ForwardLimitReached(f"{waiting} operations wait for the leader already")
         if not self._batcher.active:
@@ -128,7 +135,7 @@ class Forwarder:
             self._batcher.begin(self._last_latency)
 
     def _flush(self) -> None:
-        """Send what was gathered."""
+        """Send the buffered commands, and a ReadIndex request for the buffered reads, to the leader."""
         leader = self.leader()
         if leader is None:
             self._refuse_unsent()
@@ -147,7 +154,7 @@ class Forwarder:
             self._request_read_index(leader)
 
     def on_placed(self, node: str, message: PeerMessage) -> None:
-        """The leader has put commands into the entry at `index`."""
+        """Record at which log index and positions the leader has placed this node's forwarded commands."""
         term, index = message["term"], message["index"]
         if self._raft.leader not in (node, None) or term != self._raft.term:
             return
@@ -159,7 +166,7 @@ class Forwarder:
         numbers.update(zip(message["positions"], message["numbers"], strict=False))
 
     def pop_positions(self, index: int, term: int) -> dict[int, int]:
-        """Return position -> number of this node's commands in the entry, which is applied now."""
+        """Return position -> command number for this node's forwarded commands in the entry that is being applied."""
         placed_term, numbers = self._positions.pop(index, (0, {}))
         if not numbers or placed_term != term:
             return {}
@@ -182,17 +189,20 @@ class Forwarder:
         if (pending := self._pending.pop(number, None)) is not None and not pending.future.done():
             pending.future.set_exception(error)
 
-    # Reads
+    # Linearizable reads (ReadIndex)
 
     def read(self) -> asyncio.Future[Any]:
-        """Raises NotLeader and Overloaded."""
+        """Queue a linearizable read, and return a future of the state machine's view.
+
+        Raises NotLeader and Overloaded.
+        """
         self._schedule_flush()
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._unsent_reads.append(future)
         return future
 
     def _request_read_index(self, leader: str) -> None:
-        """Ask one question for all reads that wait."""
+        """Send one ReadIndex request for all waiting reads."""
         self._requested_reads += self._unsent_reads
         self._unsent_reads = []
         self._read_request_number += 1
@@ -200,7 +210,7 @@ class Forwarder:
         self._members.peers.send([leader], {"type": "index_asked", "number": self._read_request_number})
 
     def on_read_index(self, message: PeerMessage) -> None:
-        """The leader has answered the question."""
+        """Handle the leader's response to a ReadIndex request."""
         if message["number"] == self._read_request_number and self._requested_reads:
             self._confirmed_reads.append((message["index"], self._requested_reads))
             self._requested_reads = []
@@ -208,17 +218,20 @@ class Forwarder:
                 self._batcher.begin(self._last_latency)
 
     def complete_reads(self, view: Callable[[], Any]) -> None:
-        """Answer the reads whose index is applied."""
+        """Complete the reads whose read index this node has applied."""
         applied = self._raft.applied_index
         while self._confirmed_reads and self._confirmed_reads[0][0] <= applied:
             for future in self._confirmed_reads.pop(0)[1]:
                 if not future.done():
                     future.set_result(view())
 
-    # Changes
+    # Leader changes and timeouts
 
     def on_leader_change(self, leader: str | None, term: int) -> None:
-        """The leader or the term has changed. None: there is no leader, or this node has not heard it for a while."""
+        """Handle a change of leader or term.
+
+        `leader` is None if there is none, or if this node has not heard from it for a while.
+        """
         if leader is None and term == self._last_leader[1]:
             self._silent_since = self._clock()
             self.refuse_reads()
@@ -229,7 +242,7 @@ class Forwarder:
             self.fail_all()
 
     def tick(self) -> None:
-        """Ask again when an answer is missing, and end the commands whose outcome never came."""
+        """Resend a ReadIndex request that got no response, and fail the commands that have timed out."""
         now = self._clock()
         if self._silent_since is not None and now - self._silent_since > _SILENT_SECONDS:
             self.fail_all()
@@ -246,7 +259,7 @@ class Forwarder:
             self._fail(number, OutcomeUnknown("the leader did not say what became of it"))
 
     def fail_all(self) -> None:
-        """The connection, the leader or the term has changed: answer everything that waits."""
+        """Fail all pending commands and reads. Called when the connection, the leader or the term has changed."""
         self._refuse_unsent()
         self._positions.clear()
         for number in list(self._pending):

@@ -1,8 +1,8 @@
-"""The leader's side of commands and reads that reach followers (`forwards` is the follower's side).
+"""The leader's side of command forwarding: accepts the commands that followers forward for their clients.
 
-The commands of a frame enter the log as if this node's own clients had sent them. Each is refused, or placed in an
-entry, and the follower is told. The follower answers when it applies the entry. If it lacks the entry by then, the
-leader sends it the reply, too.
+Forwarded commands enter the log like those of the leader's own clients. Each one is refused or placed in an entry, and
+the follower is told which. The follower responds to its client when it applies the entry. If the follower still lacks
+the entry when the leader applies it, the leader also sends it the reply. `follower_side` is the other half.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from raftq.replication.state_machine import AppendGuard, RemoteClient, StateMach
 
 
 class _LastFrame(NamedTuple):
-    """The last frame of commands that came from a node."""
+    """The last frame of forwarded commands from one follower, kept to detect duplicate and lost frames."""
 
     process: tuple[str, int] | None
     term: int
-    #: Number after its last command.
+    #: The number after that of the frame's last command, which the next frame should start with.
     next_number: int
 
 
@@ -43,37 +43,42 @@ class ForwardHandler:
         check_leading: Callable[[], None],
         wall_ms: Callable[[], int],
     ) -> None:
-        """`check_leading` raises ReplicaError when this node takes no commands."""
+        """`check_leading` raises ReplicaError if this node does not accept commands."""
         self._raft, self._peers, self._proposals, self._disks = raft, peers, proposals, disks
         self._check_leading, self._wall_ms = check_leading, wall_ms
         self.outcomes = OutcomeSender(raft, peers, raft.clock)
         self.refuse = self.outcomes.refuse
-        #: Kept when the connection is lost: each number of a process is taken once.
+        #: Follower id -> its last frame. Survives reconnects, so that each command number of a follower's process is
+        #: accepted at most once.
         self._last_frames: dict[str, _LastFrame] = {}
-        #: Frames of nodes that have applied more than this one.
+        #: Frames from followers whose applied index is higher than this node's. They wait until this node has caught
+        #: up.
         self.deferred: deque[tuple[str, PeerMessage]] = deque()
-        #: Node -> index of the last entry with its commands, until the node was told that it is committed.
+        #: Follower id -> index of the last entry with its commands, until the follower is told that this entry is
+        #: committed.
         self._last_entry_index: dict[str, int] = {}
         self._announced_commit = 0
 
     def on_commands(self, node: str, message: PeerMessage, machine: StateMachine[Any]) -> None:
-        """Commands of a follower have arrived."""
+        """Handle a frame of commands that the follower `node` has forwarded."""
         first, before = message["first"], self._last_frames.get(node)
         process, term = self._process(node), self._raft.term
         if before is not None and before.process == process:
             if first < before.next_number:
-                return  # a repeated or overtaken frame
-            if before.term == term:  # since an earlier term, another leader may have taken what is missing here
+                return  # a duplicate or reordered frame
+            if before.term == term:  # after a change of term, the missing commands may have gone to another leader
                 for number in range(before.next_number, first):
-                    self.refuse(node, number, NotLeader(None))  # its frame was lost, and is ignored if it still comes
+                    self.refuse(node, number, NotLeader(None))  # its frame was lost, and is ignored if it arrives late
         self._last_frames[node] = _LastFrame(process, term, first + len(message["commands"]))
         self.deferred.append((node, message))
         self.admit(machine)
 
     def admit(self, machine: StateMachine[Any]) -> None:
-        """Check the commands, and let them wait for an entry.
+        """Check the forwarded commands, and queue them for the next log entry.
 
-        A node that has applied more may know a token that this one does not know yet."""
+        A frame waits while its follower has applied more entries than this node, because the follower may know an
+        access token that this node does not know yet.
+        """
         while self.deferred and self.deferred[0][1]["seen"] <= self._raft.applied_index:
             node, message = self.deferred.popleft()
             try:
@@ -93,12 +98,12 @@ class ForwardHandler:
         self.outcomes.send()
 
     def _admit(self, machine: StateMachine[Any], encoded: bytes, sender: RemoteClient) -> AppendGuard | None:
-        """Raises ReplicaError."""
+        """Run the admission checks for one forwarded command. Raises ReplicaError to refuse it."""
         if len(encoded) > replica.COMMAND_BYTES_MAX:
             raise TooLarge.of(encoded)
         try:
             command = machine.decode(encoded)
-        except UnknownCommand as error:  # in the log it would end every node
+        except UnknownCommand as error:  # in the log, an unknown command would make every node exit
             raise ChangeRefused(str(error)) from error
         disk_error = (
             self._disks.refusal(len(encoded), self._proposals.waiting_bytes) if self._disks.almost_full else None
@@ -113,7 +118,7 @@ class ForwardHandler:
         return RemoteClient(token, digest, self._wall_ms())
 
     def refuse_pending(self) -> None:
-        """This node does not lead any more: refuse what did not reach the log."""
+        """Refuse the forwarded commands that did not reach the log. Called when this node loses leadership."""
         while self.deferred:
             self._refuse_all(*self.deferred.popleft(), NotLeader(None))
         self._last_entry_index.clear()
@@ -130,7 +135,10 @@ class ForwardHandler:
         return None if hello is None else (hello.node_uuid, hello.boot)
 
     def announce_positions(self, index: int, waiters: Sequence[Waiter] | None) -> None:
-        """Tell the followers which of their commands are in the new entry. This must leave before the entry."""
+        """Tell each follower the positions of its commands in the new entry at `index`.
+
+        Must be sent before the entry itself.
+        """
         placed: dict[str, tuple[list[int], list[int]]] = {}
         for position, waiter in enumerate(waiters or ()):
             if type(waiter) is ForwardedProposal:
@@ -143,11 +151,14 @@ class ForwardHandler:
             self._peers.send([node], message | {"numbers": numbers, "positions": positions})
 
     def nodes_missing(self, index: int) -> list[str]:
-        """Return the nodes whose clients wait for commands, and that lack the entry at `index`."""
+        """Return the followers that have forwarded commands and have not replicated the entry at `index`."""
         return [node for node in self._last_frames if (self._raft.match_index(node) or 0) < index]
 
     def announce_commit(self, *, appended: bool) -> None:
-        """Tell the commit index to the followers whose clients wait for it, unless an append of this cycle does."""
+        """Send the new commit index to the followers whose clients wait for it.
+
+        Skipped if `appended`, because an AppendEntries of this cycle already carries it.
+        """
         commit, before = self._raft.commit_index, self._announced_commit
         if commit == before:
             return

@@ -1,8 +1,9 @@
-"""The leader's answers to commands of followers' clients: refusals, and replies to nodes that lack the entry.
+"""Sends the outcomes of forwarded commands from the leader to followers: refusals, and replies if the follower lacks
+the entry.
 
-A node also answers its clients itself when it applies the entry. So it gets no large reply while the entry, which is
-small, is on its way, and none while it leaves too many bytes unread. If it gets neither reply nor entry, it learns that
-the outcome is unknown.
+A follower also computes the reply itself when it applies the entry. So the leader omits a large reply while the much
+smaller entry is in flight, and omits all replies while the follower leaves too many bytes unread. If the follower gets
+neither the reply nor the entry, the leader reports the outcome as unknown.
 """
 
 from __future__ import annotations
@@ -21,9 +22,9 @@ from raftq.replication.proposals import ForwardedProposal
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
-#: A larger reply is left to a node that will get the entry.
+#: A larger reply is not sent to a follower that is about to get the entry and can compute the reply itself.
 LARGE_BYTES: Final = 1 << 20
-#: Time for a node to get an entry whose replies were left to it.
+#: Time within which a follower must replicate an entry whose replies the leader did not send.
 ENTRY_TIMEOUT_SECONDS: Final = 5.0
 
 _TOO_SLOW: Final = "this node is too slow for the reply, and lacks the entry"
@@ -32,7 +33,7 @@ _encode = encoding.as_msgpack
 
 
 class _OmittedReply(NamedTuple):
-    """A command that its node should answer itself."""
+    """A forwarded command whose reply was not sent, because the follower should compute it by applying the entry."""
 
     entry_index: int
     number: int
@@ -74,13 +75,19 @@ class OutcomeSender:
                     self._peers.send([node], {"type": "outcomes", "refused": part, "replies": []}, lane="work")
 
     def _omit_reply(self, node: str, number: int, index: int) -> bool:
-        """Let the node answer itself. Return False if the entry is not on its way to it."""
+        """Leave it to the follower to compute the reply from the entry at `index`.
+
+        Return False if that entry was not sent to the follower.
+        """
         if is_sent := self._raft.is_sent(node, index):
             self._omitted[node].append(_OmittedReply(index, number, self._clock() + ENTRY_TIMEOUT_SECONDS))
         return is_sent
 
     def check_timeouts(self) -> None:
-        """End the commands whose nodes did not get the entry in time. Call it now and then."""
+        """Report an unknown outcome for omitted replies whose follower did not get the entry in time.
+
+        Call this periodically.
+        """
         now = self._clock()
         for node, omitted in self._omitted.items():
             match = self._raft.match_index(node) or 0
@@ -91,9 +98,9 @@ class OutcomeSender:
         self.send()
 
     def forget(self, node: str) -> None:
-        """The connection is lost, so the node ends its commands itself."""
+        """Drop the omitted replies of a disconnected follower, which fails its pending commands itself."""
         self._omitted.pop(node, None)
 
     def forget_all(self) -> None:
-        """This node does not lead any more."""
+        """Drop all omitted replies. Called when this node loses leadership."""
         self._omitted.clear()

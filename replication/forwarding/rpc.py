@@ -1,7 +1,7 @@
-"""Questions that one node asks another, such as a follower that passes a change of the members on to the leader.
+"""Remote procedure calls between nodes, for example from a follower that forwards a membership change to the leader.
 
-Each call is answered once: with the result, with the error that the other node raised, or as unknown when the
-connection breaks or the time is up.
+Each call completes exactly once: with the result, with the error that the other node raised, or with OutcomeUnknown
+when the connection breaks or the call times out.
 """
 
 from __future__ import annotations
@@ -18,14 +18,17 @@ from raftq.replication.replica import NotLeader, OutcomeUnknown, ReplicaError, T
 
 class Rpc:
     def __init__(self, peers: Peers, handler: Callable[[PeerMessage], Awaitable[bytes]]) -> None:
-        """`answer` takes a call, and may raise ReplicaError."""
+        """`handler` serves an incoming call and returns the encoded result. It may raise ReplicaError."""
         self._peers, self._handler = peers, handler
         self._numbers = count(1)
         self._pending: dict[int, tuple[str, asyncio.Future[bytes]]] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
 
     async def call(self, node: str, name: str, data: bytes, within: float, token: Token | None = None) -> bytes:
-        """Return the answer of `node`. Raises ReplicaError."""
+        """Call the procedure `name` on `node` and return its result, with a timeout of `within` seconds.
+
+        Raises ReplicaError.
+        """
         number, future = next(self._numbers), asyncio.get_running_loop().create_future()
         self._pending[number] = node, future
         try:
@@ -42,7 +45,7 @@ class Rpc:
             del self._pending[number]
 
     def on_message(self, node: str, message: PeerMessage) -> None:
-        """A call, or the result of one, has arrived."""
+        """Handle an incoming call, or the result of a call that this node made."""
         if message["type"] == "call":
             task = asyncio.get_running_loop().create_task(self._serve(node, message))
             self._tasks[task] = None
@@ -66,7 +69,7 @@ class Rpc:
         self._peers.send([node], result, lane="work")
 
     def on_connection_lost(self, node: str) -> None:
-        """The connection to `node` is lost."""
+        """Fail the pending calls to `node`, whose connection was lost."""
         for callee, future in self._pending.values():
             if callee == node and not future.done():
                 future.set_exception(OutcomeUnknown(f"the connection to {node} broke"))

@@ -1,9 +1,10 @@
-"""Decides whether a node with an empty log may help to elect the first leader of a new cluster.
+"""Decides whether a node with an empty log may help to bootstrap a new cluster by electing its first leader.
 
-Nodes whose disks were lost look like the first nodes of a new cluster. If they are a majority, Raft lets them elect one
-of themselves, and the member that still has the data is left out. So such a node first listens to the other members.
+Nodes that lost their disks look like the first nodes of a new cluster. If they are a majority, Raft lets them elect a
+leader among themselves, and the member that still has the data is left out. So a node with an empty log first waits to
+hear from the other members.
 
-This only withholds candidacies and votes, so it cannot break a guarantee of Raft. It never withholds a vote from a
+The guard only withholds candidacies and votes, so it cannot break Raft's safety. It never withholds a vote from a
 candidate that has entries: a node that was absent at the first start must be able to join the others.
 """
 
@@ -23,12 +24,12 @@ _log = structlog.get_logger("raftq.replica")
 
 class BootstrapGuard:
     def __init__(self, config: ReplicaConfig, raft: Raft, connected_hello: Callable[[str], Hello | None]) -> None:
-        """`connected_hello` returns the hello of a peer, or None if the peer is not connected."""
+        """`connected_hello` returns a peer's handshake message, or None if the peer is not connected."""
         self._config, self._raft, self._connected_hello = config, raft, connected_hello
         self._absent_until = raft.clock() + config.bootstrap_wait
         self._data_seen_until = float("-inf")
-        #: Peers that know the cluster without this folder. They stay here while they are down: an operator stops such
-        #: a peer to recover the cluster from it.
+        #: Peers whose cluster does not include this node's data folder. A peer stays in the set while it is down,
+        #: because an operator stops such a peer to recover the cluster from its data.
         self._refused_by: set[str] = set()
 
     def is_allowed(self) -> bool:
@@ -42,7 +43,11 @@ class BootstrapGuard:
         return None not in hellos or now >= self._absent_until
 
     def on_hello(self, hello: Hello) -> None:
-        """A node of this cluster has introduced itself. If it refuses this folder, it dials again and again."""
+        """Note the handshake of a peer of this cluster.
+
+        If the peer has log entries, hold off bootstrapping for a while. A peer that refuses this node keeps redialing,
+        which renews the hold.
+        """
         if hello.last_index > FIRST_INDEX:
             self._data_seen_until = self._raft.clock() + self._config.bootstrap_wait
 

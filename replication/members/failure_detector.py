@@ -1,10 +1,11 @@
-"""Knows which members do not answer, although their connections may be open: a process that hangs closes none.
+"""Detects members that do not respond although their connections may be open: a hung process closes no connection.
 
-Nothing is sent for this. A node judges only those that would have to speak to it: the leader's followers and its own
-leader do so many times a second, and without a leader all voters ask for votes. About the others it believes the
-leader, whose appends name the silent members. So a healthy node of an older version never counts as silent.
+The detector sends no messages of its own. A node judges only the peers that must send to it anyway: a leader and its
+followers exchange messages many times a second, and without a leader all voters request votes. About other peers it
+believes the leader, whose AppendEntries list the silent members. So a healthy node of an older version never counts as
+silent.
 
-Invariant: time in which this process could not read is not the silence of another.
+Invariant: time during which this process was stalled and could not read does not count as a peer's silence.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ from typing import Final
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 
-#: A member that says nothing for this long is not reachable. A busy machine may pause for a second or two.
+#: A member that sends nothing for this long counts as unreachable. A busy machine may pause for a second or two.
 SILENT_SECONDS: Final = 3.0
 UPDATE_SECONDS: Final = 0.25
-#: Longer from one look to the next: this process stood still.
+#: A longer gap between two updates means that this process was stalled. The excess does not count as a peer's silence.
 _PAUSE_SECONDS_MAX: Final = 0.5
 
 
@@ -27,35 +28,40 @@ class FailureDetector:
         """`connected` returns whether messages can be sent to a node."""
         self._raft, self._connected = raft, connected
         self._updated_at = 0.0
-        #: Seconds that this process has been awake, at the last look. The following times are of this clock.
+        #: Seconds that this process has been running without stalls, as of the last update. The times below use this
+        #: clock.
         self._now = 0.0
-        #: Nodes that were heard since the last look.
+        #: Nodes from which bytes have arrived since the last update.
         self._recently_heard: set[str] = set()
-        #: Member -> when it was heard.
+        #: Member -> when bytes last arrived from it.
         self._heard_at: dict[str, float] = {}
-        #: Member -> until when it counts as heard anyway: it had no reason to speak, or this node did not listen yet.
+        #: Member -> time up to which its silence does not count, because it had no reason to send, or this node was not
+        #: listening yet.
         self._exempt_until: dict[str, float] = {}
-        #: Member -> milliseconds of its silence, by the leader's last append.
+        #: Member -> milliseconds for which it has been silent, according to the leader's last AppendEntries.
         self._leader_report: dict[str, int] = {}
-        #: When this node heard a leader, or led with a majority.
+        #: When this node last heard from a leader, or was itself a leader with a quorum.
         self._leader_seen_at = 0.0
-        #: Field of appends that names the silent members. Usually empty.
+        #: Extra field for the leader's AppendEntries that lists the silent members. Usually empty.
         self.append_fields: PeerMessage = {}
 
     def on_bytes(self, node: str) -> None:
-        """Bytes of `node` have arrived."""
+        """Called when bytes have arrived from `node`."""
         self._recently_heard.add(node)
         self._raft.contact(node)
 
     def on_append(self, message: PeerMessage) -> None:
-        """The leader sent this append."""
+        """Take the list of silent members from the leader's AppendEntries."""
         self._leader_report = message.get("silent", {})
 
     def due(self, now: float) -> bool:
         return now - self._updated_at >= UPDATE_SECONDS
 
     def update(self, now: float) -> None:
-        """Note who was heard. Call it often, except while this node cannot take part."""
+        """Update the silence of each member.
+
+        Call this often, except while a stalled log write keeps this node from taking part.
+        """
         self._now += min(now - self._updated_at, _PAUSE_SECONDS_MAX)
         self._updated_at = now
         if self._raft.has_active_leader():
@@ -70,7 +76,9 @@ class FailureDetector:
         self.append_fields = {"silent": silent} if silent else {}
 
     def _exemption_end(self, node: str) -> float:
-        """Return until when `node` counts as heard, whatever this node has heard of it."""
+        """Return the time up to which silence of `node` does not count, regardless of what this node has received from
+        it.
+        """
         raft = self._raft
         if node in self._leader_report and raft.leader not in (None, raft.id, node):
             return self._now - self._leader_report[node] / 1000
@@ -87,7 +95,7 @@ class FailureDetector:
         return self._now - self._leader_seen_at
 
     def silent_seconds(self, node: str) -> float:
-        """Return for how long a member has not answered, as far as this node knows."""
+        """Return for how many seconds a member has been silent, as far as this node knows."""
         if node in self._recently_heard or node not in self._exempt_until:
             return 0.0
         return self._now - max(self._heard_at.get(node, float("-inf")), self._exempt_until[node])

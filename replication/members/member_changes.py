@@ -1,8 +1,8 @@
-"""Changes of the members on the leader: those that an operator requests, and the steps that follow by themselves.
+"""Runs membership changes on the leader: those that an operator requests, and the automatic follow-up steps.
 
-Invariant: one change at a time, each at most one voter away from the last. No change leaves a cluster that needs nodes
-which do not answer. What remains to be done is stored in the configuration itself (a learner to be promoted, a member
-to be replaced), so the next leader continues it.
+Invariant: one change at a time, and each adds or removes at most one voter. No change makes the quorum depend on nodes
+that do not respond. The remaining steps (a learner to promote, a member to replace) are stored in the configuration
+itself, so the next leader continues them.
 """
 
 from __future__ import annotations
@@ -16,30 +16,32 @@ from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica import ChangeRefused, ChangeUnderway, NotLeader, OutcomeUnknown
 
-#: A learner that lacks at most this many committed entries has caught up: one round trip brings the rest.
+#: A learner that lacks at most this many committed entries counts as caught up: one round trip delivers the rest.
 LAG_ENTRIES_MAX = 64
 
-#: Called with the configuration in force and the nodes that answer the leader. Raises ChangeRefused.
+#: Computes the next configuration from the current one and the nodes that respond to the leader. Raises ChangeRefused.
 Change = Callable[[Configuration, list[str]], Configuration]
 
 
 class MemberChanges:
     def __init__(self, raft: Raft, members: Members, pause: float) -> None:
-        """`pause`: the seconds between two looks at what follows by itself."""
+        """`pause` is the number of seconds between checks for an automatic follow-up step."""
         self._raft, self._members, self._pause = raft, members, pause
         self._next_step_at = 0.0
-        #: Changes that are not in the log yet.
+        #: Requested membership changes that are not in the log yet, with their callers' futures.
         self.requested: list[tuple[Change, asyncio.Future[int]]] = []
-        #: (index of the entry, who waits for its commit)
+        #: (log index of a membership change, future that waits for its commit)
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
 
     def request(self, change: Change, future: asyncio.Future[int]) -> None:
-        """Make `change` in the next cycle. `future` ends with the index of the committed change, or with the reason
-        why it was refused."""
+        """Queue `change` for the next cycle.
+
+        `future` resolves to the log index of the committed change, or fails with the reason why it was refused.
+        """
         self.requested.append((change, future))
 
     def advance(self, now: float) -> None:
-        """Leader: make requested changes of the members, and now and then the next step that follows by itself."""
+        """Leader: append the requested membership changes, and periodically the next automatic step."""
         raft = self._raft
         has_changed = self._append_requested()
         if now >= self._next_step_at:
@@ -52,7 +54,7 @@ class MemberChanges:
             raft.broadcast()
 
     def _append_requested(self) -> bool:
-        """Put the requested changes into the log. Return whether there were any."""
+        """Append the requested changes to the log. Return whether any was appended."""
         requested, self.requested = self.requested, []
         appended = False
         for change, future in requested:
@@ -70,7 +72,10 @@ class MemberChanges:
         return appended
 
     def _append_next_step(self) -> bool:
-        """Make the next step that follows by itself, unless a change is under way. Return whether it did."""
+        """Append the next automatic step, such as promoting a learner, unless a change is in progress.
+
+        Return whether one was appended.
+        """
         raft = self._raft
         if not raft.own_term_committed or raft.memberships.index > raft.commit_index or raft.transferring:
             return False
@@ -86,32 +91,38 @@ class MemberChanges:
         return True
 
     def _caught_up(self, node: str) -> bool:
-        """A learner must also have the configuration that makes it one: without it, it would not vote."""
+        """Return whether a learner can be promoted.
+
+        It must also have replicated the configuration that adds it, or it would not vote.
+        """
         match = self._raft.match_index(node) or 0
         return match >= self._raft.memberships.index and match + LAG_ENTRIES_MAX >= self._raft.commit_index
 
     def _is_replaced(self) -> bool:
-        """Whether this node itself is to be replaced, so that another one must lead first."""
+        """Return whether this leader is itself about to be replaced, and so must transfer leadership first."""
         return any(
             member.replaces == self._raft.id and member.voter for member in self._raft.configuration.members.values()
         )
 
     def on_applied(self, index: int) -> None:
-        """Answer the requests whose change is committed."""
+        """Resolve the futures of the membership changes up to the applied `index`."""
         while self._waiting and self._waiting[0][0] <= index:
             changed, future = self._waiting.pop(0)
             if not future.done():
                 future.set_result(changed)
 
     def fail_uncommitted(self) -> None:
-        """This node stopped leading. Another leader may still commit the changes in the log."""
+        """Fail the uncommitted changes with OutcomeUnknown after a loss of leadership.
+
+        The next leader may still commit them.
+        """
         waiting, self._waiting = self._waiting, []
         for _, future in waiting:
             if not future.done():
                 future.set_exception(OutcomeUnknown("leadership was lost before a majority confirmed"))
 
     def refuse_pending(self, leader: str | None) -> None:
-        """Refuse the requests that never reached the log."""
+        """Refuse the requested changes that never reached the log."""
         requested, self.requested = self.requested, []
         for _, future in requested:
             if not future.done():

@@ -1,6 +1,6 @@
-"""Remembers since when members are in trouble: with their disks, their clocks, or entries that they do not catch up.
+"""Tracks the members' health problems and how long each has lasted: low disk space, clock skew, and replication lag.
 
-Only the leader knows that. It begins to count when it begins to lead, so a new leader says less at first.
+Only the leader has this information. It starts measuring when it is elected, so a new leader reports less at first.
 """
 
 from __future__ import annotations
@@ -14,21 +14,23 @@ from raftq.replication.raft.cluster_clock import OFFSET_MS_MAX, ClusterClock
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica import MemberProblem, ProblemKind, entries_behind
 
-#: Cluster time that is ahead by less is no trouble.
+#: Cluster time that is ahead of the nodes' clocks by less than this is not reported as a problem.
 AHEAD_MS_MAX: Final = 60_000
-#: A follower that applies an entry later than this does not keep up.
+#: A follower that takes longer than this to apply a new entry is not keeping up.
 _KEEP_UP_SECONDS: Final = 10.0
 
 _Finding = tuple[ProblemKind, str | None, int, str]
 
 
 class _Lag(NamedTuple):
-    """How a follower comes nearer to the leader."""
+    """A follower's progress in catching up with the leader."""
 
-    #: Last index of the leader at the time `since`. The follower keeps up if it is soon that far.
+    #: The leader's last index at the time `since`. The follower keeps up if it reaches this index within
+    #: `_KEEP_UP_SECONDS`.
     goal: int
     since: float
-    #: When it kept up last, the smallest number of entries that it has been behind since then, and when that was found.
+    #: When the follower last kept up, the fewest entries that it has been behind since then, and when it reached that
+    #: minimum.
     kept_up_at: float
     min_behind: int
     progressed_at: float
@@ -47,11 +49,11 @@ class MemberHealth:
         self._loads_snapshot = loads_snapshot
         self._lags: dict[str, _Lag] = {}
         self._since: dict[tuple[ProblemKind, str | None], float] = {}
-        #: Those of the last look. Empty unless this node leads.
+        #: The problems found by the last `update`. Empty unless this node is the leader.
         self.problems: list[MemberProblem] = []
 
     def update(self, now: float, ahead_ms: int) -> None:
-        """Call it every second while this node leads."""
+        """Recompute `problems`. Call this every second while this node is the leader."""
         self._lags = {
             node: self._lag(node, now) for node in self._raft.others if self._failure_detector.reachable(node)
         }
@@ -68,12 +70,12 @@ class MemberHealth:
                 self.problems.append(MemberProblem("behind", node, now - lag.kept_up_at, self._behind(node)))
 
     def reset(self) -> None:
-        """This node does not lead."""
+        """Clear all state. Called while this node is not the leader."""
         if self.problems or self._lags:
             self.problems, self._lags, self._since = [], {}, {}
 
     def _current_problems(self, ahead_ms: int) -> Iterator[_Finding]:
-        """Yield the kind, node, amount and text of what is wrong now."""
+        """Yield (kind, node, amount, text) for each current disk or clock problem."""
         low = self._disks.low_nodes()
         for node in low:
             yield "disk-low", node, 0, self._disks.shortage(node)

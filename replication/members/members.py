@@ -1,10 +1,12 @@
-"""Connects this node with the members: which nodes to dial, whose messages count, and what connected nodes can do.
+"""Ties the cluster configuration to the network: which nodes to dial, which to admit, and whose messages count.
 
-Votes and acknowledgements count only if they come from the data folder that the configuration in force names. Another
-node may be connected as a guest: it may lead by a configuration that this node has not received yet.
+Votes and acknowledgements count only if they come from the data folder (uuid) that the active configuration names. A
+non-member may be connected as a guest, because it may be the leader under a configuration that this node has not
+received yet.
 
-`folders` decides which folders may connect, by what `roster` remembers of them, and `own_folder` whether this node's
-own may still take part. `first_election` decides whether an empty folder may help to start a new cluster.
+`peer_admission` decides which peers may connect, from what `peer_roster` remembers of them. `self_fencing` decides
+whether this node may still take part, and `bootstrap_guard` whether a node with an empty log may help to start a new
+cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import FIRST_VERSION
 
-#: Messages that count towards a majority.
+#: Types of the messages that count towards a quorum. They are accepted only from members.
 _QUORUM_MESSAGES = ("append_answer", "echo", "prevote_answer", "vote_answer")
 
 
@@ -39,15 +41,17 @@ class Members:
         on_message: Callable[[str, PeerMessage], None],
         on_fenced: Callable[[str], None],
     ) -> None:
-        """`on_excluded` is called with the reason when this folder must never take part again."""
+        """`on_fenced` is called with the reason when this node's data folder is permanently excluded
+        from the cluster.
+        """
         self._config, self._raft, self._on_message = config, raft, on_message
         self.roster = Roster(stored_roster)
         self.self_fencing = SelfFencing(config, raft, on_fenced)
         self._bootstrap_guard = BootstrapGuard(config, raft, self._connected_hello)
         raft.may_bootstrap = self._bootstrap_guard.is_allowed
-        #: A peer has reached this node at the address that this node announces.
+        #: True once a peer has connected to the address that this node advertises.
         self._is_own_address_confirmed = False
-        #: Node -> number of the start that it said to end.
+        #: Node id -> boot number of the process that announced its graceful shutdown.
         self._stopping: dict[str, int] = {}
         self.failure_detector = FailureDetector(raft, connected=lambda node: self.peers.reachable(node))
         self.peers = dependencies.peers(
@@ -63,7 +67,7 @@ class Members:
             fallback_addresses=config.members,
             security=config.peer_security,
         )
-        #: The configuration that `follow_configuration` last acted on.
+        #: The configuration that `sync_configuration` last acted on.
         self._last_configuration = self._active_configuration()
         self.peers.set_members(self._addresses())
 
@@ -77,12 +81,14 @@ class Members:
         return self.peers.hello_of(node) if self.peers.reachable(node) else None
 
     def hello_of(self, node: str) -> Hello | None:
-        """Return the last hello of a node, or this node's own."""
+        """Return the last handshake message of `node`. For this node itself, return a current one."""
         return self._hello() if node == self._config.node_id else self.peers.hello_of(node)
 
     def is_stopping(self, node: str) -> bool | None:
-        """Whether `node` said that it stops, and was not met after another start. None: it runs older rules, so it may
-        not say that."""
+        """Return whether `node` announced a graceful shutdown and has not reconnected after a restart since.
+
+        Return None if the node runs an older version, which may shut down without announcing it.
+        """
         hello = self.peers.hello_of(node)
         if hello is None:
             return False
@@ -91,35 +97,41 @@ class Members:
         return None if hello.machine_version < self._config.machine_version else False
 
     def uuid_of(self, node: str) -> str | None:
-        """Return the uuid of the folder of this node, or of a node that is connected."""
+        """Return the uuid of a node's data folder, or None for a peer that is not connected."""
         if node == self._config.node_id:
             return self._config.node_uuid
         hello = self._connected_hello(node)
         return hello.node_uuid if hello else None
 
     def confirmed_address(self, node: str) -> str | None:
-        """Return the peer address that this node or a connected node announces, if a connection to it has succeeded.
+        """Return the peer address that `node` advertises, if a connection to that address has succeeded. `node` may be
+        this node.
 
-        A node behind NAT may announce an address that no peer can reach, and work well at its configured one."""
+        A node behind NAT may advertise an address that no peer can reach, and yet work well at its configured address.
+        """
         if node == self._config.node_id:
             return self._config.peer_address if self._is_own_address_confirmed else None
         hello = self._connected_hello(node)
         return hello.peer_address if hello and hello.peer_address == self.peers.dialed_address(node) else None
 
     def supports_forwarding(self, node: str) -> bool:
-        """Whether this node can send commands of its clients to `node`."""
+        """Return whether `node` is connected and runs a version that accepts forwarded commands."""
         hello = self.peers.hello_of(node) if self.peers.reachable(node) else None
         return hello is not None and hello.machine_version >= FIRST_VERSION
 
     def leader_is_older(self) -> bool:
-        """Whether the leader takes no commands from followers, and this node would."""
+        """Return whether the leader runs a version too old to accept forwarded commands, while this node's version
+        accepts them.
+        """
         leader = self._raft.leader
         if leader is None or leader == self._config.node_id or not self.peers.reachable(leader):
             return False
         return self._config.machine_version >= FIRST_VERSION and not self.supports_forwarding(leader)
 
     def machine_version(self) -> int | None:
-        """Return the newest machine version that every member runs, or None while one was never met."""
+        """Return the newest state machine version that every member supports, or None while some member has never
+        connected.
+        """
         versions = [self._config.machine_version]
         for node in self._raft.others:
             if (hello := self.peers.hello_of(node)) is None:
@@ -128,9 +140,10 @@ class Members:
         return min(versions)
 
     def sync_configuration(self) -> None:
-        """Act on a configuration that is new in the log, was truncated, or is committed now.
+        """Update the connections after a configuration was appended, truncated from the log, or committed.
 
-        Guests, and nodes that come with another folder than the configuration names, must be admitted again."""
+        Non-members, and nodes whose data folder differs from the one in the configuration, must pass admission again.
+        """
         before, memberships = self._last_configuration, self._raft.memberships
         is_committed = memberships.index <= self._raft.commit_index
         if before.configuration is memberships.current and before.committed == is_committed:
@@ -141,7 +154,8 @@ class Members:
         gone = [n for n, member in members.items() if n not in after or member.voter > after[n].voter]
         gone += [n for n in addresses if n not in gone and self._is_inadmissible(n)]
         self.roster.forget(gone)
-        # First without the nodes that are gone: if one comes back with a new folder, its old connection must be cut.
+        # First leave out the removed nodes, to close their connections: such a node may come back with a new data
+        # folder.
         self.peers.set_members({node: address for node, address in addresses.items() if node not in gone})
         self.peers.set_members(addresses)
 
@@ -167,7 +181,10 @@ class Members:
         )
 
     def _addresses(self) -> dict[str, str]:
-        """Return the addresses of the other members. A folder that waits to be added has those of its settings."""
+        """Return the peer addresses of the other members.
+
+        A node that waits to be added uses the addresses in its settings.
+        """
         addresses = self._raft.configuration.addresses() or self._config.members
         return {node: address for node, address in addresses.items() if node != self._config.node_id}
 
@@ -189,7 +206,7 @@ class Members:
         self.self_fencing.on_refused(node, refusal)
 
     def _on_hello(self, hello: Hello) -> Refusal | None:
-        """A node of this cluster says `hello`. Return why it may not connect, or None."""
+        """Handle the handshake of a node of this cluster. Return the refusal, or None to admit the node."""
         self._bootstrap_guard.on_hello(hello)
         if hello.to_address and hello.to_address == self._config.peer_address:
             self._is_own_address_confirmed = True
@@ -200,15 +217,16 @@ class Members:
         return hello is not None and peer_admission.is_member(hello, self._raft.configuration)
 
     def _is_inadmissible(self, node: str) -> bool:
-        """Whether the folder that is connected under this name would not be admitted any more."""
+        """Return whether the peer that is connected under this name would be refused if it connected now."""
         hello = self._connected_hello(node)
         return hello is not None and not self._is_member(node) and self._admit(hello) is not None
 
     def _admit(self, hello: Hello) -> Refusal | None:
-        """Return why a node may not connect, or None.
+        """Return the refusal for the peer that sent `hello`, or None to admit it.
 
-        A follower does not refuse a node because of an uncommitted change: a leader that the change leaves out may
-        still undo it."""
+        A follower does not refuse a node because of an uncommitted membership change: a leader that the change leaves
+        out may still undo the change.
+        """
         active = self._active_configuration()
         refusal = peer_admission.check_hello(hello, self._config.cluster_id, active, self.roster.get(hello.node_id))
         if refusal is None or refusal.final or self._raft.is_leader or active.committed or not hello.member:

@@ -1,9 +1,9 @@
-"""Decides whether the data folder of another node may take part.
+"""Decides from a peer's handshake (`Hello`) whether to admit it, to keep out nodes whose data was wiped or rolled back.
 
-A node has a name, a uuid that was made with its data folder, a counter of its starts, and an id for each start. While a
-name is a member, its uuid never changes, its counter, term and log never go back, and no start happens twice. A folder
-that breaks this was emptied or restored from an old copy. It has forgotten promises, so it must not take part under its
-old name.
+A node has a name, a uuid that was created with its data folder, a boot counter, and a unique id for each boot. While a
+name is a member, its uuid never changes, its boot counter, term and log never go back, and no boot number is used
+twice. A data folder that breaks these rules was emptied or restored from an old copy. It may have forgotten votes and
+acknowledged entries, so it must not take part under its old name.
 """
 
 from __future__ import annotations
@@ -14,26 +14,28 @@ from raftq.replication.members.peer_roster import RosterEntry
 from raftq.replication.network.wire import Hello, Refusal
 from raftq.replication.raft.membership import Configuration, Member
 
-#: `Refusal.config_index` of a refusal that no later configuration can change.
+#: Value of `Refusal.config_index` for a refusal that no later cluster configuration can lift.
 PERMANENT: Final = 1 << 62
 
-#: Advice after a removal.
+#: Advice that is appended to the message about a removed node.
 ADD_AGAIN: Final = "To add it again, empty its data folder, start it with join, and run: raftq cluster add"
 _HELP: Final = "Restore its newest folder, or replace it: raftq cluster replace"
 
 
 class ActiveConfiguration(NamedTuple):
-    """The configuration in force on this node."""
+    """The cluster configuration in effect on this node: the newest one in its log, committed or not."""
 
     config_index: int
     configuration: Configuration
     committed: bool
-    #: Commit index of this node. It has every configuration of its cluster up to there.
+    #: This node's commit index. The node has every configuration of its cluster up to this index.
     commit_index: int = 0
 
 
 def is_member(hello: Hello, configuration: Configuration) -> bool:
-    """Return whether the node comes with the folder that the configuration names, and is not a guest with its name."""
+    """Return whether the peer is a member: the configuration lists its name, and no other data folder uuid for that
+    name.
+    """
     member = configuration.members.get(hello.node_id)
     return member is not None and member.uuid in (None, hello.node_uuid) and member.void != hello.node_uuid
 
@@ -41,9 +43,10 @@ def is_member(hello: Hello, configuration: Configuration) -> bool:
 def check_hello(
     hello: Hello, cluster_id: str, active: ActiveConfiguration, known: RosterEntry | None
 ) -> Refusal | None:
-    """Return why the node that says `hello` may not take part, or None.
+    """Return the refusal for the peer that sent `hello`, or None to admit it.
 
-    known: what the roster has of the node."""
+    `known` is what this node's roster remembers about the peer.
+    """
     if hello.cluster_id != cluster_id:
         return Refusal(f"this node belongs to cluster {cluster_id}, not {hello.cluster_id}")
     member = active.configuration.members.get(hello.node_id)
@@ -55,7 +58,9 @@ def check_hello(
 
 
 def _is_guest(hello: Hello, member: Member | None, active: ActiveConfiguration) -> bool:
-    """Return whether a configuration that this node has not received may name the folder."""
+    """Return whether to admit a non-member, because a newer configuration that this node has not received may include
+    it.
+    """
     if member is not None and member.uuid in (None, hello.node_uuid):
         return False
     is_later = hello.config_index > max(active.config_index, active.commit_index)
@@ -64,7 +69,7 @@ def _is_guest(hello: Hello, member: Member | None, active: ActiveConfiguration) 
 
 def _refuse_non_member(hello: Hello, active: ActiveConfiguration) -> Refusal:
     name, members = f"node {hello.node_id}", ", ".join(active.configuration.members)
-    was_member = hello.member or hello.config_index > 0  # its log may hold its own removal, uncommitted
+    was_member = hello.member or hello.config_index > 0  # the peer's log may contain its own removal, not yet committed
     if was_member and active.committed and 0 < active.config_index >= hello.config_index:
         reason = (
             f"{name} was removed from this cluster ({members}), or the two started with different `members`. "
@@ -78,8 +83,10 @@ def _refuse_non_member(hello: Hello, active: ActiveConfiguration) -> Refusal:
 def _check_folder_identity(
     hello: Hello, member: Member, active: ActiveConfiguration, known: RosterEntry | None
 ) -> Refusal | None:
-    """Refuse a folder that is not the member's, or that a new learner has not got from this cluster."""
-    # A learner whose uuid is not noted yet has a new folder: what is known about its name is of the old one.
+    """Refuse a peer whose data folder uuid differs from the member's, and a new learner whose log is not from this
+    cluster.
+    """
+    # A learner without a recorded uuid has a new data folder. The roster entry for its name describes the old folder.
     uuid = member.uuid or (known.uuid if known and member.voter else hello.node_uuid)
     if hello.node_uuid != uuid or hello.node_uuid == member.void:
         return Refusal(
@@ -95,15 +102,18 @@ def _check_folder_identity(
 
 
 def _has_foreign_log(hello: Hello, index: int) -> bool:
-    """Return whether the folder of a new learner has a log that it did not get from this cluster.
+    """Return whether a new learner's data folder has a log that it did not get from this cluster.
 
-    `index` is that of the configuration in force. A folder that waits to be added has no configuration at first, and
-    then earlier ones, which may hold its name but not its uuid."""
+    `index` is the log index of the active configuration. A node that waits to be added has no configuration at first.
+    Then it receives earlier configurations, which may contain its name but not its uuid.
+    """
     return hello.member and (hello.config_index == 0 or (hello.named and hello.config_index <= index))
 
 
 def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
-    """Refuse a folder that lacks something which was seen of it."""
+    """Refuse a peer whose data folder was rolled back: its boot counter, term or log is older than what was seen
+    before.
+    """
     if known is None or known.uuid != hello.node_uuid:
         return None
     if seen := _describe_rollback(hello, known):
@@ -112,7 +122,8 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
             final=True,
             config_index=PERMANENT,
         )
-    # On the bulk lane this hello may be older than what the main connection has told since.
+    # Only on the main connection: a handshake on the bulk connection may be older than acknowledgements that arrived
+    # since.
     if hello.last_index < known.match and hello.lane == "main":
         return Refusal(
             f"the log of node {hello.node_id} ends at {hello.last_index}, but it had acknowledged {known.match}. "
@@ -125,10 +136,13 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
 
 
 def _describe_rollback(hello: Hello, known: RosterEntry) -> str | None:
-    """Return what was seen later than the start that the node announces, if anything was."""
+    """Return a text with the evidence that the peer has run later than the boot in its handshake, or None if there is
+    none.
+    """
     if hello.boot < known.boot:
         return f"seen {known.boot}"
-    # In the same start, a message on another connection may have been faster than this hello.
+    # Compare terms only across boots. Within one boot, a message on another connection may have overtaken this
+    # handshake.
     if hello.boot > known.boot and hello.term < known.term:
         return f"in term {hello.term}, and was in term {known.term}"
     is_other_start = hello.boot == known.boot and hello.boot_id != known.boot_id and hello.boot_id and known.boot_id

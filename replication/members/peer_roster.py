@@ -1,7 +1,7 @@
-"""Remembers the data folder of each node: its uuid, its starts, and what it has acknowledged.
+"""Remembers each node's data folder uuid, boot counter and acknowledged index, to detect wiped or rolled-back nodes.
 
-The leader sends what it knows to the others, and its own index with each append, so they know it when the leader is
-gone. `folders` compares it with what a node says when it connects.
+The leader broadcasts its roster, and sends its own durable index with each AppendEntries, so that the followers have
+this knowledge when the leader is gone. `peer_admission` compares the roster with the handshake of a connecting node.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ class RosterEntry(msgspec.Struct, array_like=True):
     boot: int
     #: Highest committed index that the node has acknowledged.
     match: int = 0
-    #: "": only the number of that start is known.
+    #: Unique id of the boot with the number `boot`. Empty if only the number is known.
     boot_id: str = ""
-    #: Highest term in which it has answered. It has not voted in a later one.
+    #: Highest term in which the node has sent a response. It has not voted in a later term.
     term: int = 0
 
 
 class Roster:
     def __init__(self, stored: bytes | None) -> None:
         self._entries = msgspec.msgpack.decode(stored, type=dict[str, RosterEntry]) if stored else {}
-        #: Must be written with a commit of its own.
+        #: True if the roster must be persisted now, with a log write of its own if necessary.
         self.dirty = False
-        #: Should be written with the next commit.
+        #: True if the roster has minor changes, which can be persisted with a later log write.
         self.changed = False
-        #: Should be sent to the other nodes.
+        #: True if the leader should send the roster to the other nodes.
         self.needs_broadcast = False
 
     def get(self, node: str) -> RosterEntry | None:
         return self._entries.get(node)
 
     def on_hello(self, hello: Hello) -> None:
-        self.needs_broadcast = True  # it may have missed the last message
+        self.needs_broadcast = True  # the node that connects may have missed the last roster broadcast
         known = self._entries.get(hello.node_id)
         if known is None or (known.uuid, known.boot, known.boot_id) != (hello.node_uuid, hello.boot, hello.boot_id):
             match, term = (known.match, known.term) if known and known.uuid == hello.node_uuid else (0, 0)
@@ -47,21 +47,21 @@ class Roster:
             self.dirty = True
 
     def record_match(self, node: str, index: int) -> None:
-        """`node` has acknowledged the committed entries up to `index`."""
+        """Record that `node` has acknowledged the committed entries up to `index`."""
         known = self._entries.get(node)
         if known is not None and index > known.match:
             known.match = index
             self.changed = self.needs_broadcast = True
 
     def record_term(self, node: str, term: int) -> None:
-        """`node` has answered in `term`, so that term is on its disk."""
+        """Record that `node` has sent a response in `term`, which proves that the term is on its disk."""
         known = self._entries.get(node)
         if known is not None and term > known.term:
             known.term = term
             self.changed = True
 
     def merge(self, others: dict[str, Any]) -> None:
-        """Take over what the leader knows, except about other folders than those met here."""
+        """Merge the leader's roster into this one. Entries whose uuid differs from the one known here are ignored."""
         for node, (uuid, boot, match) in others.items():
             known = self._entries.setdefault(node, RosterEntry(uuid, 0))
             if known.uuid == uuid and (boot > known.boot or match > known.match):
@@ -71,12 +71,15 @@ class Roster:
                 self.changed = True
 
     def forget(self, nodes: Iterable[str]) -> None:
-        """Forget nodes that were removed or get new folders. This is written together with that configuration."""
+        """Forget nodes that were removed or will get a new data folder.
+
+        This is persisted together with that configuration change.
+        """
         for node in nodes:
             self.dirty |= self._entries.pop(node, None) is not None
 
     def export(self) -> dict[str, tuple[str, int, int]]:
-        """Return the argument for `told` on the other nodes."""
+        """Return the roster in the form that `merge` takes on the other nodes."""
         self.needs_broadcast = False
         return {node: (known.uuid, known.boot, known.match) for node, known in self._entries.items()}
 

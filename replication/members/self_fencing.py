@@ -1,7 +1,7 @@
-"""Decides whether this node's own data folder may still take part.
+"""Decides when this node must fence itself, that is, leave the cluster permanently with its current data folder.
 
-It may not once the cluster has removed or replaced it, or has found that it forgot something. The node learns that from
-its log, or from the peers that refuse it.
+That happens once the cluster has removed or replaced the node, or has found that its data was wiped or rolled back. The
+node learns this from its own log, or from peers that refuse its connections.
 """
 
 from __future__ import annotations
@@ -17,43 +17,47 @@ from raftq.replication.replica_config import ReplicaConfig
 
 class SelfFencing:
     def __init__(self, config: ReplicaConfig, raft: Raft, on_fenced: Callable[[str], None]) -> None:
-        """`on_excluded` is called with the reason when this folder must never take part again."""
+        """`on_fenced` is called with the reason when this node's data folder is permanently excluded
+        from the cluster.
+        """
         self._node, self._uuid, self._raft, self._on_fenced = config.node_id, config.node_uuid, raft, on_fenced
-        #: This folder is or was a member. One that waits to be added was not.
+        #: True if this data folder is or was a member. False while the node waits to be added.
         self._was_member = not config.join or any(map(self.is_named, raft.memberships.all()))
-        #: Peers that refused this folder for good and have not admitted it since.
+        #: Peers that have sent this node a final refusal, and have not admitted it since.
         self._refused_by: set[str] = set()
 
     def is_named(self, configuration: Configuration) -> bool:
-        """Return whether the configuration has this folder as a member."""
+        """Return whether the configuration lists this node with the uuid of its data folder."""
         own = configuration.members.get(self._node)
         return own is not None and own.uuid == self._uuid
 
     def on_configuration(self, configuration: Configuration) -> None:
-        """This configuration is in force."""
+        """Called when `configuration` takes effect, to remember whether this node has become a member."""
         self._was_member |= self.is_named(configuration)
 
     def check_removed(self, before: Configuration) -> None:
-        """Exclude this folder if a committed entry removed it from the configuration `before`.
+        """Fence this node if it was in the configuration `before`, and a committed entry has just removed it.
 
-        A node that catches up also applies old configurations, in which another folder had its name: those say
-        nothing."""
+        A node that catches up also applies old configurations in which another data folder had its name. Those are
+        ignored.
+        """
         members = self._raft.memberships.base.members
         if self.is_named(before) and self._node not in members:
             self._on_fenced(f"{self._node} was removed from the cluster ({', '.join(members)}). {ADD_AGAIN}")
 
     def on_admitted(self, node: str) -> None:
-        """A peer has admitted this folder."""
+        """Called when the peer `node` has admitted this node, which cancels its earlier refusal."""
         self._refused_by.discard(node)
 
     def on_refused(self, node: str, refusal: Refusal) -> None:
-        """A peer refused this folder. Exclude it if the refusal is final and can be believed.
+        """Handle a peer's refusal of this node. Fence this node if the refusal is final and credible.
 
-        It is ignored if a later configuration names this folder, or if this folder waits to be added: the peer may not
-        know that yet. But an old copy of a folder is never accepted again."""
+        The refusal is ignored if a later configuration includes this node's data folder, or if this node waits to be
+        added: the peer may not know that yet. A refusal because the data folder is an old copy always counts.
+        """
         memberships = self._raft.memberships
         if 0 < refusal.acknowledged <= self._raft.journal.durable_index:
-            return  # the peer compared an old hello with what this node acknowledged later
+            return  # false alarm: the peer compared an old handshake with what this node acknowledged later
         if not refusal.final or (self.is_named(memberships.current) and memberships.index > refusal.config_index):
             return
         self._refused_by.add(node)
@@ -62,14 +66,18 @@ class SelfFencing:
             self._on_fenced(f"{node} says: {refusal.reason}")
 
     def _is_removed(self) -> bool:
-        """Return whether this node's own log says that this folder is not a member. A missing uuid says nothing."""
+        """Return whether the active configuration excludes this node's data folder.
+
+        A member without a recorded uuid counts as included.
+        """
         own = self._raft.configuration.members.get(self._node)
         return own is None or own.uuid not in (None, self._uuid)
 
     def _has_lost_majority(self) -> bool:
-        """Return whether the peers that did not refuse this folder are no majority.
+        """Return whether so many voters have refused this node that the remaining ones are no majority.
 
-        A single peer may be wrong: it may have started a cluster of its own, with other `members`. But a majority knows
-        of each removal."""
+        A single peer may be wrong: it may have started its own cluster, with a different `members` setting. But a
+        majority knows about every removal.
+        """
         configuration = self._raft.configuration
         return len(set(configuration.voters) - self._refused_by) < configuration.majority()

@@ -1,4 +1,4 @@
-"""Reads peer addresses, `host:port` or `[v6]:port`, and connects to them."""
+"""Parses peer addresses, `host:port` or `[v6]:port`, and connects to them."""
 
 from __future__ import annotations
 
@@ -22,19 +22,22 @@ def is_dialable(address: str) -> bool:
 
 
 def origin(host: str) -> str:
-    """Return the address under which connections from `host` are counted.
+    """Return the key under which connections from `host` are counted for the connection limit.
 
-    For IPv6 that is its /64 network, because one machine has at least that many addresses."""
+    For IPv6 the key is the /64 network, because one machine has at least that many addresses.
+    """
     if ":" not in host or host.startswith("::ffff:"):
         return host
     return str(ipaddress.IPv6Network((host.partition("%")[0], 64), strict=False))
 
 
 async def connect(protocol: asyncio.Protocol, address: str) -> None:
-    """Connect to the first address of a name that answers. Raises OSError, and ValueError for an invalid address.
+    """Resolve `address` and connect to the first IP address that accepts. Raises OSError, and ValueError for an invalid
+    address.
 
-    The name is resolved here, because a look-up that uvloop's `create_connection` started and that is cancelled, fails
-    later with an error that no caller sees."""
+    The name is resolved here because, if a DNS lookup started by uvloop's `create_connection` is cancelled, it later
+    fails with an error that no caller sees.
+    """
     loop = asyncio.get_running_loop()
     host, port = parse(address)
     candidates = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)

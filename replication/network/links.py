@@ -1,11 +1,12 @@
-"""One connection between two nodes, from its opening to its loss.
+"""The TCP connections ("links") between two nodes: their handshake, their limits, and how a loss is reported.
 
-A node sends on the connections that it dialed and reads from those that it accepted. Each connection opens with the
-proofs that `PeerSecurity` demands, and then a hello from each side. Snapshots use the bulk lane, and the commands of
-clients the work lane: pairs of connections beside the main one, so that a heartbeat never waits behind them.
+A node sends on the connections that it dialed, and reads from those that it accepted. A connection starts with the
+authentication that `PeerSecurity` requires, followed by a `Hello` from each side. A lane is a pair of connections for
+one kind of traffic. Raft uses the main lane. Two side lanes keep heartbeats from waiting behind large messages: "bulk"
+for snapshots, and "work" for forwarded client commands.
 
-Invariant: a peer has at most one connection of each kind that counts, the newest. Messages on an older one are ignored.
-A side lane exists only beside a main connection of the same two processes, and ends with it.
+Invariant: per peer, lane and direction only the newest connection counts. Messages on an older one are ignored. A side
+lane exists only next to a main connection between the same two processes, and closes with it.
 """
 
 from __future__ import annotations
@@ -26,28 +27,33 @@ from raftq.replication.network.secure_channel import Channel, Transport
 from raftq.replication.network.security import AuthenticationFailed, PeerSecurity, is_proof
 from raftq.replication.network.wire import Buffer, Hello, Lane, Malformed, Refusal
 
-#: A peer that leaves more bytes unread is disconnected.
+#: Send buffer limit. A peer that leaves more bytes unread is disconnected.
 QUEUED_BYTES_MAX: Final = 64 << 20
-#: Side lane -> larger messages are dropped if more bytes would wait on it.
+#: Send buffer limit of each side lane (the connections for snapshots and for forwarded commands). Beyond it, messages
+#: larger than `SMALL_BYTES` are dropped.
 SIDE_QUEUED_BYTES_MAX: Final[dict[Lane, int]] = {"bulk": 4 << 20, "work": 32 << 20}
-#: Frames up to this size are never dropped: nothing else would tell the peer what they say.
+#: Frames up to this size are never dropped from a side lane, because the peer could not learn their content in another
+#: way.
 SMALL_BYTES: Final = 64 << 10
-#: A bulk connection is closed when nothing has moved for this long, or at most twice as long.
+#: Idle timeout of a snapshot ("bulk") connection. It is closed after one to two times this period without progress.
 BULK_IDLE_SECONDS: Final = 5.0
-#: Maximum time to connect, and again to complete the opening.
+#: Timeout for the TCP connect, and again for the handshake.
 HANDSHAKE_SECONDS: Final = 3.0
-#: When a peer says hello, a dial that began or is due within this time is left alone.
+#: When a peer connects to this node, a dial to it is not restarted if the dial began or is due within this time.
 SOON_SECONDS: Final = 0.05
-#: A connection ends if the peer's kernel acknowledges nothing for this long (power cut, cable pulled).
+#: TCP_USER_TIMEOUT: a connection is closed if the peer's kernel acknowledges nothing for this long (power cut, pulled
+#: cable).
 UNACKNOWLEDGED_SECONDS: Final = 10
-#: Maximum number of accepted connections that have not said hello.
+#: Maximum number of accepted connections that have not identified themselves with a `Hello`.
 UNIDENTIFIED_MAX: Final = 256
-#: An origin with at most this many strangers is not treated as a flood: several nodes may share an address.
+#: Up to this many unidentified connections from one address do not count as a flood, because several nodes may share an
+#: address.
 UNIDENTIFIED_PER_ORIGIN: Final = 8
 _COMPARE_ADVICE: Final = "compare the settings peer_secret_file and peer_tls_* of both nodes"
-#: Maximum number of addresses whose last failed proof is remembered.
+#: Maximum number of hosts whose last authentication failure is remembered.
 _AUTH_FAILURES_MAX: Final = 100
-#: Number of different refusals that are logged, each once, within `_LOGGED_SECONDS`: strangers must not fill the log.
+#: Maximum number of distinct refusals that are logged, each once, within `_LOGGED_SECONDS`. This keeps unknown hosts
+#: from flooding the log.
 _LOGGED_MAX: Final = 1000
 _LOGGED_SECONDS: Final = 600.0
 _REASON_CHARACTERS_MAX: Final = 1000
@@ -56,7 +62,7 @@ _log = structlog.get_logger(__name__)
 
 
 class Links(ABC):
-    """Shared state of all connections of a node, and the methods that they call. `peers.Peers` implements the rest."""
+    """The state and callbacks that all connections of a node share. `peers.Peers` implements the abstract methods."""
 
     def __init__(
         self,
@@ -79,35 +85,37 @@ class Links(ABC):
         self._on_disconnected = on_disconnected
         self.security = security or PeerSecurity()
         self.closing = False
-        #: Every open connection, the oldest first.
+        #: All open connections, oldest first.
         self.links: dict[Link, None] = {}
-        #: Accepted connections that have not said hello, the oldest first.
+        #: Accepted connections that have not sent their `Hello` yet, oldest first.
         self.unidentified: dict[AcceptedLink, None] = {}
-        #: Host -> why the last connection from there did not prove to belong to the cluster.
+        #: Host -> why the last connection from that host failed to authenticate.
         self.auth_failures: dict[str, str] = {}
         self._logged: set[tuple[str, str]] = set()
         self._logged_since = 0.0
 
     @abstractmethod
     def refusal(self, hello: Hello) -> Refusal | None:
-        """Return why the node that says `hello` cannot be a peer of this one, or None."""
+        """Return the refusal for the node that sent `hello`, or None if it may be a peer."""
 
     @abstractmethod
     def admitted(self, hello: Hello) -> Peer:
-        """Return the peer that says `hello`: a guest if it is not a member."""
+        """Return the `Peer` for an admitted node that sent `hello`. For a non-member, create a guest peer."""
 
     @abstractmethod
     def dial(self, peer: Peer) -> None:
-        """Start to dial, or start again at once."""
+        """Start dialing `peer`, or restart dialing immediately."""
 
     @abstractmethod
     def drop(self, peer: Peer) -> None:
-        """Disconnect from a node that is no peer any more."""
+        """Disconnect from a node that is no longer a peer, and forget it."""
 
     def add_unidentified(self, accepted_link: AcceptedLink) -> None:
-        """Add an accepted connection. If there are too many, abort the oldest one of the origin that has the most.
+        """Track a newly accepted connection. If too many are unidentified, abort the oldest one from the address that
+        has the most.
 
-        Connections that proved nothing go first. So a flood from one place only removes its own connections."""
+        Unauthenticated connections are aborted first. So a flood from one address evicts only its own connections.
+        """
         self.unidentified[accepted_link] = None
         if len(self.unidentified) > UNIDENTIFIED_MAX:
             counts = Counter(link.origin for link in self.unidentified)
@@ -119,7 +127,7 @@ class Links(ABC):
             oldest.abort()
 
     def disconnect(self, peer: Peer) -> None:
-        """End every open connection with `peer`, and report the loss if it was connected."""
+        """Abort every open connection with `peer`, and report the disconnect if it was connected."""
         for link in (peer.dialed, peer.accepted, *peer.sides_accepted.values()):
             if link is not None:
                 link.abort()
@@ -129,13 +137,16 @@ class Links(ABC):
         self.report_loss(peer)
 
     def report_loss(self, peer: Peer) -> None:
-        """A peer that dies loses several connections: report only the first."""
+        """Call `on_disconnected`, but only once: a peer that dies loses several connections."""
         if peer.connected:
             peer.connected = False
             self._on_disconnected(peer.node)
 
     def report_side_loss(self, peer: Peer, lane: Lane) -> None:
-        """A side lane was lost, and the main connection was not."""
+        """Handle the loss of a side lane while the main connection is still up.
+
+        Only the "work" lane's loss is reported.
+        """
         if lane == "work" and peer.connected:
             self._on_work_lost(peer.node)
 
@@ -153,7 +164,7 @@ class Links(ABC):
 
 
 class Peer:
-    """One other node and the connections with it."""
+    """Another node, and this node's connections with it."""
 
     __slots__ = (
         "accepted",
@@ -173,14 +184,14 @@ class Peer:
 
     def __init__(self, node: str, address: str | None) -> None:
         self.node = node
-        #: Address in the configuration. None: the node is a guest.
+        #: Peer address in the cluster configuration. None if the node is a guest, that is, connected but not a member.
         self.address = address
-        #: Address in its newest admitted hello, for a node that moved.
+        #: Address that the peer advertised in its last handshake. It is dialed first, in case the peer has moved.
         self.announced_address: str | None = None
         self.dialing: asyncio.Task[None] | None = None
-        #: When the current dial began, or when the next one begins.
+        #: When the current dial started, or when the next one will start.
         self.dials_at = 0.0
-        #: A dialed connection that is not admitted yet.
+        #: An outgoing main connection whose handshake is not complete yet.
         self.opening: DialedLink | None = None
         self.dialed: DialedLink | None = None
         self.accepted: AcceptedLink | None = None
@@ -188,11 +199,11 @@ class Peer:
         self.sides_accepted: dict[Lane, AcceptedLink] = {}
         self.hello: Hello | None = None
         self.reachability = Reachability(node)
-        #: It was admitted since its last loss was reported.
+        #: True from a successful handshake until the next disconnect is reported.
         self.connected = False
 
     def addresses(self, fallback: str | None) -> list[str]:
-        """Return the addresses to dial in turn."""
+        """Return the peer's known addresses, in the order in which to dial them."""
         return [
             address
             for address in dict.fromkeys((self.announced_address, self.address, fallback))
@@ -200,27 +211,28 @@ class Peer:
         ]
 
     def on_hello(self, hello: Hello) -> None:
-        """The node said `hello` on a main connection and was admitted."""
+        """Record the peer's `hello` after a successful handshake on a main connection."""
         self.hello = hello
         self.connected = True
         if addresses.is_dialable(hello.peer_address):
             self.announced_address = hello.peer_address
 
     def is_same_process(self, hello: Hello) -> bool:
-        """Whether `hello` comes from the process that said the last one."""
+        """Return whether `hello` comes from the same process (data folder and boot) as the peer's last handshake."""
         known = self.hello
         return known is not None and (known.node_uuid, known.boot) == (hello.node_uuid, hello.boot)
 
     def dials_soon(self) -> bool:
-        """Whether a dial has just begun or is about to.
+        """Return whether a dial has just started or is about to start.
 
-        After a loss, do not dial at once: the other side notices the loss a moment later, would cut the new connection
-        too, and so on without end."""
+        Do not redial immediately after a disconnect: the other side notices the disconnect slightly later and would
+        abort the new connection too, and that could repeat forever.
+        """
         return abs(self.dials_at - asyncio.get_running_loop().time()) < SOON_SECONDS
 
     def stop_dialing(self) -> None:
         if self.opening is not None:
-            self.opening.abort()  # at once: its answer must be ignored
+            self.opening.abort()  # abort synchronously, so that a late handshake response is ignored
             self.opening = None
         if self.dialing is not None:
             self.dialing.cancel()
@@ -232,13 +244,14 @@ class Peer:
 
 
 class Link(asyncio.Protocol):
-    #: Return whether the connection is ending: its transport's method, which is called for each message.
+    #: Returns whether the connection is closing. Bound directly to the transport's method, because it is called for
+    #: each message.
     closing: Callable[[], bool]
 
     def __init__(self, links: Links) -> None:
         self.admitted = False
         self.refused = False
-        #: This node ended the connection.
+        #: True if this node, and not the peer, closed the connection.
         self.closed_locally = False
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._links = links
@@ -284,7 +297,7 @@ class Link(asyncio.Protocol):
             self._reject(error)
 
     def _reject(self, error: AuthenticationFailed | Malformed) -> None:
-        """End the connection because of what the peer sent."""
+        """Close the connection because the peer failed to authenticate or sent malformed data."""
         if isinstance(error, AuthenticationFailed):
             self.on_handshake_failed(f"{error}: {_COMPARE_ADVICE}")
             self._links.log("unproved peer", self.peer_name(), str(error))
@@ -295,40 +308,42 @@ class Link(asyncio.Protocol):
             self.abort()
 
     def _hang_up(self) -> None:
-        """End the connection. In the opening, first send what TLS says of the reason."""
+        """Close the connection. During the handshake, close it gracefully, so that a TLS alert with the reason is still
+        sent.
+        """
         if self.admitted:
             self.abort()
         else:
             self.closed_locally = True
             self._transport.close()
 
-    # Overridden by each kind of connection
+    # Hooks that the subclasses override
 
     def on_tcp_connected(self) -> None:
-        """TCP is connected."""
+        """Called when the TCP connection is established."""
 
     def on_authenticated(self) -> None:
-        """The proofs are done: hellos can be sent."""
+        """Called when authentication is complete, and `Hello` messages can be sent."""
 
     def on_data(self) -> None:
-        """Bytes have arrived."""
+        """Called when bytes have arrived."""
 
     def on_handshake_failed(self, reason: str) -> None:
-        """The other end did not prove to belong to the cluster, or does not speak this protocol."""
+        """Called when the other end failed to authenticate, or does not speak the peer protocol."""
 
     def on_frame(self, payload: memoryview) -> None:
-        """A frame has arrived."""
+        """Called for each received frame."""
         raise NotImplementedError
 
     def on_closed(self) -> None:
-        """The connection is lost."""
+        """Called when the connection is lost."""
         raise NotImplementedError
 
     def peer_name(self) -> str:
-        """Return the name of the other end for the log."""
+        """Return the name of the other end, for log messages."""
         raise NotImplementedError
 
-    # Common to all kinds
+    # Methods shared by the subclasses
 
     def host(self) -> str:
         """Return the address of the other end, without its port."""
@@ -341,7 +356,10 @@ class Link(asyncio.Protocol):
         self._channel.allow_large_frames()
 
     def write(self, data: bytes | bytearray, mac_data: Buffer | None = None) -> bool:
-        """Send one frame. End the connection if the peer does not read what was sent before."""
+        """Send one frame, and return whether it was queued.
+
+        Abort the connection if its send buffer would exceed the limit.
+        """
         queued = self._transport.get_write_buffer_size()
         if queued and queued + len(data) > QUEUED_BYTES_MAX:
             self._links.log("peer too slow", self.peer_name(), f"more than {QUEUED_BYTES_MAX} bytes would wait for it")
@@ -364,14 +382,14 @@ class Link(asyncio.Protocol):
 
 
 class DialedLink(Link):
-    """A connection that this node made: it says hello, is answered, and sends."""
+    """An outgoing connection. This node sends its `Hello`, receives the peer's, and from then on only sends."""
 
     lane: Lane = "main"
 
     def __init__(self, links: Links, peer: Peer, address: str) -> None:
         super().__init__(links)
         self.address = address
-        #: Why it was not admitted.
+        #: Why the connection attempt failed, for the log. The initial text describes a handshake timeout.
         self.reason = f"it accepts the connection, and does not answer within {HANDSHAKE_SECONDS:g} s"
         self._peer = peer
 
@@ -418,7 +436,9 @@ class DialedLink(Link):
             self._links.report_loss(self._peer)
 
     def on_dial_aborted(self) -> None:
-        """The task that made this connection ended early. uvloop then closes it without telling its protocol."""
+        """Clean up after the dial failed or was cancelled. uvloop then closes the socket without calling
+        `connection_lost`.
+        """
         if self in self._links.links:
             self.connection_lost(None)
         else:
@@ -428,10 +448,11 @@ class DialedLink(Link):
         return self._peer.node
 
     def _why_closed(self) -> str:
-        """Return why the other end closed the connection during the opening.
+        """Return the likely reason why the other end closed the connection during the handshake.
 
-        It does not tell that to a node without a valid proof. But when it dialed this node, its own proof failed for
-        the same reason."""
+        A node gives no reason to a peer that fails to authenticate. But if that node has also dialed this one, its own
+        authentication failed here for the same reason.
+        """
         if (auth_failure := self._links.auth_failures.get(self.host())) is not None:
             return auth_failure
         return (
@@ -452,7 +473,10 @@ class DialedLink(Link):
 
 
 class SideLink(DialedLink):
-    """A connection of a side lane. It keeps messages while it opens. On the bulk lane it closes when nothing moves."""
+    """An outgoing connection of a side lane (snapshots or forwarded commands).
+
+    It buffers messages during its handshake. On the "bulk" lane it closes when idle.
+    """
 
     task: asyncio.Task[None]
 
@@ -462,15 +486,15 @@ class SideLink(DialedLink):
         self._waiting: list[bytes | bytearray] = []
         self._waiting_bytes = 0
         self._written = 0
-        #: (frames written, bytes queued) at the last look.
+        #: (frames written, bytes queued) at the last idle check.
         self._progress = (0, 0)
         self._idle_timer: asyncio.TimerHandle | None = None
 
     def on_tcp_connected(self) -> None:
-        """The peer's `opening` is for main connections only."""
+        """Do nothing: `Peer.opening` tracks only main connections."""
 
     def _refusal(self, hello: Hello) -> Refusal | None:
-        """The main connection has admitted the process already."""
+        """Check only that this is the process that the main connection has already admitted, and its certificate."""
         if self._peer.is_same_process(hello):
             return self._channel.refusal(hello.node_id)
         return Refusal(f"its {self.lane} connection leads to another process than the main one")
@@ -512,7 +536,9 @@ class SideLink(DialedLink):
 
 
 class AcceptedLink(Link):
-    """A connection that a peer made: it says hello, is answered, and is read."""
+    """An incoming connection. The peer sends its `Hello`, receives this node's, and from then on this
+    node only reads.
+    """
 
     def __init__(self, links: Links) -> None:
         super().__init__(links)
@@ -566,7 +592,8 @@ class AcceptedLink(Link):
                 return
         if peer.accepted is not self:
             return
-        # Most likely the peer has died. If only this connection was lost, new ones bring both sides to agree again.
+        # Most likely the peer has died. If only this connection broke, closing all of them lets both sides start again
+        # in the same state.
         if peer.address is None:
             self._links.drop(peer)
         else:
@@ -582,7 +609,7 @@ class AcceptedLink(Link):
         self._transport.close()
 
     def _admit(self, hello: Hello) -> None:
-        """Become the only connection of its lane from this peer."""
+        """Admit this connection as the peer's only incoming connection of its lane, and abort the older ones."""
         self.mark_admitted()
         self._links.auth_failures.pop(self.host(), None)
         del self._links.unidentified[self]
@@ -601,25 +628,27 @@ class AcceptedLink(Link):
         self._channel.write(wire.frame(self._links.hello()))
         if self._is_main:
             self._on_main_hello(peer, hello)
-        if older[0] is not None:  # what was on its way there is lost, and `leave` does not know that link any more
+        # report messages lost with the older connection: its `on_closed` will not, as it is replaced
+        if older[0] is not None:
             self._links.report_side_loss(peer, "work" if self._is_main else hello.lane)
 
     def _on_main_hello(self, peer: Peer, hello: Hello) -> None:
         if peer.dialed is not None and not peer.is_same_process(hello):
-            # The dialed connection leads to a process that is gone; its machine had no time to say so.
+            # The peer has restarted, so the outgoing connection leads to a dead process. Its machine had no time to
+            # close the connection.
             dialed, peer.dialed = peer.dialed, None
             dialed.abort()
             peer.close_side_lanes()
             self._links.report_loss(peer)
         if peer.accepted is not self:
-            return  # the callback for that loss has cut this connection
+            return  # the disconnect callback has aborted this connection
         peer.on_hello(hello)
         if peer.dialed is None and peer.opening is None and not peer.dials_soon():
-            self._links.dial(peer)  # it is up: do not wait for the end of the pause between dials
+            self._links.dial(peer)  # the peer is up, so skip the redial backoff
 
 
 def _set_socket_options(connection: socket.socket) -> None:
-    """Send small messages at once, and notice a peer whose machine has vanished."""
+    """Disable Nagle's algorithm, and set a TCP timeout to detect a peer whose machine has vanished."""
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_SECONDS * 1000)

@@ -1,8 +1,8 @@
-"""The peers of a node: listens for them, dials them, and sends messages to them.
+"""The network layer between nodes: listens for peers, dials them, and sends messages to them.
 
-A peer is another member, or a guest: a node that was admitted although it is not a member here, for as long as it stays
-connected. `Peers` never looks into a message, and reports nothing about a node that it did not admit. It drops messages
-that cannot be sent now, except for those that wait while a side lane opens.
+A peer is another member, or a guest: a non-member that was admitted, for as long as it stays connected. `Peers` never
+interprets a message, and reports nothing about a node that it did not admit. It drops messages that cannot be sent now,
+except that a side lane (see `links`) buffers messages during its handshake.
 """
 
 from __future__ import annotations
@@ -20,27 +20,29 @@ from raftq.replication.network.wire import Hello, Lane, Refusal
 
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 0.5
-#: Pause after a refusal.
+#: Delay before redialing after a refused handshake.
 REFUSED_SECONDS: Final = 2.0
 GUESTS_MAX: Final = 16
-#: Connections that wait to be accepted: not more than strangers, so each is heard before there are too many.
+#: Listen backlog. It does not exceed the limit on unidentified connections, so that each accepted connection is read
+#: before it can be evicted.
 BACKLOG: Final = links.UNIDENTIFIED_MAX
 
 _log = structlog.get_logger(__name__)
 
 
 class Peers(Links):
-    """Callbacks run synchronously:
+    """The connections of this node to all its peers. It calls these callbacks synchronously:
 
-    - `on_message(node, message)` for each whole frame;
-    - `on_bytes(node)` when bytes of an admitted peer arrive on its main connection;
-    - `on_connected(node, hello)` when messages can be sent to it;
-    - `on_disconnected(node)` once, when either of its main connections is lost;
-    - `on_refused(node, refusal)` when a peer refused this node;
-    - `on_work_lost(node)` when a connection of the work lane is lost, and the node stays connected.
+    - `on_message(node, message)` for each complete frame;
+    - `on_bytes(node)` when bytes from an admitted peer arrive on its main connection;
+    - `on_connected(node, hello)` when messages can be sent to the peer;
+    - `on_disconnected(node)` once, when either of the peer's main connections is lost;
+    - `on_refused(node, refusal)` when a peer has refused this node;
+    - `on_work_lost(node)` when a connection of the work lane is lost, and the peer stays connected.
 
-    An error in a callback closes that connection and goes to the loop's exception handler. `admit(hello)` returns why a
-    node may not take part, or None; it is asked about members and others."""
+    An exception in a callback closes that connection and goes to the event loop's exception handler. `admit(hello)`
+    returns the refusal for a node, or None to admit it. It is called for members and non-members.
+    """
 
     def __init__(
         self,
@@ -51,8 +53,11 @@ class Peers(Links):
         fallback_addresses: Mapping[str, str] | None = None,
         **shared: Any,
     ) -> None:
-        """`fallback_addresses` are dialed when a peer is not reached at its known addresses: when all nodes have moved,
-        none can tell another. For `shared`, see `Links`."""
+        """`fallback_addresses` are dialed when a peer is unreachable at its known addresses.
+
+        They are needed when all nodes have moved, because then no node can tell another its new address. `shared` has
+        the arguments of `Links`.
+        """
         super().__init__(hello, **shared)
         self._admit = admit
         self._fallback_addresses = dict(fallback_addresses or {})
@@ -62,10 +67,11 @@ class Peers(Links):
         self._server: asyncio.Server | None = None
 
     def set_members(self, members: dict[str, str]) -> None:
-        """Set the addresses of the other members. New ones are dialed at once.
+        """Set the addresses of the other members. New members are dialed immediately.
 
         Members that are left out are disconnected, and so are guests that are no longer admitted. `on_disconnected` is
-        called for them before this returns."""
+        called for them before this method returns.
+        """
         if self.closing:
             return
         own = self.hello().node_id
@@ -79,7 +85,7 @@ class Peers(Links):
                 self.drop(peer)
 
     async def start(self) -> None:
-        """Listen, and begin to dial. Raises OSError when the address cannot be used."""
+        """Start listening and dialing. Raises OSError if the listen address cannot be used."""
         host, port = addresses.parse(self._listen)
         loop = asyncio.get_running_loop()
         self._server = await loop.create_server(lambda: AcceptedLink(self), host, port, backlog=BACKLOG)
@@ -88,13 +94,13 @@ class Peers(Links):
                 self.dial(peer)
 
     async def close(self) -> None:
-        """End every connection. No callback is called from now on."""
+        """Close every connection. No callback is called from now on."""
         self.closing = True
         if self._server is not None:
             loop = asyncio.get_running_loop()
             for listening in self._server.sockets:
                 loop.remove_reader(listening)
-            await asyncio.sleep(0)  # asyncio would forget a connection that it has accepted in this pass of the loop
+            await asyncio.sleep(0)  # otherwise asyncio leaks a connection that it accepted in this loop iteration
             self._server.close()
         for task in self._tasks:
             task.cancel()
@@ -106,9 +112,11 @@ class Peers(Links):
             await self._server.wait_closed()
 
     def send(self, nodes: Sequence[str], message: dict[str, Any], *, lane: Lane = "main") -> list[str]:
-        """Send `message` to those of `nodes` that are reachable, and return them. The others miss it.
+        """Send `message` to the reachable nodes among `nodes`, and return their ids. For the other nodes the message is
+        dropped.
 
-        On a side lane, a node for which too much waits already misses a large message, and stays connected."""
+        On a side lane, a large message is also dropped if the node's send buffer is full. The node stays connected.
+        """
         reached: list[str] = []
         data = mac_data = None
         for node in nodes:
@@ -131,18 +139,18 @@ class Peers(Links):
         return self._link(node) is not None
 
     def dialed_address(self, node: str) -> str | None:
-        """Return the address at which this node has reached `node`, or None if they are not connected."""
+        """Return the address at which this node has connected to `node`, or None if they are not connected."""
         link = self._link(node)
         return None if link is None else link.address
 
     def queued_bytes(self, node: str, *, lane: Lane = "main") -> int:
-        """Return the number of bytes for `node` that the kernel has not taken yet."""
+        """Return the number of bytes in the send buffer for `node`, which the kernel has not accepted yet."""
         peer = self._peers.get(node)
         link = self._link(node) if peer is None or lane == "main" else peer.sides.get(lane)
         return 0 if link is None else link.queued_bytes()
 
     def hello_of(self, node: str) -> Hello | None:
-        """Return the last hello of `node`. For a member also when it is disconnected."""
+        """Return the last handshake message of `node`. For a member, it is still returned after a disconnect."""
         peer = self._peers.get(node)
         return None if peer is None else peer.hello
 
@@ -158,13 +166,13 @@ class Peers(Links):
             return
         has_moved = peer.address not in (None, address) and peer.announced_address != address
         peer.address = address
-        if has_moved:  # most likely it is another node with this name
+        if has_moved:  # most likely a different node now has this name
             peer.announced_address = None
             self.disconnect(peer)
             if self._server is not None:
                 self.dial(peer)
 
-    # Called by links
+    # The abstract methods of `Links`, which the connections call
 
     def refusal(self, hello: Hello) -> Refusal | None:
         own = self.hello()
@@ -203,7 +211,10 @@ class Peers(Links):
     # Dialing
 
     def _link(self, node: str, lane: Lane = "main") -> DialedLink | None:
-        """Return the connection of this lane to `node`. One of a side lane may still be opening."""
+        """Return the outgoing connection to `node` on this lane.
+
+        A side lane is dialed on demand, and may still be in its handshake.
+        """
         peer = self._peers.get(node)
         if peer is None or (main := peer.dialed) is None or main.closing():
             return None
@@ -239,7 +250,10 @@ class Peers(Links):
             pause = min(pause * 2, REDIAL_SECONDS_MAX)
 
     async def _dial_side(self, peer: Peer, link: SideLink) -> None:
-        """Run a connection of a side lane until it ends. If it was not admitted, drop its messages for a while."""
+        """Run a side lane's connection until it closes.
+
+        If its handshake failed, drop the lane's messages for a while before redialing.
+        """
         await self._connect(link)
         if peer.sides.get(link.lane) is link:
             self.report_side_loss(peer, link.lane)
@@ -250,7 +264,7 @@ class Peers(Links):
 
     @staticmethod
     async def _connect(link: DialedLink) -> None:
-        """Make one connection, and return when it is lost or could not be made."""
+        """Dial one connection, and return when it is lost or could not be made."""
         try:
             async with asyncio.timeout(links.HANDSHAKE_SECONDS):
                 await addresses.connect(link, link.address)

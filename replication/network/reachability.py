@@ -1,7 +1,7 @@
-"""Logs that this node cannot reach a peer, with address and reason, and when it is reached again.
+"""Logs rate-limited warnings while a peer is unreachable, with address and reason, and a line when it is reached again.
 
-Nodes that start together wait for each other for a moment, so the first line comes after `FIRST_WARNING_SECONDS`. Then a line
-follows every `AGAIN_SECONDS`, and at once for a new reason.
+Nodes that start together briefly wait for each other, so the first warning comes after `FIRST_WARNING_SECONDS`. It is
+repeated every `REPEAT_WARNING_SECONDS`, and immediately for a new reason.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ _log = structlog.get_logger(__name__)
 
 
 class Reachability:
-    """The failed connections to one peer."""
+    """Tracks and logs the failed connection attempts to one peer."""
 
     __slots__ = ("_due", "_peer", "_reasons")
 
     def __init__(self, peer: str) -> None:
         self._peer = peer
-        #: When to log next that the peer is not reached. None: it is reached.
+        #: When to log the next warning that the peer is unreachable. None while the peer is reachable.
         self._due: float | None = None
-        #: Reasons that were logged since the peer was last reached.
+        #: Failure reasons that were logged since the peer was last reached.
         self._reasons: set[str] = set()
 
     def failed(self, address: str, reason: str) -> None:
-        """Note that a connection to the peer could not be made."""
+        """Record a failed connection attempt, and log it if a warning is due."""
         now = asyncio.get_running_loop().time()
         if self._due is None:
             self._due = now + FIRST_WARNING_SECONDS

@@ -1,10 +1,10 @@
-"""Turns the bytes of one connection between two nodes into frames, and back.
+"""Converts between the bytes of one peer connection and frames, with optional TLS and authentication.
 
-Between socket and frames are TLS, the proofs of the cluster's secret, and a seal for each frame, as far as
-`PeerSecurity` demands them. It never waits.
+Depending on `PeerSecurity`, a channel runs TLS, a challenge-response handshake with the cluster secret, and a MAC on
+each frame. It never blocks.
 
-Invariant: before everything demanded is proved, no frame is accepted and none is sent, except for the proofs. At most
-one partial frame is kept in memory.
+Invariant: until the required authentication has succeeded, no frame is accepted or sent other than those of the
+authentication handshake. At most one partial frame is buffered.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from raftq.replication.network.security import (
 from raftq.replication.network.wire import Buffer, Refusal
 from raftq.tls_trust import extension_hint, handshake_failure_reason
 
-#: A frame of at most this size is joined with its seal, so that both are written at once.
+#: A frame up to this size is concatenated with its MAC, so that both go out in one write.
 _COALESCE_BYTES: Final = 16 << 10
-#: Maximum size of encrypted data that waits before it is given to the socket.
+#: Encrypted data is flushed to the socket when more than this is buffered.
 _ENCRYPTED_BYTES: Final = 256 << 10
 
 
 class Transport(Protocol):
-    """The methods used here of the transports of asyncio and of uvloop, which have no common base."""
+    """The methods that a channel needs from asyncio's and uvloop's transports, which have no common base class."""
 
     def write(self, data: bytes | bytearray) -> None: ...
     def close(self) -> None: ...
@@ -43,8 +43,11 @@ class Transport(Protocol):
 
 
 class Channel:
-    """Call `begin` when the connection is made. Give the bytes that arrive to `decrypt`, and its result to `frames`.
-    They raise Malformed. `on_ready` is called once, when frames can be sent."""
+    """Framing, encryption and authentication for one connection.
+
+    Call `begin` when the connection is made. Pass received bytes to `decrypt`, and its result to `frames`; both raise
+    Malformed. `on_ready` is called once, when frames can be sent.
+    """
 
     def __init__(
         self, transport: Transport, security: PeerSecurity, *, accepted: bool, on_ready: Callable[[], None]
@@ -55,14 +58,15 @@ class Channel:
         self._tls = None if context is None else _Tls(transport, context, accepted=accepted)
         self._write_raw: Callable[[bytes | bytearray], None] = transport.write if self._tls is None else self._tls.write
         self._splitter = wire.Splitter(wire.HELLO_BYTES_MAX)
-        #: Return the payloads that are complete with the given bytes.
+        #: Function that takes received bytes and returns the payloads of the frames that they complete.
         self.frames = self._splitter.feed if self._secret is None else self._verified_frames
         self._nonce = b""
         self._macs: FrameMacs | None = None
         self._nothing_received = True
-        #: Frames can be sent.
+        #: True once the handshakes are done and frames can be sent.
         self.ready = False
-        #: The other end proved something. With only a secret, a dialer may have repeated a proof that it overheard.
+        #: True if the other end presented valid credentials. With a secret but no TLS, a dialer may have replayed a
+        #: recorded handshake.
         self.authenticated = False
 
     def begin(self) -> None:
@@ -72,11 +76,11 @@ class Channel:
             self._tls.handshake()
 
     def allow_large_frames(self) -> None:
-        """Accept large frames from now on."""
+        """Raise the frame size limit. Called when the peer has been admitted."""
         self._splitter.limit = wire.FRAME_BYTES_MAX
 
     def decrypt(self, data: bytes) -> bytes:
-        """Return the content of `data`, which has arrived, without TLS."""
+        """Return the plaintext of the received bytes `data`. Without TLS, that is `data` itself."""
         if self._nothing_received:
             self._nothing_received = False
             if self._tls is None and data[:1] in b"\x15\x16" and data[1:2] == b"\x03":
@@ -95,7 +99,10 @@ class Channel:
         ]
 
     def write(self, frame: bytes | bytearray, mac_data: Buffer | None = None) -> None:
-        """`sealed` is `mac_input` the payload, if the caller knows it. Raises Malformed when TLS fails."""
+        """Send a frame, with its MAC if a secret is used.
+
+        `mac_data` is `mac_input(payload)`, if the caller has already computed it. Raises Malformed when TLS fails.
+        """
         if self._macs is None:
             self._write_raw(frame)
             return
@@ -108,11 +115,14 @@ class Channel:
             self._write_raw(mac)
 
     def refusal(self, node: str) -> Refusal | None:
-        """Return why the certificate of the other end does not belong to `node`, or None."""
+        """Return a refusal if the other end's TLS certificate is not valid for `node`, else None."""
         return None if self._tls is None else check_certificate_name(self._tls.certificate, node)
 
     def _start_authentication(self) -> None:
-        """TLS is established, or not used."""
+        """Start the handshake with the cluster secret, if there is one.
+
+        Called when TLS is established, or at once without TLS.
+        """
         if self._secret is None:
             self._mark_ready()
         elif not self._accepted:
@@ -126,7 +136,10 @@ class Channel:
         self._on_ready()
 
     def _verify_payload(self, payload: memoryview) -> memoryview | None:
-        """Return the content of a frame, or None for a proof."""
+        """Verify a received frame and return its content.
+
+        Return None if the frame was part of the authentication handshake.
+        """
         assert self._secret is not None
         if self._macs is not None:
             return self._macs.incoming.verify(payload)
@@ -142,16 +155,17 @@ class Channel:
 
 
 class _Tls:
-    """TLS over a transport.
+    """TLS on top of a transport, using in-memory buffers.
 
-    asyncio's own TLS would hide a connection until its handshake is done. Here it is counted and limited from the
-    start, and all data that waits to be sent is in one place."""
+    asyncio's own TLS would hide a connection until its handshake is done. This way a connection is counted and limited
+    from the start, and all unsent data is in one buffer.
+    """
 
     def __init__(self, transport: Transport, context: ssl.SSLContext, *, accepted: bool) -> None:
         self._transport = transport
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=accepted)
-        #: Whether the handshake is done, and the certificate of the other end.
+        #: Whether the TLS handshake is done, and the certificate of the other end.
         self.established = False
         self.certificate: dict[str, Any] = {}
 
@@ -169,7 +183,7 @@ class _Tls:
         except ssl.SSLError as error:
             raise _tls_error(error) from None
         finally:
-            self._flush()  # also the alert with the reason of a failure
+            self._flush()  # on failure, this sends the TLS alert with the reason
         self.certificate = self._tls.getpeercert() or {}
         if not self.certificate:
             raise AuthenticationFailed("it showed no certificate")

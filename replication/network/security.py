@@ -1,20 +1,20 @@
-"""Proofs between nodes: the cluster's secret, a certificate of the cluster's CA, or both.
+"""Mutual authentication between nodes, with the cluster's shared secret, a certificate from the cluster's CA, or both.
 
-This file makes keys from the secret, the proofs that open a connection, and the seal of every later frame. It uses no
-socket (`channel` does), and nothing here logs or shows the secret.
+This module derives keys from the secret, builds the proofs of the challenge-response handshake, and computes the MAC of
+every later frame. It uses no socket (`secure_channel` does), and never logs or displays the secret.
 
     dialer to acceptor   a nonce d, and HMAC(proof key, "dialer" d)
     acceptor to dialer   a nonce a, and HMAC(proof key, "acceptor" d a)
-    dialer to acceptor   its hello, sealed with a key made from (d, a)
-    acceptor to dialer   its hello or a refusal, sealed with another key made from (d, a)
-    dialer to acceptor   messages, sealed
+    dialer to acceptor   its hello, with a MAC whose key is derived from (d, a)
+    acceptor to dialer   its hello or a refusal, with a MAC under another key derived from (d, a)
+    dialer to acceptor   messages, each with a MAC
 
-This is the three-pass protocol with a shared key of Bellare and Rogaway ("Entity Authentication and Key Distribution",
-1993, AKEP2), with a MAC in the first pass too, and with the names (the hellos) protected by the keys of the connection.
+This is the three-pass shared-key protocol of Bellare and Rogaway ("Entity Authentication and Key Distribution", 1993,
+AKEP2), with a MAC in the first pass too, and with the identities (the hellos) protected by the connection's keys.
 
-Invariant: a node that does not know the secret is sent no byte. An attacker who repeats a recorded opening gets a nonce
-and a proof, and nothing more, because every key depends on both nonces. A frame is accepted once, in its place, in its
-direction, on its connection, and unchanged.
+Invariant: a node that does not know the secret is not sent a single byte. An attacker who replays a recorded first
+message gets a nonce and a proof, and nothing more, because every key depends on both nonces. A frame is accepted only
+once, unmodified, in its original order and direction, on its own connection.
 """
 
 from __future__ import annotations
@@ -29,51 +29,59 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from raftq.replication.network.wire import Buffer, Malformed, Refusal
 
-#: Minimum length of the secret: a shorter one could be guessed.
+#: Minimum length of the cluster secret. A shorter one could be guessed.
 SECRET_BYTES_MIN: Final = 32
-#: Length of the seal that follows each frame.
+#: Length of the MAC that follows each frame.
 MAC_BYTES: Final = 16
 _NONCE_BYTES: Final = 32
-#: No msgpack value begins with the first byte, so no hello looks like a proof. The number is the protocol version.
+#: Prefix of an authentication message. No msgpack value starts with 0xc1, so it cannot be confused with a `Hello`. The
+#: number is the protocol version.
 _MAGIC: Final = b"\xc1raftq 1"
 _PROOF_BYTES: Final = len(_MAGIC) + _NONCE_BYTES + 32
-#: For a longer frame, the seal covers its digest, which is computed once for all connections.
+#: The MAC of a longer frame covers the frame's SHA-256 hash, which is computed once for all connections.
 _LONG_BYTES: Final = 1024
 _MAC_HEADER: Final = struct.Struct(">QI")
 
-#: How a certificate names a node: as a host or as a URI.
+#: A certificate names a node with a subject alternative name: a host name with this suffix, or a URI with this prefix.
 _HOST_SUFFIX: Final = ".raftq"
 _URI_PREFIX: Final = "raftq://node/"
 
 
 class AuthenticationFailed(Malformed):
-    """The other end did not prove to belong to the cluster."""
+    """The other end of a connection did not prove that it belongs to the cluster."""
 
 
 class PeerTls(Protocol):
-    """Returns the TLS contexts for each connection, so certificates can change while the node runs.
+    """Supplies the TLS contexts. It is asked for each connection, so that certificates can be rotated while the node
+    runs.
 
-    Both contexts must require a certificate of the cluster's CA. They must not check host names, because peers are
-    dialed by address and named by their hello."""
+    Both contexts must require a certificate from the cluster's CA. They must not check host names, because peers are
+    dialed by address and identified by their `Hello`.
+    """
 
     def server_context(self) -> ssl.SSLContext: ...
     def client_context(self) -> ssl.SSLContext: ...
 
 
 class PeerSecurity:
-    """The proofs that this node demands from its peers and gives to them."""
+    """The authentication that this node requires from its peers and presents to them: a shared secret, TLS, both or
+    neither.
+    """
 
     def __init__(
         self, secret: bytes | None = None, tls: PeerTls | None = None, *, alternate: bytes | None = None
     ) -> None:
-        """`also` is another form of the secret, which some peers may use. Raises ValueError for unsafe settings."""
+        """`alternate` is another form of the secret, which some peers may use.
+
+        Raises ValueError for unsafe settings.
+        """
         self.secret = None if secret is None else Secret(secret, alternate)
         self._tls = tls
         self.context(accepted=True)
         self.context(accepted=False)
 
     def context(self, *, accepted: bool) -> ssl.SSLContext | None:
-        """Return the context for a new connection, or None without TLS."""
+        """Return the TLS context for a new connection, or None if TLS is not used."""
         if self._tls is None:
             return None
         context = self._tls.server_context() if accepted else self._tls.client_context()
@@ -82,13 +90,13 @@ class PeerSecurity:
         return context
 
     def describe(self) -> str:
-        """Return a text for the log, without secrets."""
+        """Return which authentication mechanisms are in use, as a text for the log. It contains no secrets."""
         mechanisms = ["a cluster secret"] * (self.secret is not None) + ["TLS"] * (self._tls is not None)
         return " and ".join(mechanisms) or "neither a cluster secret nor TLS"
 
 
 class FrameMacs(NamedTuple):
-    """The seals of both directions of one connection."""
+    """The MAC states of the two directions of one connection."""
 
     outgoing: FrameMac
     incoming: FrameMac
@@ -99,23 +107,29 @@ class Secret:
         if len(material) < SECRET_BYTES_MIN:
             raise ValueError(f"a cluster secret of less than {SECRET_BYTES_MIN} bytes")
         self._alternate = None if alternate is None or alternate == material else Secret(alternate)
-        #: Makes the secret keys with which AWS clients sign. A client that has it can sign as any other.
+        #: Master key from which the secret keys of AWS (SQS) clients are derived. A client that has it can sign as any
+        #: other client.
         self.aws_key = hmac.digest(material, b"raftq sqs 1", "sha256")
         self._proof_key = hmac.digest(material, b"raftq peers 1 proof", "sha256")
         self._mac_key = hmac.digest(material, b"raftq peers 1 seal", "sha256")
 
     def pick_for_dial(self) -> Secret:
-        """Return one of both forms of the secret at random: an acceptor that knows only the other one does not
-        answer."""
+        """Pick the secret or its alternate form at random for the next dial.
+
+        An acceptor that knows only the other form does not respond, so a retry must be able to try that one.
+        """
         return self if self._alternate is None else secrets.choice((self, self._alternate))
 
     def open(self) -> tuple[bytes, bytes]:
-        """Return the dialer's nonce, and the payload that opens a connection with it."""
+        """Start the handshake as the dialer. Return the new nonce, and the first message, which contains it."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
         return nonce, _MAGIC + nonce + self._proof(b"dialer", nonce)
 
     def accept(self, payload: Buffer) -> tuple[bytes, FrameMacs]:
-        """Return the answer to the payload that opens a connection, and the seals for what follows."""
+        """Verify the dialer's first handshake message.
+
+        Return the response, and the MAC states for the following frames.
+        """
         try:
             dialer_nonce = self._verify_proof(payload, b"dialer")
         except AuthenticationFailed:
@@ -129,7 +143,10 @@ class Secret:
         )
 
     def verify_response(self, nonce: bytes, payload: Buffer) -> FrameMacs:
-        """Return the seals of a connection that was opened with `nonce` and answered with `payload`."""
+        """Verify the acceptor's handshake response `payload` against the dialer's `nonce`.
+
+        Return the MAC states for the following frames.
+        """
         to_acceptor, to_dialer = self._derive_macs(nonce, self._verify_proof(payload, b"acceptor", nonce))
         return FrameMacs(outgoing=to_acceptor, incoming=to_dialer)
 
@@ -137,7 +154,7 @@ class Secret:
         return hmac.digest(self._proof_key, role + b"".join(nonces), "sha256")
 
     def _verify_proof(self, payload: Buffer, role: bytes, *before: bytes) -> bytes:
-        """Check the proof in `payload`, and return its nonce."""
+        """Verify the HMAC in the handshake message `payload`, and return the nonce in it."""
         data = bytes(payload)
         if not is_proof(data):
             raise AuthenticationFailed("it opens without a cluster secret, and this node asks for one")
@@ -154,7 +171,7 @@ class Secret:
 
 
 class FrameMac:
-    """Seals the frames of one direction of one connection. Each seal includes the frame's place."""
+    """Computes the MACs for one direction of one connection. Each MAC covers the frame's sequence number."""
 
     __slots__ = ("_count", "_keyed")
 
@@ -163,7 +180,7 @@ class FrameMac:
         self._count = 0
 
     def sign(self, payload_bytes: int, mac_data: Buffer) -> bytes:
-        """Return the seal of the next frame. `sealed` is `mac_input` its payload."""
+        """Return the MAC of the next frame. `mac_data` is `mac_input(payload)`."""
         mac = self._keyed.copy()
         mac.update(_MAC_HEADER.pack(self._count, payload_bytes))
         mac.update(mac_data)
@@ -171,7 +188,10 @@ class FrameMac:
         return mac.digest()
 
     def verify(self, payload: memoryview) -> memoryview:
-        """Return the next frame without its seal. Raises Unproved when the seal is wrong."""
+        """Verify the MAC of the next frame, and return the frame without it.
+
+        Raises AuthenticationFailed if the MAC is wrong.
+        """
         content, mac = payload[:-MAC_BYTES], payload[-MAC_BYTES:]
         if not hmac.compare_digest(mac, self.sign(len(content), mac_input(content))):
             raise AuthenticationFailed(
@@ -181,7 +201,10 @@ class FrameMac:
 
 
 def mac_input(payload: memoryview) -> Buffer:
-    """Return the input of the seal: the payload, or its digest if it is long. The sealed length tells them apart."""
+    """Return what the MAC covers: the payload, or its SHA-256 hash if it is long.
+
+    The MAC also covers the length, which tells the two cases apart.
+    """
     return payload if len(payload) <= _LONG_BYTES else sha256(payload).digest()
 
 
@@ -190,10 +213,11 @@ def is_proof(payload: Buffer) -> bool:
 
 
 def check_certificate_name(certificate: dict[str, Any], node: str) -> Refusal | None:
-    """Return why `certificate` does not belong to `node`, or None.
+    """Return a refusal if `certificate` is not valid for `node`, else None.
 
-    A certificate names nodes as hosts, `<node id>.raftq` in any case, or as URIs, `raftq://node/<node id>`. If it names
-    no node, it is valid for all."""
+    A certificate names nodes as hosts, `<node id>.raftq` (case-insensitive), or as URIs, `raftq://node/<node id>`. A
+    certificate that names no node is valid for all nodes.
+    """
     names: Iterable[tuple[str, str]] = certificate.get("subjectAltName", ())
     hosts = [name.removesuffix(_HOST_SUFFIX) for kind, name in names if kind == "DNS" and name.endswith(_HOST_SUFFIX)]
     nodes = [name.removeprefix(_URI_PREFIX) for kind, name in names if kind == "URI" and name.startswith(_URI_PREFIX)]

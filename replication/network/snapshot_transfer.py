@@ -1,8 +1,8 @@
-"""Common parts of the sender and the receiver of snapshots: messages, limits, and work in threads.
+"""The snapshot transfer protocol: messages, limits and thread helpers that the sender and the receiver share.
 
-The follower pulls, so it alone sets the pace: at most `WINDOW` chunks are on their way to it. Messages may be lost,
-repeated, late or out of order. So each names its snapshot, a chunk has its own checksum, the whole file has a digest,
-and the follower asks again for what is missing.
+The follower pulls the chunks, so it alone sets the pace: at most `WINDOW` chunks are in flight. Messages may be lost,
+duplicated, delayed or reordered. So each message names its snapshot, each chunk has a checksum, the whole file has a
+digest, and the follower requests missing chunks again.
 
     snapshot_offer {type, term, id, index, snapshot_term, bytes}     leader to follower
     snapshot_ask   {type, term, id, offset}                          follower to leader; offset = bytes: it is loading
@@ -23,9 +23,9 @@ from raftq.replication.network.wire import Lane
 from raftq.storage.environment import Environment
 
 CHUNK_BYTES: Final = 256 * 1024
-#: Maximum number of chunks that a follower has asked for and not received.
+#: Maximum number of snapshot chunks that a follower has requested and not yet received.
 WINDOW: Final = 4
-#: Pause after something that would fail again at once: a full disk, or a snapshot that no follower wanted.
+#: Backoff after a failure that would repeat immediately: a full disk, or a snapshot that no follower requested.
 PAUSE_SECONDS: Final = 1.0
 
 PeerMessage = dict[str, Any]
@@ -33,22 +33,22 @@ _T = TypeVar("_T")
 
 
 class Send(Protocol):
-    """See `Peers.send`."""
+    """The signature of `Peers.send`."""
 
     def __call__(self, nodes: list[str], message: PeerMessage, *, lane: Lane = "main") -> object: ...
 
 
 class Interrupted(Exception):
-    """The result of this thread is no longer wanted."""
+    """Raised in a worker thread to cancel it, because its result is no longer needed."""
 
 
 class ThreadTasks:
-    """Coroutines that wait for threads, and a way to end them all."""
+    """Tracks asyncio tasks that wait for worker threads, and can stop them all cooperatively."""
 
     def __init__(self, on_failure: Callable[[BaseException], None]) -> None:
-        """`on_failure` gets errors of tasks that `begin` started."""
+        """`on_failure` receives the exceptions of the tasks that were created with `start`."""
         self._on_failure = on_failure
-        #: In the order in which they began.
+        #: The running tasks, in the order in which they started.
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._interrupted = False
 
@@ -58,23 +58,23 @@ class ThreadTasks:
         return task
 
     def track(self, work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
-        """Start work whose errors the caller handles."""
+        """Run `work` as a tracked task. Unlike with `start`, the caller handles its exceptions."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task
 
     def check(self) -> None:
-        """Raise Interrupted if this thread is to end. Call it in the thread, now and then."""
+        """Raise Interrupted if a stop was requested. Worker threads call this periodically."""
         if self._interrupted:
             raise Interrupted
 
     def request_stop(self) -> None:
-        """Let the threads end soon, without waiting for them."""
+        """Ask the worker threads to stop, without waiting for them."""
         self._interrupted = True
 
     async def interrupt(self) -> None:
-        """Return when no thread is running any more."""
+        """Ask the worker threads to stop, and wait until all have."""
         self.request_stop()
         while self._tasks:
             await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -86,12 +86,12 @@ class ThreadTasks:
 
 
 def has_room(environment: Environment, reserve_bytes: int) -> bool:
-    """Return whether a snapshot may take more of the disk."""
+    """Return whether enough disk space is free to continue writing a snapshot."""
     return environment.free_bytes() >= min_free_bytes(reserve_bytes) // 2
 
 
 def check_room(environment: Environment, reserve_bytes: int) -> None:
-    """Raise OSError unless `has_room`."""
+    """Raise OSError (ENOSPC) if too little disk space is free to continue writing a snapshot."""
     if not has_room(environment, reserve_bytes):
         raise OSError(errno.ENOSPC, f"the disk of {environment.folder} is too full")
 

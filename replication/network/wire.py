@@ -1,11 +1,11 @@
-"""The format of what nodes send to each other: frames of msgpack.
+"""The wire format between nodes: length-prefixed msgpack frames, and the schema of every message.
 
-A frame is its length in 4 bytes (big endian) and one msgpack value. This file defines the two frames that open a
-connection and every later message (`MESSAGES`); `security` adds proofs and seals.
+A frame is a 4-byte length (big endian) followed by one msgpack value. This module defines the two handshake frames
+(`Hello`, `Refusal`) and all later messages (`MESSAGES`). `security` adds authentication and MACs.
 
-Invariant: the announced length is checked before a byte of the frame is kept. Bytes that are not exactly one
-well-formed value of the expected kind raise Malformed, and nothing else. So a message that reaches the cycle has all
-its fields, each with its type. Nothing is ever unpickled.
+Invariant: a frame's declared length is checked before any of its bytes are buffered. Bytes that are not exactly one
+well-formed value of the expected type raise Malformed, and no other exception. So a message that reaches the
+replication loop has all its fields, each of the right type. Nothing is ever unpickled.
 """
 
 from __future__ import annotations
@@ -16,20 +16,23 @@ from typing import Annotated, Any, Final, Literal, NoReturn, NotRequired, TypedD
 import msgspec
 from msgspec import Meta
 
-#: Increase it when new and old nodes cannot talk to each other: both sides then refuse the connection.
+#: Version of the peer protocol. Increase it when new and old nodes cannot talk to each other: both sides then refuse
+#: the connection.
 PROTOCOL: Final = 2
 FRAME_BYTES_MAX: Final = 64 << 20
-#: A frame with many items ends after the item that brings it to this size.
+#: Target size of a frame with many items: the frame ends with the item that reaches this size.
 FRAME_BYTES: Final = 1 << 20
-#: Maximum size of a frame before the peer is admitted: enough for a hello.
+#: Maximum size of a frame before the peer is admitted. It is enough for a `Hello`.
 HELLO_BYTES_MAX: Final = 16 << 10
-#: Maximum number of frames that may arrive at once before that: the peer must wait for answers.
+#: Maximum number of frames in one read before the peer is admitted. In the handshake, a peer must wait for each
+#: response.
 HELLO_FRAMES_MAX: Final = 2
 PREFIX_BYTES: Final = 4
 
 T = TypeVar("T")
 Buffer = bytes | bytearray | memoryview
-#: Each lane is a pair of connections. `links` says what they are for.
+#: A lane is a pair of connections for one kind of traffic: "main" for Raft, "bulk" for snapshots, "work" for forwarded
+#: commands.
 Lane = Literal["main", "bulk", "work"]
 
 
@@ -38,20 +41,22 @@ class Malformed(Exception):
 
 
 class TooLarge(ValueError):
-    """A message does not fit a frame."""
+    """A message does not fit into a frame."""
 
 
-#: An index, a term, or a count. It fits 8 bytes on disk, also when 1 is added.
+#: A log index, a term, or a count. It fits into 8 bytes on disk, even after adding 1.
 Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 2)]
-#: A hello, and a refusal that repeats its texts, must fit HELLO_BYTES_MAX.
+#: A string field of a `Hello`. Its length is limited so that a `Hello`, and a `Refusal` that quotes it, fit into
+#: HELLO_BYTES_MAX.
 Name = Annotated[str, Meta(max_length=512)]
 
 
 class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
-    """Says who a node is: the first frame of a connection, and the answer to it.
+    """The handshake message with which a node identifies itself. Each side of a connection sends one first.
 
-    Fields that protocol 1 did not have need a default. Then such a node is refused because of its protocol, and not
-    because of an unreadable hello."""
+    Fields that protocol 1 did not have need a default, so that a protocol 1 node is refused for its protocol version,
+    and not for an undecodable hello.
+    """
 
     protocol: int
     cluster_id: Name
@@ -63,45 +68,45 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     version: Name
     last_index: Number
     term: Number
-    #: Unique id of this start. "": an older version without one.
+    #: Unique id of this start of the sender's process. Empty from older versions.
     boot_id: Name = ""
-    #: Log index of its newest configuration. 0: the first one of the cluster.
+    #: Log index of the sender's newest cluster configuration. 0 for the cluster's initial configuration.
     config_index: Number = 0
-    #: Whether that configuration has a member with this name.
+    #: Whether the sender's newest configuration has a member with the sender's name.
     member: bool = True
-    #: Whether that member has the uuid of this folder.
+    #: Whether that configuration also records the uuid of the sender's data folder for that member.
     named: bool = False
-    #: Newest version of the state machine that it can run.
+    #: Newest state machine version that the sender supports.
     machine_version: Number = 1
     lane: Lane = "main"
-    #: Id of the node that it wants to reach. "" in an answer.
+    #: Id of the node that the dialer wants to reach. Empty in the acceptor's response.
     to: Name = ""
-    #: Address that it has dialed. "" in an answer, and from older versions.
+    #: Address that the dialer has dialed. Empty in the acceptor's response, and from older versions.
     to_address: Name = ""
 
 
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
-    """The answer to a hello that was not accepted."""
+    """The response to a `Hello` that was not accepted."""
 
     reason: str
-    #: This folder must never take part again under this name.
+    #: If true, the refused node must never take part again with this data folder and name.
     final: bool = False
-    #: Log index of the configuration that decided this.
+    #: Log index of the cluster configuration on which the refusal is based.
     config_index: Number = 0
-    #: Index that the node had acknowledged, if its hello announced a shorter log.
+    #: The log index that the refused node had acknowledged earlier, if its `Hello` reported a shorter log.
     acknowledged: Number = 0
 
 
 _VOTE_REQUEST: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}
 _VOTE_RESPONSE: Final = {"term": Number, "asked": Number, "granted": bool}
-#: A type byte and the payload.
+#: The content of a log entry: a type byte and the payload.
 _Command = Annotated[bytes, Meta(min_length=1)]
-#: A command of the state machine: an array that begins with its tag.
+#: An encoded state machine command: a msgpack array that starts with its tag.
 _Encoded = Annotated[bytes, Meta(min_length=2)]
-#: Milliseconds since 1970, negative on a node whose clock was never set.
+#: Milliseconds since the Unix epoch. Negative on a node whose clock was never set.
 _Wall = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
 
-#: Kind -> the fields of its messages besides `type`. Other fields are dropped when a message arrives.
+#: Message type -> its fields besides `type`. Unknown fields are dropped when a message is decoded.
 MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "append": {
         "term": Number,
@@ -113,9 +118,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "entries": list[tuple[Number, _Command]],
         "wall": _Wall,
         "lease": Number,
-        # Last index on the leader's own disk. Older versions do not send it.
+        # Last log index on the leader's own disk. Older versions do not send it.
         "durable": NotRequired[Number],
-        # Members that the leader does not hear -> milliseconds. Left out if it hears all.
+        # Member -> milliseconds for which the leader has not heard from it. Omitted if no member is silent.
         "silent": NotRequired[dict[str, Number]],
     },
     "append_answer": {
@@ -128,9 +133,9 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "applied": Number,
         "wall": _Wall,
         "low": bool,
-        # Free disk, free pages and reserve, in bytes, of a node whose disk is almost full.
+        # (free disk, free LMDB pages, reserve) in bytes. Sent only by a node whose disk is almost full.
         "disk": NotRequired[tuple[Number, int, Number]],
-        # Free bytes of a disk that is near its reserve.
+        # Free bytes on the disk. Sent only by a node whose disk is approaching its reserve.
         "near": NotRequired[Number],
     },
     "prevote": _VOTE_REQUEST,
@@ -140,33 +145,35 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     "timeout_now": {"term": Number},
     "echo": {"term": Number, "round": Number},
     "ping": {},
-    # The sender ends in an orderly way.
+    # The sender is shutting down gracefully.
     "stopping": {},
     "digest": {"index": Number, "digest": str},
     "roster": {"known": dict[str, tuple[str, Number, Number]]},
-    # From and to nodes for which `Members.takes_commands` holds. `forwards` says what they mean.
+    # Command forwarding, described in `forwarding.follower_side`. Used only with nodes for which
+    # `Members.supports_forwarding` is true.
     "commands": {
         "first": Number,
         "seen": Number,
-        # Command, weight, client, id and digest of its token.
+        # Each item: (encoded command, weight, client, token id, token digest).
         "commands": list[tuple[_Encoded, Number, str, str, bytes]],
     },
     "placed": {"term": Number, "index": Number, "numbers": list[Number], "positions": list[Number]},
     "committed": {"term": Number, "commit": Number},
     "outcomes": {
-        # Number, kind, text.
+        # Each item: (command number, error class, error message).
         "refused": list[tuple[Number, str, str]],
-        # Number, index, position, wall time, reply, leased messages.
+        # Each item: (command number, log index, position in the entry, wall time, reply, leased messages).
         "replies": list[tuple[Number, Number, Number, _Wall, bytes, bytes]],
     },
     "index_asked": {"number": Number},
     "index": {"term": Number, "number": Number, "index": Number},
-    # See `calls`.
+    # RPC request and response, see `forwarding.rpc`.
     "call": {"number": Number, "name": str, "data": bytes, "token": str, "digest": bytes},
     "result": {"number": Number, "error": tuple[str, str] | None, "data": bytes},
-    # Queue -> leases that wait for its messages, and those that were woken and are not answered: `api/state/waiters`.
+    # Queue -> (long polls that wait on the sender, long polls that were woken and have not responded yet). Used by the
+    # API's long polling.
     "waiting": {"queues": dict[str, tuple[Number, Number]]},
-    # Queue -> how many of its waiting leases to wake.
+    # Queue -> how many of the long polls that wait for it on the receiver to wake.
     "wake": {"queues": dict[str, Number]},
     "snapshot_offer": {"term": Number, "index": Number, "snapshot_term": Number, "bytes": Number, "id": str},
     "snapshot_ask": {"term": Number, "id": str, "offset": Number},
@@ -175,21 +182,24 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
 
 
 class Splitter:
-    """Cuts the bytes of one connection into frames."""
+    """Splits the byte stream of one connection into frames."""
 
     __slots__ = ("_needed", "_partial", "limit", "trailer")
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
-        #: Number of bytes after each payload that its length does not count. They are returned with it.
+        #: Number of bytes (the MAC) that follow each payload and are not counted in its length. They are returned with
+        #: the payload.
         self.trailer = 0
         self._partial = bytearray()
-        #: Minimum length of `_partial` to complete a frame.
+        #: Length that `_partial` must reach before a frame can be complete.
         self._needed = PREFIX_BYTES
 
     def feed(self, data: bytes) -> list[memoryview]:
-        """Return the payloads that `data` completes. Raises Malformed for a frame that is too large, or for too many
-        frames of a peer that is not admitted."""
+        """Return the payloads of the frames that `data` completes.
+
+        Raises Malformed for a frame that is too large, and for too many frames from a peer that is not admitted yet.
+        """
         buffer: bytes | bytearray = data
         if self._partial:
             self._partial += data
@@ -228,7 +238,7 @@ def frame(value: object) -> bytearray:
 
 
 def parts(items: Sequence[T], size: Callable[[T], int], bytes_max: int = FRAME_BYTES) -> Iterator[Sequence[T]]:
-    """Divide `items` for several frames. Each part ends after the item that brings it to `bytes_max`."""
+    """Split `items` into groups, one per frame. A group ends with the item that brings its size to `bytes_max`."""
     start = total = 0
     for end, item in enumerate(items, 1):
         total += size(item)
@@ -238,12 +248,12 @@ def parts(items: Sequence[T], size: Callable[[T], int], bytes_max: int = FRAME_B
 
 
 def framed(payload: bytes) -> bytes:
-    """Return a frame with a payload that is not msgpack."""
+    """Return a frame with a raw payload, which is not encoded as msgpack."""
     return len(payload).to_bytes(PREFIX_BYTES, "big") + payload
 
 
 def opening(payload: memoryview) -> Hello | Refusal:
-    """Decode the first frame of a connection, from either side. Raises Malformed."""
+    """Decode the handshake frame of a connection, from either side. Raises Malformed."""
     try:
         return _openings.decode(payload)
     except _UNDECODABLE as error:
@@ -251,7 +261,10 @@ def opening(payload: memoryview) -> Hello | Refusal:
 
 
 def message(payload: memoryview) -> dict[str, Any] | None:
-    """Decode a later frame. Return None for a kind that only newer versions know. Raises Malformed."""
+    """Decode a frame after the handshake.
+
+    Return None for a message type that only newer versions know. Raises Malformed.
+    """
     try:
         decoder = _decoders.get(_kinds.decode(payload).type)
         return None if decoder is None else decoder.decode(payload)
@@ -264,12 +277,12 @@ def _no_extensions(code: int, _data: memoryview) -> NoReturn:
 
 
 class _Kind(msgspec.Struct, gc=False):
-    """A message of which only the kind is decoded."""
+    """Decodes only the `type` field of a message, to choose the full decoder."""
 
     type: str
 
 
-#: The errors of msgspec, and those of text that is not UTF-8, are ValueErrors.
+#: The exceptions that decoding can raise. msgspec's errors, and those for invalid UTF-8, are ValueErrors.
 _UNDECODABLE: Final = (ValueError, RecursionError)
 
 _encoder = msgspec.msgpack.Encoder()

@@ -1,6 +1,6 @@
-"""Elections: pre-vote and RequestVote, as a candidate asks and as every server answers.
+"""Leader election: pre-vote and RequestVote, both the candidate's side and the voter's side.
 
-Sources in Ongaro's thesis: 3.4 elections, 3.10 transfer of leadership, 4.2.3 ignoring candidates, 9.6 pre-vote.
+Sources in Ongaro's thesis: 3.4 elections, 3.10 leadership transfer, 4.2.3 ignoring disruptive candidates, 9.6 pre-vote.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ class Elections(State):
     # Pre-vote
 
     def _start_prevote(self) -> None:
-        """The election timeout has passed: ask whether this node could win, before a higher term disturbs a leader."""
+        """Start a pre-vote after the election timeout: find out whether this node could win, before a higher term
+        disrupts a leader.
+        """
         self.election_at = self.clock() + self._election_timeout()
         if not self.may_lead or not self.memberships.may_vote(self.id, self.commit_index):
             return
@@ -26,7 +28,7 @@ class Elections(State):
         self._count_prevote(self.id)
 
     def _on_prevote(self, node: str, message: PeerMessage) -> None:
-        """Promise nothing: only say how this node would vote."""
+        """Respond to a pre-vote request with how this node would vote. This changes neither its term nor its vote."""
         granted = (
             message["term"] > self.term
             and self._up_to_date(message)
@@ -50,7 +52,10 @@ class Elections(State):
     # RequestVote
 
     def _campaign(self, *, transfer: bool) -> None:
-        """Become a candidate in the next term. The requests, and the own vote, wait until term and vote are on disk."""
+        """Become a candidate in the next term.
+
+        The vote requests are sent, and the own vote is counted, only when term and vote are on disk.
+        """
         self._prevotes = None
         self.election_at = self.clock() + self._election_timeout()
         self.leader = None
@@ -61,9 +66,10 @@ class Elections(State):
         self._send(self._other_voters(), self._vote_request("vote", self.term, transfer), after_sync=True)
 
     def _on_vote(self, node: str, message: PeerMessage) -> None:
-        """Answer every request. A refusal carries the term of this node, so the candidate can catch up with it.
+        """Respond to a RequestVote. A rejection carries this node's term, so that the candidate can catch up.
 
-        A candidate that the leader itself chose (`transfer`) may win although the leader is alive."""
+        A candidate in a leadership transfer (`transfer`) may get the vote although the current leader is alive.
+        """
         term = message["term"]
         if term > self.term:
             if self._has_live_leader() and not message["transfer"]:
@@ -76,7 +82,8 @@ class Elections(State):
             and not self.is_leader
             and self._up_to_date(message)
             and self._is_eligible(message["last_index"])
-            and bool(self.configuration.members)  # a folder that waits to be added may have forgotten a vote
+            # a node that waits to be added has a new data folder, and may have forgotten a vote
+            and bool(self.configuration.members)
         )
         if granted:
             if self.vote is None:
@@ -91,23 +98,23 @@ class Elections(State):
             self._count_vote(node)
             return
         self._rejections.add(node)
-        if not self._can_win():  # the vote was split: try again soon, after a random time
+        if not self._can_win():  # split vote: retry soon, after a random delay
             self.election_at = self.clock() + self.timing.lost_leader_jitter * (0.5 + 2 * self.rand())
 
     def _can_win(self) -> bool:
-        """Whether the connected voters that have not refused are enough for a majority."""
+        """Return whether the connected voters that have not rejected this candidate could still form a majority."""
         connected = [node for node in self._other_voters() if node in self._connected]
         return len(self._votes.union(connected, (self.id,)) - self._rejections) >= self.majority()
 
     def _count_vote(self, node: str) -> None:
-        """Count each voter once, however often its answer arrives."""
+        """Count the vote of `node`, once even if its response is duplicated. With a majority, become the leader."""
         if node not in self.voters:
             return
         self._votes.add(node)
         if len(self._votes) >= self.majority():
             self._become_leader()
 
-    # Both
+    # Helpers for both pre-vote and RequestVote
 
     def _vote_request(self, kind: str, term: int, transfer: bool) -> PeerMessage:
         return {
@@ -123,29 +130,37 @@ class Elections(State):
         self._send([node], response, after_sync=True)
 
     def _up_to_date(self, message: PeerMessage) -> bool:
-        """Whether the candidate's log has everything that may be committed (Raft paper, 5.4.1)."""
+        """Return whether the candidate's log is at least as up to date as this node's (Raft paper, 5.4.1)."""
         mine = (self.journal.last_term, self.journal.last_index)
         return (message["last_term"], message["last_index"]) >= mine
 
     def _is_eligible(self, last_index: int) -> bool:
-        """Whether a candidate whose log ends at `last_index` may be elected. An empty log starts a new cluster."""
+        """Return whether a candidate whose log ends at `last_index` may be elected.
+
+        Electing one with an empty log bootstraps a new cluster.
+        """
         return last_index > FIRST_INDEX or self.may_bootstrap()
 
     def _has_live_leader(self) -> bool:
-        """Whether this node hears a leader, or is it. Then it supports no other candidate."""
+        """Return whether this node is the leader, or heard from one within the minimum election timeout.
+
+        If so, it rejects candidates.
+        """
         if self.is_leader:
             return True
         return self.leader is not None and self.clock() - self._leader_contact_at < self.timing.election_min
 
-    # Elections without waiting for the timeout
+    # Leadership transfer: elections that do not wait for the timeout
 
     def _on_timeout_now(self, node: str, message: PeerMessage) -> None:
-        """The leader hands over to this node."""
+        """Handle TimeoutNow: the leader transfers leadership to this node, so campaign immediately."""
         if self.leader == node and message["term"] == self.term and self.may_lead and self.id in self.voters:
             self._campaign(transfer=True)
 
     def take_over(self) -> None:
-        """Follower: lead instead of the present leader, as if that had asked for it. Other nodes vote for this one only
-        if its log is up to date."""
+        """Follower: campaign against the current leader, as if it had sent TimeoutNow.
+
+        The other nodes still vote for this node only if its log is up to date.
+        """
         if self.leader is not None and not self.is_leader and self.may_lead and self.id in self.voters:
             self._campaign(transfer=True)

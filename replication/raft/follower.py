@@ -1,4 +1,6 @@
-"""AppendEntries as a follower takes it: the log matching property, and what a follower may commit."""
+"""The follower's side of AppendEntries: the log matching check, truncation on conflict, and advancing
+the commit index.
+"""
 
 from __future__ import annotations
 
@@ -12,17 +14,23 @@ from raftq.replication.raft.state import PeerMessage, State
 
 
 class Diverged(InvariantBroken):
-    """A majority of the others has lost what is committed here."""
+    """The leader's log conflicts with entries that are committed on this node: a majority of the other nodes has lost
+    them.
+    """
 
 
 class Follower(State):
     def _on_append(self, node: str, message: PeerMessage) -> None:
-        """Truncate only on a conflict, and commit only what this leader's append verified."""
+        """Handle AppendEntries. Truncate the log only on a conflict, and commit only entries that this leader's
+        messages have verified.
+        """
         if message["term"] < self.term:
-            # `node` may lead again in the term of this answer, which must not confirm a round of that.
+            # Respond with round 0: the stale leader may be re-elected in this node's term, and must not take the
+            # response as confirming one of its new heartbeat rounds.
             self._send_append_response(node, {**message, "round": 0}, ok=False, match=0, hint=self.journal.last_index)
             return
-        # If this cluster of one node had ever got a second member, this node would have committed that entry.
+        # A single-node cluster cannot have another leader: if a second member had ever been added, this node would have
+        # committed that entry.
         if not self.others and self.id in self.voters and self.memberships.index <= self.commit_index:
             raise Diverged(
                 f"{node} leads another cluster of the same name, and this node is a cluster of its own: it began with "
@@ -49,13 +57,16 @@ class Follower(State):
         self._send_append_response(node, message, ok=True, match=verified, hint=0)
 
     def _on_committed(self, node: str, message: PeerMessage) -> None:
-        """The leader tells its commit index without an append."""
+        """Handle a message in which the leader sends only its commit index, without an AppendEntries."""
         if message["term"] == self.term and self.leader == node:
             self._leader_commit = max(self._leader_commit, message["commit"])
             self._advance_commit()
 
     def _advance_commit(self) -> None:
-        """Commit only what appends of this term's leader have verified: the rest of the log may be another's."""
+        """Advance the commit index, but only over entries that the current leader's AppendEntries have verified.
+
+        Later entries may be from another leader.
+        """
         self.commit_index = max(self.commit_index, min(self._leader_commit, self._verified_index))
 
     def _matches(self, node: str, index: int, term: int) -> bool:
@@ -65,7 +76,10 @@ class Follower(State):
         return bool(self.journal.term_at(index) == term)
 
     def _check_committed(self, node: str, index: int, term: int) -> None:
-        """A later leader has all committed entries, unless a majority of the disks has lost them."""
+        """Raise Diverged if the leader's entry at a committed `index` has another term.
+
+        A later leader has all committed entries, unless a majority of the disks has lost them.
+        """
         own = self.journal.term_at(index)
         if own not in (None, term):
             raise Diverged(
@@ -74,7 +88,9 @@ class Follower(State):
             )
 
     def _hint(self, prev_index: int) -> int:
-        """Return where the leader may continue after a mismatch: at this log's end, or before the conflicting term."""
+        """Return the index after which the leader should retry after a mismatch: the end of this log, or the entry
+        before the conflicting term.
+        """
         journal = self.journal
         if prev_index > journal.last_index:
             return journal.last_index
@@ -101,7 +117,7 @@ class Follower(State):
             if command[:1] == CONFIGURATION:
                 self.memberships.push(index, membership.decode(memoryview(command)[1:]))
             index += 1
-        if self.configuration is not before:  # compare the objects: a new one may have the same index
+        if self.configuration is not before:  # compare by identity: a new configuration may have the same log index
             self._reconfigure()
 
     def _send_append_response(self, node: str, message: PeerMessage, *, ok: bool, match: int, hint: int) -> None:
@@ -123,7 +139,7 @@ class Follower(State):
 
     @staticmethod
     def _supersedes(last: tuple[list[str], PeerMessage], node: str, response: PeerMessage) -> bool:
-        """Whether `answer` makes the last promise superfluous."""
+        """Return whether the successful append response `response` makes the last queued one redundant."""
         nodes, queued = last
         return (
             nodes == [node]

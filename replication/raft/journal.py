@@ -1,11 +1,12 @@
-"""The Raft log, term and vote, over the log on disk.
+"""Raft's persistent state (log, term and vote), as a layer over the log on disk.
 
-It keeps a bounded tail of the log in memory, and what is still to be written. It never writes: `collect` returns the
-changes of a cycle as one record, and `landed` says that it is on disk.
+The journal caches a bounded tail of the log in memory, including the unstable entries that are not on disk yet. It
+never writes: `take_unstable` returns the changes of a cycle as one record, and the caller calls `mark_stable` when that
+record is on disk.
 
-Invariants: the tail is never empty, ends with the last entry, and holds every entry that is not on disk, or that was
-not known to be committed when the node started. Earlier entries are read from disk. `durable_index` never exceeds what
-is on disk of the current log.
+Invariants: the tail is never empty, ends with the last entry, and holds every entry that is not on disk or was not
+known to be committed when the node started. Earlier entries are read from disk. `durable_index` never exceeds the part
+of the current log that is on disk.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from raftq.storage.database import from_u64, u64
 from raftq.storage.log import Log
 from raftq.storage.log_format import Record
 
-#: The first byte of a command says of what kind its entry is. The numbers are pysyncobj's.
+#: Entry types, stored as the first byte of an entry's command. The values are pysyncobj's.
 REGULAR, NO_OP, CONFIGURATION = b"\x00", b"\x01", b"\x02"
 
-#: (command, index, term)
+#: A log entry: (command, index, term).
 Entry = tuple[bytes, int, int]
 
-#: Every log begins with this entry. A log that has no other is empty.
+#: Every log starts with a no-op entry at this index. A log with no other entry counts as empty.
 FIRST_INDEX = 1
 FIRST_ENTRY: Entry = (NO_OP, FIRST_INDEX, 0)
 
@@ -30,7 +31,7 @@ TAIL_BYTES = 16 * 1024 * 1024
 
 _WRITE_IN_PROGRESS = "the log changes while it is being committed"
 
-#: Memory of an entry besides its command.
+#: Estimated memory overhead of a cached entry, in addition to its command.
 _ENTRY_BYTES = 120
 
 
@@ -39,12 +40,12 @@ class Journal:
         self._log = log
         self._tail_bytes = tail_bytes
         self.term = from_u64(log.named.get("term") or u64(0))
-        #: The node for which this one voted in `term`.
+        #: The candidate that this node voted for in `term`.
         self.vote = log.named.get("vote", b"").decode() or None
         self._vote_dirty = self._truncated = False
-        #: Last index in the record that is being written. None: none is.
+        #: Last log index in the record that is being written. None while no write is running.
         self._writing_index: int | None = None
-        #: The commit index as it was last written. It is at most the last index.
+        #: The commit index as it was last written to disk. It never exceeds the last index.
         self.committed = log.committed
         self.first_index, self.durable_index = log.first, log.last
         self._tail: list[Entry] = []
@@ -95,9 +96,10 @@ class Journal:
         return entries[0][2] if entries else None
 
     def entries(self, first: int, bytes_max: int, count_max: int) -> list[Entry]:
-        """Return entries from index `first` on, up to both limits, but at least one if the log has it.
+        """Return the entries from index `first` on, within both limits, but at least one if the log has it.
 
-        There may be fewer where entries on disk meet those in memory."""
+        The result may also end early at the boundary between the entries on disk and those cached in memory.
+        """
         if not self.first_index <= first <= self.last_index or count_max <= 0:
             return []
         if first < self._tail_first:
@@ -121,24 +123,29 @@ class Journal:
 
     @property
     def middle(self) -> int:
-        """Index of an entry with about half of the log's bytes after it."""
+        """Index of an entry that has about half of the log's bytes after it."""
         return self._log.middle
 
     def compact(self, below: int) -> list[Path]:
-        """Forget the segments with nothing from entry `below - 1` on. That one stays, for the term before `below`.
+        """Compact the log: drop the segments that lie wholly before entry `below - 1`. That entry stays, because an
+        AppendEntries starting at `below` needs its term.
 
-        Return their files, which are no longer read."""
+        Return the files of the dropped segments, for the caller to delete.
+        """
         files = self._log.compact(below - 1)
         self.first_index = self._log.first
         return files
 
     @property
     def dirty(self) -> bool:
-        """Whether there is something to write."""
+        """Whether the log, term or vote has changes that are not on disk."""
         return self.last_index > self.durable_index or self._vote_dirty or self._truncated
 
     def take_unstable(self, committed: int) -> Record:
-        """Return the changes, with the commit index. Until `landed` is called the log may be read, but not changed."""
+        """Return the unwritten changes and the commit index as one log record.
+
+        Until `mark_stable` is called, the log may be read but not changed.
+        """
         assert self._writing_index is None, _WRITE_IN_PROGRESS
         self._writing_index = self.last_index
         self.committed = max(self.committed, committed)
@@ -151,13 +158,13 @@ class Journal:
         return record
 
     def mark_stable(self) -> None:
-        """The record of `collect` is on disk."""
+        """Called when the record from `take_unstable` is on disk."""
         assert self._writing_index is not None
         self.durable_index, self._writing_index = self._writing_index, None
         self._trim()
 
     def _reload_tail(self) -> None:
-        """Load the last entry on disk, and all others that are not known to be committed."""
+        """Load the last entry from disk into the cache, and all entries that are not known to be committed."""
         index = self._tail_first = max(min(self.committed + 1, self.durable_index), self.first_index)
         self._tail = []
         while index <= self.durable_index:
@@ -170,8 +177,10 @@ class Journal:
         del self._tail[start:]
 
     def _trim(self) -> None:
-        """Remove entries from memory that were compacted or exceed the limit. A quarter goes at once, so that this is
-        rare."""
+        """Evict cached entries that were compacted or exceed the size limit.
+
+        A quarter of the cache is evicted at once, so that this is rare.
+        """
         drop = max(self.first_index - self._tail_first, 0)
         if self.bytes_in_memory > self._tail_bytes:
             drop = max(drop, self._excess_entries())
@@ -181,8 +190,10 @@ class Journal:
             self._tail_first += drop
 
     def _excess_entries(self) -> int:
-        """Return how many entries to remove to come down to three quarters of the limit. Entries that are not on disk
-        stay, and so does the last one."""
+        """Return how many entries to evict to shrink the cache to three quarters of its limit.
+
+        Entries that are not on disk stay, and so does the last entry.
+        """
         excess = self.bytes_in_memory - self._tail_bytes * 3 // 4
         durable = min(self.durable_index + 1, self.last_index) - self._tail_first
         drop = 0

@@ -1,11 +1,13 @@
-"""The leader's side of Raft: AppendEntries, commits by counting, and check-quorum.
+"""The leader's side of Raft: AppendEntries with flow control, advancing the commit index, leadership transfer and
+check-quorum.
 
-A round is one AppendEntries to each follower. An answer echoes its number, which shows that this node still led when
-the round began: linearizable reads count such echoes. For check-quorum, any answer of this term shows that a follower
-lives. On a busy link, the answer to a heartbeat waits behind entries for longer than check-quorum does.
+A round is one AppendEntries to each follower. The response echoes the round's number, which proves that this node was
+still the leader when the round started; linearizable reads wait for a quorum of such echoes. For check-quorum, any
+response in this term shows that a follower is alive, because on a busy link the response to a heartbeat can wait behind
+entries for longer than the check-quorum timeout.
 
-Sources: Ongaro's thesis (3.6.2 commit only entries of the own term, 3.10 transfer of leadership, 4.2.3 check-quorum,
-6.4 ReadIndex), and etcd's raft for flow control.
+Sources: Ongaro's thesis (3.6.2 committing only entries of the current term, 3.10 leadership transfer, 4.2.3
+check-quorum, 6.4 ReadIndex), and etcd's raft for flow control.
 """
 
 from __future__ import annotations
@@ -17,17 +19,19 @@ from raftq.replication.raft.pysyncobj_base import InvariantBroken
 from raftq.replication.raft.state import PeerMessage, State
 from raftq.replication.replica import ChangeUnderway
 
-#: No proposals are accepted during a transfer. So a node that does not take over is not asked again for this time.
+#: A node that failed to take over in a leadership transfer is not chosen again for this long, because a transfer blocks
+#: proposals.
 _DECLINED_SECONDS = 30.0
 
 
 class Leader(State):
     def _become_leader(self) -> None:
-        """This node has won the election."""
+        """Initialize the leader's state after winning an election."""
         self._elected_at = now = self.clock()
         self._progress = {node: Progress(now, self.journal.last_index + 1) for node in self.others}
         self._rounds.clear()
-        # Numbers go on from one term to the next: late answers of older followers may name a round of an earlier term.
+        # Heartbeat round numbers continue across terms, because late responses from followers of older versions may
+        # name a round of an earlier term.
         self.round = self._last_own_round
         self._transfer = None
         self._declined.clear()
@@ -36,10 +40,11 @@ class Leader(State):
     # AppendEntries
 
     def broadcast(self) -> None:
-        """Begin a round: send each follower the entries that it lacks, or a heartbeat.
+        """Start a heartbeat round: send each follower an AppendEntries with the entries that it lacks, or an empty one.
 
-        An entry is sent once per connection, without waiting for earlier answers. Followers that lack the same entries
-        share one message, which is encoded once."""
+        Entries are pipelined: each is sent once per connection, without waiting for earlier responses. Followers that
+        lack the same entries share one message, which is encoded once.
+        """
         now = self.clock()
         self._heartbeat_due = now + self.timing.heartbeat
         self.round = self._last_own_round = self.round + 1
@@ -55,7 +60,8 @@ class Leader(State):
 
     def _send_append(self, node: str, shared: dict[int, PeerMessage] | None = None) -> None:
         progress = self._progress[node]
-        # The log may be cut beyond this index: the follower has more than it said in this term, or it lags too far.
+        # The log may be compacted past the next index: the follower has more than it has reported in this term, or it
+        # lags too far.
         next_index = progress.next = max(progress.next, self.journal.first_index + 1)
         message = (shared or {}).get(next_index)
         if not self._may_send_entries(progress):
@@ -77,9 +83,11 @@ class Leader(State):
                 self._send_more(node, shared)
 
     def _send_more(self, node: str, shared: dict[int, PeerMessage] | None = None) -> None:
-        """Send entries that were not sent yet, if the window has room.
+        """Send entries that were not sent yet, if the flow control window has room.
 
-        Call it only if there are some. The answer to an empty append would call it again, without end."""
+        Call this only if there are unsent entries. Otherwise the response to the empty AppendEntries would trigger it
+        again, forever.
+        """
         if self._may_send_entries(self._progress[node]):
             self._send_append(node, shared)
 
@@ -111,7 +119,7 @@ class Leader(State):
         }
 
     def _on_append_response(self, node: str, message: PeerMessage) -> None:
-        """Only answers of this term count."""
+        """Handle a follower's response to AppendEntries. Responses from other terms are ignored."""
         if not self.is_leader or message["term"] != self.term or node not in self._progress:
             return
         progress = self._progress[node]
@@ -124,8 +132,9 @@ class Leader(State):
             self._on_append_rejected(node, progress, message)
 
     def can_wait(self, node: str, response: PeerMessage) -> bool:
-        """Leader: return whether nothing follows from this answer to an append: no commit, no further entries for the
-        node, and no transfer. A read may still wait for it."""
+        """Leader: return whether handling this append response can be put off, because it cannot advance the commit
+        index, release more entries for the node, or complete a transfer. A pending read may still need it.
+        """
         progress = self._progress.get(node)
         return (
             progress is not None
@@ -141,7 +150,8 @@ class Leader(State):
         progress.free_in_flight(match)
         progress.needs_snapshot = False
         progress.match = max(progress.match, match)
-        # Answers to earlier appends must not move the next index back, or entries on their way are sent again.
+        # A response to an earlier AppendEntries must not move the next index back, or entries in flight would be sent
+        # again.
         progress.next = max(progress.next, match + 1)
         if progress.probing and not progress.in_flight:
             progress.probing = False
@@ -151,22 +161,26 @@ class Leader(State):
             self._try_transfer()
 
     def _on_append_rejected(self, node: str, progress: Progress, message: PeerMessage) -> None:
-        """The follower lacks the entry before the append: go back to where the logs may agree."""
+        """Handle a rejected AppendEntries: the follower lacks the preceding entry, so probe further back, where the
+        logs may match.
+        """
         rejected = message["prev_index"]
         if progress.probing and rejected not in (progress.probe_prev, progress.next - 1):
-            return  # it answers an append from before this probe
+            return  # stale rejection of an AppendEntries from before this probe
         progress.reset()
         wanted = min(rejected, message["hint"] + 1)
         progress.next = max(wanted, progress.match + 1, self.journal.first_index + 1)
         if progress.next <= rejected:
             self._send_append(node)
-        else:  # the log holds nothing older. Heartbeats continue to probe.
+        else:  # the older entries are compacted, so a snapshot is needed. Heartbeats continue to probe.
             progress.needs_snapshot = True
 
     # Commit
 
     def maybe_commit(self) -> None:
-        """Leader: commit entries of this term that a majority has on disk (thesis, 3.6.2)."""
+        """Leader: advance the commit index to the highest entry of the current term that a majority has on disk
+        (thesis, 3.6.2).
+        """
         if not self.is_leader:
             return
         journal, progress = self.journal, self._progress
@@ -175,7 +189,7 @@ class Leader(State):
         if index > self.commit_index and journal.term_at(index) == self.term:
             self.commit_index = index
             if self.id not in self.voters and self.memberships.index <= index:
-                self._become_follower(self.term, None)  # its own removal is committed (thesis, 4.2.2)
+                self._become_follower(self.term, None)  # this leader's own removal is committed (thesis, 4.2.2)
                 return
         if self._transfer is not None:
             self._try_transfer()
@@ -191,10 +205,11 @@ class Leader(State):
         return index
 
     def change(self, configuration: Configuration) -> int:
-        """Leader: append `configuration`, act on it, and return the index of its entry. Raises ChangeUnderway.
+        """Leader: append a configuration change, put it into effect, and return its log index. Raises ChangeUnderway.
 
-        The last change must be committed, and so must an entry of this term. Otherwise changes of two leaders could
-        both be in force (Ongaro's erratum to thesis 4.1)."""
+        The previous change must be committed, and so must an entry of the current term. Otherwise the changes of two
+        leaders could both be in effect (Ongaro's erratum to thesis 4.1).
+        """
         if not self.own_term_committed or self.memberships.index > self.commit_index or self.transferring:
             raise ChangeUnderway("another change of the members is on its way: try again in a moment")
         index = self.propose(CONFIGURATION + configuration.encode())
@@ -202,18 +217,22 @@ class Leader(State):
         self._reconfigure()
         return index
 
-    # Transfer
+    # Leadership transfer
 
     def transfer(self, target: str) -> None:
-        """Leader: accept no proposals, wait until `target` has the whole log, and let it campaign (thesis, 3.10).
+        """Leader: transfer leadership. Stop accepting proposals, wait until `target` has the whole log, and send it
+        TimeoutNow (thesis, 3.10).
 
-        Calling it again does not extend the time that `target` has."""
+        Calling this again does not extend the transfer's timeout.
+        """
         if self.is_leader and target in self.voters and target != self.id and not self.transferring:
             self._transfer = (target, self.clock() + self.timing.election_max)
             self._try_transfer()
 
     def _try_transfer(self) -> None:
-        """Let the target campaign once everything is committed, so that every client gets an answer."""
+        """Send TimeoutNow to the transfer target once it has the whole log and everything is committed, so that every
+        client gets a definite outcome.
+        """
         if self._transfer is None or not self.is_leader:
             return
         target = self._transfer[0]
@@ -221,9 +240,10 @@ class Leader(State):
             self._send([target], {"type": "timeout_now", "term": self.term}, after_sync=False)
 
     def most_advanced(self) -> str | None:
-        """Leader: return the connected follower with the longest log that can lead, or None.
+        """Leader: return the connected voter with the longest log that is able to lead, or None.
 
-        One that answers comes before one that hangs."""
+        A follower that responds is preferred over one that hangs.
+        """
         if not self.is_leader:
             return None
         active, now = self.active_nodes(), self.clock()
@@ -234,17 +254,23 @@ class Leader(State):
         ]
         return max(candidates)[2] if candidates else None
 
-    # Reads and check-quorum
+    # ReadIndex and check-quorum
 
     def _on_echo(self, node: str, message: PeerMessage) -> None:
-        """A follower in a long commit confirms that it still follows in this term. It promises nothing else."""
+        """Handle an `echo`, with which a follower in a slow log write confirms that it still follows this leader.
+
+        It acknowledges no entries.
+        """
         if self.is_leader and message["term"] == self.term and node in self._progress:
             self._record_response(self._progress[node], message["round"])
 
     def _record_response(self, progress: Progress, number: int) -> float | None:
-        """The follower has echoed round `number`. Return when that was sent, or None if it was too long ago.
+        """Record that the follower has responded to heartbeat round `number`. Return when that round was sent, or None
+        if it is too old.
 
-        The answer may have waited for a commit of this node, so the time counts at which its bytes came."""
+        The response may have been queued during a log write of this node, so the time at which its bytes arrived
+        counts.
+        """
         progress.responded_at = max(progress.responded_at, progress.contact_at)
         progress.round = max(progress.round, number)
         return self._round_sent_at(number)
@@ -254,21 +280,26 @@ class Leader(State):
         return self._rounds[position] if 0 <= position < len(self._rounds) else None
 
     def _quorum_active_at(self, now: float) -> float:
-        """Return since when a majority has answered, this node included."""
+        """Return the latest time since which a majority, including this node, has responded."""
         progress = self._progress
         times = [now if voter == self.id else progress[voter].responded_at for voter in self.voters]
         return sorted(times, reverse=True)[self.majority() - 1]
 
     def confirmed_round(self) -> int:
-        """Return the latest round that a majority has echoed, this node included. It confirms earlier reads."""
+        """Return the latest heartbeat round that a majority, including this node, has acknowledged.
+
+        It confirms the reads that arrived before it.
+        """
         progress = self._progress
         rounds = [self.round if voter == self.id else progress[voter].round for voter in self.voters]
         return sorted(rounds, reverse=True)[self.majority() - 1]
 
     def discount_write_time(self, elapsed: float) -> None:
-        """A commit of this node took `took` seconds, in which it could not take in answers.
+        """Extend the check-quorum deadline by the `elapsed` seconds of a local log write, during which this node could
+        not process responses.
 
-        For check-quorum, which judges the others, that time does not count. Reads get no confirmation from it."""
+        This only keeps the followers from being blamed for that time. It does not confirm any read.
+        """
         now = self.clock()
         for progress in self._progress.values():
             progress.responded_at = min(progress.responded_at + elapsed, now)
@@ -288,17 +319,18 @@ class Leader(State):
         if now >= self._heartbeat_due:
             self.broadcast()
 
-    # Cutting the log
+    # Log compaction
 
     def update_compactable(self) -> None:
-        """Leader: note up to where the log may be cut. Call it now and then."""
+        """Leader: update the index below which the log may be compacted. Call this periodically."""
         if self.is_leader:
             self.compactable = max(self.compactable, self._replicated_index())
 
     def _replicated_index(self) -> int:
-        """Return the index up to which all members have the log.
+        """Return the index up to which all members have replicated the log.
 
-        If the log is too large, members that lack more than half of its bytes do not count: they get a snapshot."""
+        If the log is too large, members that lack more than half of its bytes are ignored: they will get a snapshot.
+        """
         journal = self.journal
         least = journal.middle if journal.log_bytes > min(self.flow.lag_bytes, self.log_bytes_max) else 0
         matches = [self.match_index(node) or 0 for node in self.configuration.members]
@@ -308,12 +340,16 @@ class Leader(State):
 
     @property
     def own_term_committed(self) -> bool:
-        """Leader: an entry of this term is committed, so the commit index is current (thesis, 6.4)."""
+        """Leader: whether an entry of the current term is committed, so that the commit index is up to date (thesis,
+        6.4).
+        """
         return self.is_leader and self.commit_index >= self.no_op_index
 
     @property
     def accepts_proposals(self) -> bool:
-        """Leader: whether commands may enter the log: the commit index is current, and no other node is to lead."""
+        """Leader: whether commands may be appended: an entry of the current term is committed, and no leadership
+        transfer is running.
+        """
         return self.is_leader and self.commit_index >= self.no_op_index and self._transfer is None
 
     @property
@@ -327,22 +363,22 @@ class Leader(State):
         return None if progress is None else progress.match
 
     def is_sent(self, node: str, index: int) -> bool:
-        """Leader: return whether the entry at `index` is on its way to `node`, or there."""
+        """Leader: return whether the entry at `index` was sent to `node`. It may still be in flight."""
         progress = self._progress.get(node) if self.is_leader and node in self._connected else None
         return progress is not None and progress.next > index
 
     def snapshot_candidates(self) -> list[str]:
-        """Leader: return the nodes that need a snapshot, because the log no longer holds what they lack."""
+        """Leader: return the followers that need a snapshot, because the entries that they lack were compacted."""
         return [node for node, progress in self._progress.items() if progress.needs_snapshot] if self.is_leader else []
 
     @property
     def awaits_first_responses(self) -> bool:
-        """Whether this node began to lead so recently that a member which has not answered may be well."""
+        """Whether this node was elected so recently that a member which has not responded yet may still be healthy."""
         since = self.clock() - self.timing.check_quorum
         return self._elected_at > since and any(progress.round == 0 for progress in self._progress.values())
 
     def active_nodes(self) -> list[str]:
-        """Leader: return itself and the connected nodes that answered within the time of check-quorum."""
+        """Leader: return this node, and the connected nodes that responded within the check-quorum timeout."""
         if not self.is_leader:
             return []
         since = self.clock() - self.timing.check_quorum

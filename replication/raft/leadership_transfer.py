@@ -1,4 +1,6 @@
-"""Hands leadership to another node, for an operator or because this node stops."""
+"""Transfers leadership to another node and waits for the result, at an operator's request or when this
+node shuts down.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +23,14 @@ class LeadershipTransfer:
     ) -> None:
         """`clock` returns monotonic seconds; `schedule` runs a cycle soon."""
         self._raft, self._reachable, self._clock, self._schedule = raft, reachable, clock, schedule
-        #: The replica is closed: give up.
+        #: Set when the replica closes, to abort all waiting.
         self.closed = False
 
     async def transfer(self, target: str | None, within: float) -> str:
-        """Make `target` the leader, or the most advanced follower. Return the id of the new leader.
+        """Transfer leadership to `target`, or to the most up-to-date follower. Return the id of the new leader.
 
-        Raises NotLeader, ChangeRefused, or OutcomeUnknown when no node took over `within` seconds."""
+        Raises NotLeader, ChangeRefused, or OutcomeUnknown if no node took over within `within` seconds.
+        """
         raft = self._raft
         if not raft.is_leader:
             raise NotLeader(raft.leader)
@@ -40,7 +43,7 @@ class LeadershipTransfer:
         chosen = target or raft.most_advanced()
         if chosen is None:
             raise OutcomeUnknown("no follower is connected that can lead")
-        if not self._reachable(chosen):  # proposals would wait for nothing
+        if not self._reachable(chosen):  # the transfer would block proposals in vain
             raise OutcomeUnknown(f"{chosen} does not answer")
         deadline = self._clock() + within
         while self._clock() < deadline and not self.closed:
@@ -54,14 +57,17 @@ class LeadershipTransfer:
         raise OutcomeUnknown(f"{chosen} has not taken over within {within:.1f} s")
 
     async def wait_for_leader(self, node: str, within: float) -> bool:
-        """Wait until this node follows `node`, or leads. Return False if that takes too long."""
+        """Wait until this node sees `node` as the leader, which may be itself. Return False after `within` seconds."""
         deadline = self._clock() + within
         while self._raft.leader != node and self._clock() < deadline and not self.closed:
             await asyncio.sleep(_POLL_SECONDS)
         return self._raft.leader == node
 
     async def hand_over(self, within: float) -> None:
-        """Let a follower lead, if one is connected. When all nodes stop at once, none is."""
+        """Try to transfer leadership to a connected follower before a shutdown.
+
+        If all nodes stop at once, there is no such follower.
+        """
         deadline = self._clock() + within
         while self._raft.is_leader and not self.closed and self._clock() < deadline:
             target = self._raft.most_advanced()

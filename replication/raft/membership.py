@@ -1,8 +1,9 @@
-"""Configurations of the cluster as values, and the steps from one to the next.
+"""Cluster configurations as immutable values, and the functions that compute the next configuration.
 
-A configuration is an entry of the log. It is in force on a node while it is in that node's log. Each differs from the
-last by at most one voter, and a leader makes the next one only when the last is committed. So the majorities of any two
-consecutive ones overlap (Ongaro's thesis, 4.1).
+A configuration is a log entry, and is in effect on a node as soon as it is in that node's log. Each configuration
+differs from the previous one by at most one voter, and a leader appends the next one only when the previous one is
+committed. So the majorities of any two consecutive configurations overlap (single-server changes, Ongaro's thesis,
+4.1).
 
 The functions here return a new configuration, or raise ChangeRefused with the reason.
 """
@@ -18,18 +19,20 @@ from raftq.replication.replica import ChangeRefused
 
 class Member(msgspec.Struct, frozen=True, omit_defaults=True):
     peer_address: str
-    #: False: a learner. It gets all entries, does not count, and becomes a voter when it has caught up.
+    #: False for a learner, which receives all entries, does not count towards the quorum, and is promoted when it has
+    #: caught up.
     voter: bool = True
-    #: Uuid of its data folder, once the leader has met it. Another folder is not this member.
+    #: Uuid of the member's data folder, recorded once the leader has met it. A node with another uuid is not this
+    #: member.
     uuid: str | None = None
-    #: The member to remove when this one is a voter.
+    #: Id of the member to remove once this one is a voter.
     replaces: str | None = None
-    #: Uuid of the folder that this member had before, and that a new one replaces.
+    #: Uuid of this member's previous data folder, which is being replaced by a new one and is no longer valid.
     void: str | None = None
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    #: Sorted by id.
+    #: Node id -> member, sorted by id.
     members: dict[str, Member]
 
     @property
@@ -53,15 +56,16 @@ class Configuration(msgspec.Struct, frozen=True):
 
 
 class Memberships:
-    """The configurations in the log after the applied index, and the last one before, the base.
+    """The stack of cluster configurations: the one at the applied index (the base), and the later ones in the log.
 
-    The base is stored with the tables."""
+    The base is persisted with the tables.
+    """
 
     def __init__(self, base: tuple[int, Configuration]) -> None:
         self._stack = [base]
-        #: The current configuration, and its log index. 0: the one that the cluster began with.
+        #: The configuration in effect, and its log index. Index 0 is the cluster's initial configuration.
         self.index, self.current = base
-        #: The base has changed since it was last encoded.
+        #: True if the base configuration has changed since it was last encoded for a checkpoint.
         self.dirty = False
 
     @property
@@ -81,13 +85,16 @@ class Memberships:
         self.index, self.current = index, configuration
 
     def truncate(self, index: int) -> None:
-        """The log was cut from `index` on: the configuration before that is in force again."""
+        """Drop the configurations from log index `index` on, after the log was truncated there.
+
+        The previous one takes effect again.
+        """
         while self._stack[-1][0] >= index:
             self._stack.pop()
         self.index, self.current = self._stack[-1]
 
     def advance_base(self, applied: int) -> Configuration | None:
-        """Move the base to the applied index. Return the configuration that was the base, or None if it still is."""
+        """Advance the base configuration to the applied index. Return the previous base, or None if it is unchanged."""
         before = None
         while len(self._stack) > 1 and self._stack[1][0] <= applied:
             before = before or self.base
@@ -96,7 +103,10 @@ class Memberships:
         return before
 
     def may_vote(self, node: str, commit_index: int) -> bool:
-        """Whether `node` is a voter, or was one until an uncommitted change: its vote may be needed to commit that."""
+        """Return whether `node` is a voter, or was one before an uncommitted change.
+
+        Its vote may be needed to commit that change.
+        """
         for index, configuration in reversed(self._stack):
             if node in configuration.voters:
                 return True
@@ -115,21 +125,23 @@ def decode_base(stored: bytes) -> tuple[int, Configuration]:
 
 
 def bootstrap(addresses: dict[str, str]) -> Configuration:
-    """Return the first configuration of a cluster, in which every node is a voter."""
+    """Return the initial configuration of a cluster, in which every node is a voter."""
     return Configuration({node: Member(addresses[node]) for node in sorted(addresses)})
 
 
 def decode(data: bytes | memoryview) -> Configuration:
-    """Raises ValueError."""
+    """Decode the payload of a configuration entry. Raises ValueError."""
     return msgspec.msgpack.decode(data, type=Configuration)
 
 
 def add_member(
     current: Configuration, node: str, peer_address: str, replaces: str | None, live: Collection[str]
 ) -> Configuration:
-    """Add `node` as a learner. If `replaces` is its own name, it returns with a new folder, and the old one is void.
+    """Return the configuration with `node` added as a learner. If `replaces` is the node's own name, it rejoins with a
+    new data folder, and the old folder becomes invalid.
 
-    `live` are the nodes that answer the leader, and the leader itself."""
+    `live` has the leader and the nodes that respond to it.
+    """
     if replaces is not None and replaces not in current.members:
         raise ChangeRefused(
             f"{replaces} is not a member and cannot be replaced: the members are {', '.join(current.members)}"
@@ -163,7 +175,7 @@ def remove_member(current: Configuration, node: str, live: Collection[str]) -> C
 
 
 def _check_quorum(current: Configuration, after: Configuration, live: Collection[str]) -> None:
-    """Refuse a change after which the voters that answer would be no majority."""
+    """Raise ChangeRefused if the voters that respond would not be a majority after the change."""
     if current.voters == after.voters:
         return
     live_voters = [voter for voter in after.voters if voter in live]
@@ -182,10 +194,11 @@ def next_step(
     live: Collection[str],
     caught_up: Callable[[str], bool],
 ) -> Configuration | None:
-    """Return the next step that follows by itself, or None.
+    """Return the configuration after the next automatic step, or None if there is nothing to do.
 
-    The leader notes the uuids of members that it has met, makes a learner that has caught up a voter, and removes a
-    member that was replaced. `uuids` are those of connected nodes."""
+    The steps are: record the uuids of members that have connected, promote a learner that has caught up, and remove a
+    member that was replaced. `uuids` has the data folder uuids of the connected nodes.
+    """
     identified = {
         node: msgspec.structs.replace(member, uuid=uuids[node], void=None)
         for node, member in current.members.items()
@@ -209,9 +222,11 @@ def next_step(
 def update_addresses(
     current: Configuration, *, uuids: dict[str, str], addresses: dict[str, str]
 ) -> Configuration | None:
-    """Return the configuration with the new addresses of members that have moved, or None if none has.
+    """Return the configuration with the new addresses of members that have moved, or None if none has moved.
 
-    `uuids` and `addresses` are those of connected nodes. Only the member's own folder can move it."""
+    `uuids` and `addresses` describe the connected nodes. An address changes only if the node has the member's data
+    folder uuid.
+    """
     changed = {
         node: msgspec.structs.replace(member, peer_address=addresses[node])
         for node, member in current.members.items()

@@ -1,4 +1,4 @@
-"""Names and formats of the values that replication keeps in the environment's meta table."""
+"""The keys and formats of the metadata values that replication persists in the data folder."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import Final
 
 from raftq.replication.entries import Clocks
 
-#: The configuration at the applied index: `membership.Memberships.encode`.
+#: Key of the cluster configuration as of the applied index, encoded by `membership.Memberships.encode`.
 MEMBERSHIP: Final = "membership"
-#: Why this folder may never take part again.
+#: Key of the reason why this data folder is permanently excluded from the cluster.
 FENCED: Final = "fenced"
-#: The nodes that were met: `roster.Roster.encode`.
+#: Key of what this node remembers about its peers' data folders, encoded by `peer_roster.Roster.encode`.
 ROSTER: Final = "roster"
-#: The clocks of the last applied entry (`entries.Clocks`).
+#: Format of the two timestamps of the last applied entry (`entries.Clocks`).
 CLOCKS: Final = struct.Struct(">QQ")
 
 
 def decode_clocks(stored: bytes | None) -> Clocks:
-    """Return the clocks that were stored as `CLOCKS`. They are 0 before the first entry is applied."""
+    """Decode timestamps that were packed with `CLOCKS`. Both are 0 before the first entry is applied."""
     return Clocks(*CLOCKS.unpack(stored or bytes(CLOCKS.size)))

@@ -1,4 +1,4 @@
-"""Settings of Raft for time and flow control, and what a leader knows of one follower."""
+"""Raft's timing and flow control settings, and the leader's replication progress for one follower."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ import msgspec
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """All values are in seconds."""
+    """Raft's timeouts and intervals. All values are in seconds."""
 
     election_min: float = 0.3
     election_max: float = 0.6
     heartbeat: float = 0.04
-    #: Followers campaign within this time after the leader's connection closed, each after a random part of it.
+    #: When the connection to the leader closes, each follower campaigns after a random delay of up to this time.
     lost_leader_jitter: float = 0.03
 
     @property
@@ -22,18 +22,18 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """Limits for what is on its way to one follower and not answered yet."""
+    """Flow control: limits on the AppendEntries in flight to one follower."""
 
     entries: int = 256
     bytes: int = 8 * 1024 * 1024
-    #: Maximum size of the entries in one append, or one larger entry.
+    #: Maximum size of the entries in one AppendEntries. A larger entry is sent alone.
     append_bytes: int = 1024 * 1024
-    #: A longer log is cut even if a member lacks entries: that one gets a snapshot.
+    #: A log larger than this is compacted even if a member still lacks entries. That member gets a snapshot.
     lag_bytes: int = 128 * 1024 * 1024
 
 
 class Progress:
-    """The leader's knowledge of one follower."""
+    """The leader's view of one follower's log, like `Progress` in etcd's raft."""
 
     __slots__ = (
         "applied",
@@ -50,21 +50,21 @@ class Progress:
     )  # fmt: skip
 
     def __init__(self, now: float, next_index: int) -> None:
-        #: Index of the next entry to send, and up to where its log on disk is known to agree.
+        #: Raft's nextIndex (the next entry to send) and matchIndex (the last entry known to be on the follower's disk).
         self.next, self.match = next_index, 0
-        #: Send one append at a time, until the follower's log is known to match.
+        #: Probe state: send one AppendEntries at a time, until the follower's log is known to match.
         self.probing = True
-        #: Index before the entries of the last append of a probe.
+        #: `prev_index` of the last AppendEntries sent as a probe.
         self.probe_prev = 0
-        #: (last index, bytes) of each append that is not answered yet.
+        #: (last index, bytes) of each AppendEntries that is not acknowledged yet.
         self.in_flight: deque[tuple[int, int]] = deque()
         self.in_flight_bytes = 0
-        #: Highest round that it echoed.
+        #: Highest heartbeat round to which the follower has responded.
         self.round = 0
-        #: When its last bytes came, and when the last answer did.
+        #: When bytes last arrived from the follower, and when its last response did.
         self.contact_at = self.responded_at = now
         self.applied = 0
-        #: It needs entries that the log no longer holds.
+        #: True if the follower needs entries that were compacted.
         self.needs_snapshot = False
 
     def reset(self) -> None:

@@ -1,27 +1,33 @@
-"""Waits while commands keep coming, so that they go on together."""
+"""Delays proposals briefly while more keep arriving, so that they share one log entry or one frame to the leader."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 
-#: Commands are gathered for at most this part of the time that an answer takes, and this long.
+#: Commands wait for at most this fraction of the last commit latency, and for at most `_SECONDS_MAX`.
 _LATENCY_FRACTION = 0.5
 _SECONDS_MAX = 0.01
 
 
 class ProposalBatcher:
-    """While each pass of the event loop brings more commands, they wait: an entry is more work than a command."""
+    """Waits as long as each event loop iteration brings more commands.
+
+    A log entry costs more than a command, so sharing one pays.
+    """
 
     def __init__(self, clock: Callable[[], float], count: Callable[[], int], on_done: Callable[[], None]) -> None:
-        """`clock` returns monotonic seconds, `count` how many commands wait. `end` is called when no more come."""
+        """`clock` returns monotonic seconds, and `count` the number of waiting commands.
+
+        `on_done` is called when no more arrive.
+        """
         self._clock, self._count, self._on_done = clock, count, on_done
         self.active = False
-        #: Number of commands at the last look, and when gathering ends.
+        #: Number of waiting commands at the last poll, and the deadline for waiting.
         self._seen, self._until = 0, 0.0
 
     def begin(self, latency: float) -> None:
-        """`took`: how many seconds the last answer took."""
+        """Start waiting for more commands, unless already waiting. `latency` is the last commit latency in seconds."""
         if not self.active:
             self.active = True
             self._seen = 0

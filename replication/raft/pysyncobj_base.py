@@ -1,8 +1,8 @@
-"""The parts of pysyncobj that raftq uses, under plain names: role, term, vote, leader, log, and becoming a leader.
+"""The base class that ties raftq's Raft to pysyncobj. It is the only module that knows pysyncobj's private names.
 
-pysyncobj's attributes are private: Python stores its `__raftCurrentTerm` as `_SyncObj__raftCurrentTerm`. Here each such
-name is a property of the plain one, so its code and ours use the same values. Each way into the rest of pysyncobj's
-code raises `InvariantBroken`.
+Of pysyncobj's code, only the constructor and the transition to leader run. Role, term, vote, leader and log are raftq's
+own attributes. pysyncobj's private names for them, such as `_SyncObj__raftCurrentTerm`, are properties that alias these
+attributes, so both sides use the same values. Every entry point into the rest of pysyncobj raises `InvariantBroken`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Role = Literal["leader", "follower", "candidate"]
 
 PYSYNCOBJ_VERSION: Final = "0.3.17"
 
-#: Private methods that run, or that are overridden here.
+#: pysyncobj's private methods that run, or that are overridden here. The constructor checks that they exist.
 _RELIED_ON: Final = (
     "onBecomeLeader", "setState", "getCurrentLogIndex", "sendAppendEntries", "generateRaftTimeout", "onMessageReceived",
     "applyLogEntries", "doApplyCommand", "tryLogCompaction",
@@ -37,11 +37,11 @@ _ROLES: Final[dict[int, Role]] = {
 
 
 class InvariantBroken(Exception):
-    """Raft's safety is broken on this node. It stops, because it cannot trust its log any more."""
+    """A safety invariant of Raft is violated on this node. The node exits, because it can no longer trust its log."""
 
 
 class _UnusedTransport(Transport):  # type: ignore[misc]
-    """The transport given to pysyncobj. It never sends: `Raft` queues its own messages."""
+    """The transport that pysyncobj's constructor requires. It never sends: `Raft` queues its own messages."""
 
     def __init__(self) -> None:
         super().__init__(None, None, [])
@@ -63,22 +63,23 @@ def _blocked(what: str) -> Callable[..., NoReturn]:
 
 class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
     role: Role
-    #: `role`, for the many places that ask only this.
+    #: Shortcut for `role == "leader"`.
     is_leader: bool
     term: int
-    #: The node for which this one voted in `term`.
+    #: The candidate that this node voted for in `term`.
     vote: str | None
     leader: str | None
     journal: Journal
-    #: Leader: index of the no-op entry with which its term began.
+    #: Leader: index of the no-op entry that it appended at the start of its term.
     no_op_index: int
-    #: Follower or candidate: when it campaigns.
+    #: Follower or candidate: the election deadline, in monotonic seconds.
     election_at: float
 
     def __init__(self, node_id: str) -> None:
         conf = pysyncobj.SyncObjConf(autoTick=False, dynamicMembershipChange=False)
         super().__init__(Node(node_id), [], conf, transport=_UnusedTransport())
-        # pysyncobj has now set each plain attribute through its own name.
+        # pysyncobj's constructor must have set each attribute through its alias. A missing one means that its private
+        # names have changed.
         missing = [name for name in PysyncobjBase.__annotations__ if name not in self.__dict__]
         missing += [name for name in _RELIED_ON if not hasattr(pysyncobj.SyncObj, f"_SyncObj__{name}")]
         if missing or VERSION != PYSYNCOBJ_VERSION or NO_OP[0] != _COMMAND_TYPE.NO_OP:
@@ -88,7 +89,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
         self.role, self.is_leader = role, role == "leader"
 
     def _become_leader(self) -> None:
-        """Become the leader of this term, add a no-op entry, and call `broadcast`."""
+        """Become the leader of this term, append a no-op entry, and call `broadcast`. This runs pysyncobj's code."""
         self._SyncObj__onBecomeLeader()
 
     def broadcast(self) -> None:
@@ -97,7 +98,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
     def _election_timeout(self) -> float:
         raise NotImplementedError
 
-    # pysyncobj's names for the attributes
+    # Aliases from pysyncobj's private names to raftq's attributes
 
     _SyncObj__raftCurrentTerm = _alias("term")
     _SyncObj__votedForNodeId = _alias("vote")
@@ -107,7 +108,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
     _SyncObj__raftState = property(attrgetter("role"), lambda self, state: self._become(_ROLES[state]))
     _SyncObj__raftLeader = property(attrgetter("leader"), lambda self, node: setattr(self, "leader", node and node.id))
 
-    # Methods that becoming a leader calls
+    # Overrides of the pysyncobj methods that its constructor and its transition to leader call
 
     def _SyncObj__getCurrentLogIndex(self) -> int:
         return self.journal.last_index
@@ -118,7 +119,7 @@ class PysyncobjBase(pysyncobj.SyncObj):  # type: ignore[misc]
     def _SyncObj__generateRaftTimeout(self) -> float:
         return self._election_timeout()
 
-    # Ways into code that must not run
+    # Entry points into pysyncobj code that must never run
 
     _onTick = _blocked("tick")
     _checkCommandsToApply = _blocked("proposal queue")

@@ -1,9 +1,9 @@
-"""Raft as a value that is stepped and does no IO.
+"""The Raft algorithm as a state machine without IO, in the style of etcd's raft.
 
-`Raft` uses only the clock and the random numbers that it was given, and writes to no disk or socket. A caller gives it
-messages (`step`), time (`tick`) and commands (`propose`), and then does what `ready` returns. The parts follow figure 2
-of the Raft paper: `State`, `Elections` (RequestVote), `Leader` and `Follower` (both sides of AppendEntries). Here are
-the rules for all servers.
+`Raft` uses only the clock and the random numbers that it was given, and touches no disk or socket. The caller feeds it
+messages (`step`), time (`tick`) and commands (`propose`), and then does what `ready` returns. The classes follow figure
+2 of the Raft paper: `State`, `Elections` (RequestVote), `Leader` and `Follower` (the two sides of AppendEntries). This
+module has the rules for all servers.
 """
 
 from __future__ import annotations
@@ -22,36 +22,39 @@ from raftq.storage.log_format import Record
 
 
 class Ready(NamedTuple):
-    """The next steps of the caller, like the `Ready` of etcd's raft."""
+    """What the caller must send, persist and apply next, like `Ready` in etcd's raft."""
 
-    #: Send at once: they promise nothing that is not on disk.
+    #: Messages that may be sent immediately, because they do not depend on anything that is not on disk yet.
     messages: Outbox
-    #: Write this, and then call `written`. None: there is nothing to write.
+    #: The log record to persist, after which the caller calls `on_synced`. None if there is nothing to write.
     record: Record | None
-    #: Send when the record is on disk: votes, and confirmations of entries.
+    #: Messages that may be sent only when the record is on disk: votes, and acknowledgements of entries.
     after_sync: Outbox
-    #: Apply the log up to this index.
+    #: The commit index: the caller may apply the log up to here.
     committed: int
 
 
 class Raft(Elections, Leader, Follower):
-    """The Raft of one node."""
+    """The Raft state machine of one node."""
 
     def step(self, node: str, message: PeerMessage) -> None:
-        """Take in one message. Messages of an unknown type are ignored."""
+        """Process one message from `node`. Messages of an unknown type are ignored."""
         handler = _HANDLERS.get(message["type"])
         if handler is None:
             return
         term = message["term"]
         is_vote_request = message["type"] in ("prevote", "vote")
         if is_vote_request and self.leader == node:
-            self.leader = None  # a leader does not ask for votes: it has stepped down
+            self.leader = None  # a leader that requests votes has stepped down
         if term > self.term and not is_vote_request:
             self._become_follower(term, None)
         handler(self, node, message)
 
     def tick(self) -> None:
-        """Do what is due (`due_at`): elections, heartbeats, check-quorum. New entries do not wait for this."""
+        """Run the timers that are due (`due_at`): election, heartbeat and check-quorum.
+
+        New entries do not wait for a tick.
+        """
         now = self.clock()
         if self.is_leader:
             self._tick_leader(now)
@@ -59,9 +62,11 @@ class Raft(Elections, Leader, Follower):
             self._start_prevote()
 
     def ready(self, *, write: bool = False) -> Ready:
-        """Return what is to be done. If there is a record, Raft may not be stepped until `written` is called.
+        """Return what the caller must do next. If there is a record, Raft may not be stepped until `on_synced` is
+        called.
 
-        `write`: the caller has something to add to the record, even if Raft has not."""
+        With `write`, a record is returned even if Raft has no changes, because the caller has something to add to it.
+        """
         messages, self.outbox = self.outbox, []
         after_sync, self.after_sync = self.after_sync, []
         if write or self.journal.dirty:
@@ -70,29 +75,36 @@ class Raft(Elections, Leader, Follower):
         return Ready(messages, None, [], self.commit_index)
 
     def has_ready(self) -> bool:
-        """Whether `ready` would return something to do."""
+        """Return whether `ready` would return anything to do."""
         return bool(self.outbox) or self.journal.dirty or self.commit_index > self.applied_index
 
     def on_synced(self) -> None:
-        """The record is on disk. Only now count this node's own vote and match index."""
+        """Called when the record from `ready` is on disk. Only now do this node's own vote and match index count."""
         self.journal.mark_stable()
         if self.role == "candidate":
             self._count_vote(self.id)
         self.maybe_commit()
 
     def applied_to(self, index: int) -> Configuration | None:
-        """The caller has applied the entry at `index`. Return the configuration that it replaced, if any."""
+        """Record that the caller has applied the entry at `index`.
+
+        If that entry changed the cluster configuration, return the previous one.
+        """
         if not self.applied_index < index <= self.commit_index:
             raise InvariantBroken(f"applied {index} after {self.applied_index}, commit {self.commit_index}")
         self.applied_index = index
         return self.memberships.advance_base(index)
 
     def on_snapshot_installed(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
-        """A snapshot replaced tables and log. It must be newer than what is committed here. Term and vote stay."""
+        """Switch to the new journal after a snapshot has replaced the tables and the log.
+
+        The snapshot must be newer than the commit index. Term and vote are preserved.
+        """
         if applied <= self.commit_index or self.is_leader:
             raise InvariantBroken(f"a snapshot at {applied} was installed over commit index {self.commit_index}")
         term, vote = self.term, self.vote
-        self._become_follower(term, self.leader)  # votes by the old configuration no longer count
+        # abort any campaign: votes under the old configuration no longer count
+        self._become_follower(term, self.leader)
         self._load_journal(journal, applied, base)
         if (term, vote) != (self.term, self.vote):
             raise InvariantBroken(f"a snapshot at {applied} changed term or vote")
@@ -100,7 +112,10 @@ class Raft(Elections, Leader, Follower):
     # Connections
 
     def contact(self, node: str) -> None:
-        """Bytes of `node` arrived. If it is the leader, it is alive, even if no whole message was read yet."""
+        """Record that bytes arrived from `node`.
+
+        This shows that it is alive, even before a whole message has been read.
+        """
         if self.is_leader:
             if (progress := self._progress.get(node)) is not None:
                 progress.contact_at = self.clock()
@@ -109,7 +124,7 @@ class Raft(Elections, Leader, Follower):
 
     @property
     def is_receiving(self) -> bool:
-        """Whether this follower has received parts of one append for longer than a heartbeat."""
+        """Whether this follower has been receiving one large AppendEntries for longer than a heartbeat interval."""
         heartbeat = self.timing.heartbeat
         is_new = (
             self._leader_contact_at - self._last_append_at > heartbeat
@@ -123,34 +138,40 @@ class Raft(Elections, Leader, Follower):
             self._send_append(node)
 
     def disconnected(self, node: str) -> None:
-        """Entries on their way to `node` may be lost: probe again what it has."""
+        """Handle a lost connection to `node`.
+
+        A leader probes the follower again, since entries in flight may be lost. A follower that lost its leader
+        campaigns soon.
+        """
         self._connected.discard(node)
         if self.is_leader:
             if (progress := self._progress.get(node)) is not None:
-                progress.reset()  # keep the next index: a refused probe tells how far to go back
+                progress.reset()  # keeps the next index: a rejected probe tells how far to go back
                 if node not in self.voters:
-                    progress.match = 0  # a learner may return with another folder
+                    progress.match = 0  # a learner may come back with another data folder
         elif self.leader == node:
             self.leader = None
             self._leader_contact_at = float("-inf")
             self.election_at = self.clock() + self.timing.lost_leader_jitter * self.rand()
 
-    # Time
+    # Timers
 
     @property
     def due_at(self) -> float:
-        """When `tick` has something to do: a heartbeat or an election."""
+        """The monotonic time at which `tick` next has something to do: a heartbeat or an election."""
         if self.is_leader:
             return min(self._heartbeat_due, self._quorum_due)
         return self.election_at
 
     @property
     def election_in(self) -> float:
-        """Seconds until this follower campaigns if it hears nothing."""
+        """Seconds until this follower campaigns, unless it hears from a leader first."""
         return float("inf") if self.is_leader else self.election_at - self.clock()
 
     def has_active_leader(self) -> bool:
-        """Whether this node leads with a majority, or has heard its leader within the election timeout."""
+        """Return whether this node is a leader with an active quorum, or has heard from its leader within the election
+        timeout.
+        """
         now = self.clock()
         if self.is_leader:
             return now - self._quorum_active_at(now) <= self.timing.check_quorum
@@ -158,7 +179,7 @@ class Raft(Elections, Leader, Follower):
 
     @property
     def caught_up(self) -> bool:
-        """Follower: this node has every entry that the leader sent, and all that are committed."""
+        """Follower: whether this node has every entry that the leader has sent, including all committed entries."""
         return self.has_active_leader() and self._leader_commit <= self._verified_index == self.journal.last_index
 
 

@@ -1,7 +1,7 @@
-"""Linearizable reads that wait for their confirmation (ReadIndex: Ongaro's thesis, section 6.4).
+"""The leader's queue of linearizable reads that wait for confirmation (ReadIndex: Ongaro's thesis, section 6.4).
 
-A read may be answered when a majority has echoed a round of heartbeats that began after the read arrived, and this
-node has applied the commit index of that moment. Each future given here ends, once.
+A read may be served when a majority has acknowledged a heartbeat round that started after the read arrived, and this
+node has applied the commit index as of that round. Every future passed in is completed exactly once.
 """
 
 from __future__ import annotations
@@ -15,31 +15,31 @@ from raftq.replication.replica import NotLeader
 
 
 class ReadIndexRequest(NamedTuple):
-    """A follower asks from which index on it may answer reads."""
+    """A follower's request for the index that it must apply before it serves its reads."""
 
     node: str
     number: int
-    #: Called with node, number and index.
+    #: Callback that sends the response. Called with (follower id, request number, read index).
     respond: Callable[[str, int, int], None]
 
 
 class PendingReads:
     def __init__(self) -> None:
-        #: Reads without a round.
+        #: Pending reads that wait for the next heartbeat round.
         self.waiting: list[asyncio.Future[Any] | ReadIndexRequest] = []
-        #: (commit index when the round began, round, future), in growing order.
+        #: (commit index at the start of the heartbeat round, round number, read), in increasing order.
         self.in_flight: deque[tuple[int, int, asyncio.Future[Any] | ReadIndexRequest]] = deque()
 
     def add(self, future: asyncio.Future[Any] | ReadIndexRequest) -> None:
         self.waiting.append(future)
 
     def assign_round(self, commit_index: int, number: int) -> None:
-        """Assign round `number` to all reads without a round. None of its messages may have left yet."""
+        """Assign heartbeat round `number` to all waiting reads. No message of that round may have been sent yet."""
         self.in_flight.extend((commit_index, number, future) for future in self.waiting)
         self.waiting = []
 
     def complete(self, confirmed_round: int, applied_index: int, view: Callable[[], Any]) -> None:
-        """Answer the reads whose round a majority has echoed and whose index is applied."""
+        """Serve the reads whose heartbeat round a majority has acknowledged, and whose read index is applied."""
         while self.in_flight and self.in_flight[0][1] <= confirmed_round and self.in_flight[0][0] <= applied_index:
             index, _, future = self.in_flight.popleft()
             if isinstance(future, ReadIndexRequest):
@@ -52,6 +52,6 @@ class PendingReads:
         self.in_flight.clear()
         self.waiting = []
         for future in futures:
-            # A follower notices the change of the leader by itself.
+            # A follower's request gets no error response, because the follower notices the leader change itself.
             if not isinstance(future, ReadIndexRequest) and not future.done():
                 future.set_exception(NotLeader(leader))

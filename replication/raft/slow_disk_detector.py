@@ -1,8 +1,8 @@
-"""Decides when a leader stops leading because its disk is slow.
+"""Decides when a leader steps down because its disk is slow.
 
-Raft may not be stepped during a commit, so all writes wait for the disk of the leader. If the other nodes are faster,
+Raft may not be stepped during a log write, so all proposals wait for the leader's disk. If the other nodes are faster,
 one of them should lead instead. If all disks are slow, as on a busy machine, another leader would be no better, and an
-election would take seconds. So the leader remembers which nodes were slow, too.
+election would take seconds. So the leader also remembers which followers were slow.
 """
 
 from __future__ import annotations
@@ -12,25 +12,27 @@ from collections.abc import Iterable
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 
-#: Parts of `slow_commit`. A commit of `_SLOW` counts as slow. After `_HAND_OVER` a leader hands over to faster nodes.
-#: Slow commits that follow each other count together: a command can wait for the one before its entry, and for its own.
+#: Fractions of the `slow_commit` limit. A log write that takes `_SLOW` of it counts as slow. After `_HAND_OVER`, the
+#: leader transfers leadership to a faster node. Consecutive slow writes add up, because a command can wait for the
+#: write before its entry and then for its own.
 _SLOW, _HAND_OVER = 0.25, 0.6
-#: A node is fast if it was not slow for this time, in which this node led.
+#: A follower counts as fast if this node has been the leader for this long, and has not found the follower slow in that
+#: time.
 _MEMORY_SECONDS = 5.0
 
 
 class SlowDiskDetector:
     def __init__(self, raft: Raft, slow_commit: float) -> None:
         self._raft, self._limit = raft, slow_commit
-        #: When the running commit began, and the first one of a series of slow ones.
+        #: When the running log write started, and when the first of a series of slow writes did.
         self._started_at = 0.0
         self._since: float | None = None
         self._elected_at = 0.0
-        #: Voter -> when it was slow last.
+        #: Voter -> when it was last found to be slow.
         self._slow_at: dict[str, float] = {}
 
     def on_elected(self, now: float) -> None:
-        """This node begins to lead."""
+        """Called when this node becomes the leader."""
         self._elected_at = now
 
     def on_write_start(self, now: float) -> None:
@@ -43,9 +45,11 @@ class SlowDiskDetector:
             self._since = None
 
     def too_slow(self, now: float, inbox: Iterable[tuple[str, PeerMessage]]) -> tuple[bool, str | None]:
-        """Leader, during a commit: return whether to stop leading, and which follower should campaign at once.
+        """Leader, during a log write: return whether to step down, and which follower, if any, should campaign
+        immediately.
 
-        inbox: messages that have arrived during the commit."""
+        `inbox` has the messages that have arrived during the write.
+        """
         raft, elapsed = self._raft, now - self._started_at
         is_late = self._since is not None and now - self._since > _HAND_OVER * self._limit
         if elapsed <= _SLOW * self._limit and not is_late:
@@ -63,11 +67,11 @@ class SlowDiskDetector:
         return successor is not None, successor
 
     def _successor(self, nodes: set[str]) -> str | None:
-        """Return one of the nodes if they are a majority without this one."""
+        """Return one of `nodes` as the next leader if they form a majority without this node, else None."""
         return max(nodes) if len(nodes) >= self._raft.majority() else None
 
     def _caught_up_voters(self, inbox: Iterable[tuple[str, PeerMessage]]) -> set[str]:
-        """Return the other voters that have the whole log of this node on disk."""
+        """Return the other voters that have this node's whole log on disk."""
         raft = self._raft
         last = raft.journal.last_index
         others = {node for node in raft.voters if node != raft.id}

@@ -1,9 +1,10 @@
-"""The state of one Raft server, and the rules that hold in every role.
+"""The state of one Raft server, and the helpers that all roles share.
 
-This is the box "State" in figure 2 of the Raft paper, and the configuration of the cluster (chapter 4 of Ongaro's
-thesis). Messages to others wait in `outbox` (may leave at once) or in `promises` (may leave only when everything in the
-journal is on disk). Invariant: a vote, a match index or a term of this node is on disk before another node can learn
-of it.
+This is the box "State" in figure 2 of the Raft paper, plus the cluster configuration (chapter 4 of Ongaro's thesis).
+Outgoing messages are queued in `outbox` (may be sent immediately) or in `after_sync` (may be sent only when the whole
+journal is on disk).
+
+Invariant: this node's vote, match index and term are on disk before another node can learn of them.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftq.replication.raft.progress import Flow, Progress, Timing
 from raftq.replication.raft.pysyncobj_base import InvariantBroken, PysyncobjBase
 
 PeerMessage = dict[str, Any]
-#: Messages, each with the nodes to which it goes.
+#: Outgoing messages, as (recipients, message).
 Outbox = list[tuple[list[str], PeerMessage]]
 
 
@@ -37,79 +38,81 @@ class State(PysyncobjBase):
         timing: Timing | None = None,
         flow: Flow | None = None,
     ) -> None:
-        """`base` is (index, configuration) of the configuration at the applied index. Later ones are read from the log.
-        `clock` returns monotonic seconds, `dice` random numbers in [0, 1)."""
+        """`base` is (log index, configuration) of the cluster configuration as of the applied index.
+
+        Later configurations are read from the log. `clock` returns monotonic seconds, and `rand` random numbers in [0,
+        1).
+        """
         self.id = node_id
         self.clock, self.rand = clock, rand
         self.timing, self.flow = timing or Timing(), flow or Flow()
         self.outbox: Outbox = []
         self.after_sync: Outbox = []
 
-        # Every server
-        #: Indexes of the last committed and of the last applied entry.
+        # State of all servers. First, the indexes of the last committed and the last applied entry.
         self.commit_index = self.applied_index = 0
         self.memberships = Memberships(base)
         self.voters: tuple[str, ...] = ()
         #: The other members, including learners.
         self.others: list[str] = []
         self._connected: set[str] = set()
-        #: False while the clock of this node is too far off, or while it stops: it does not campaign.
+        #: False while this node's clock is skewed, or while it shuts down. It then does not campaign.
         self.may_lead = True
-        #: The log may be cut below this index: by the leader's word, the members have these entries or get a snapshot.
+        #: The log may be compacted below this index. According to the leader, every member has these entries or will
+        #: get a snapshot.
         self.compactable = 0
 
-        # Followers
-        #: When this node heard its leader last.
+        # State of followers. First, when this node last heard from its leader.
         self._leader_contact_at = float("-inf")
-        #: When the last whole append came.
+        #: When the last complete AppendEntries arrived.
         self._last_append_at = float("-inf")
-        #: The commit index that the leader told outside an append, and the end of what its appends verified.
+        #: The highest commit index received from the current leader, and the last index that its AppendEntries have
+        #: verified to match.
         self._leader_commit = self._verified_index = 0
 
-        # Candidates
-        #: None: no pre-vote is under way.
+        # State of candidates. First, the voters that granted the running pre-vote, or None if none is running.
         self._prevotes: set[str] | None = None
         self._votes: set[str] = set()
         self._rejections: set[str] = set()
 
-        # Leaders, from the election on
-        #: Next and match index of each follower.
+        # State of leaders, reset at each election. First, the next and match index of each follower.
         self._progress: dict[str, Progress] = {}
-        #: Number of the latest round of appends, also of the leader that this node follows.
+        #: Number of the latest heartbeat round: this node's own as the leader, or the last one received as a follower.
         self.round = 0
-        #: Number of the last round that this node began, in any term.
+        #: Number of the last heartbeat round that this node started, in any term.
         self._last_own_round = 0
-        #: When each of the last rounds was sent.
+        #: The send times of the most recent heartbeat rounds.
         self._rounds: deque[float] = deque()
         self._elected_at = 0.0
         self._heartbeat_due = self._quorum_due = 0.0
-        #: The node that is to lead, and until when this one waits for that.
+        #: (target node, deadline) of the running leadership transfer, or None.
         self._transfer: tuple[str, float] | None = None
-        #: Node -> until when it is not chosen to lead, since it has not taken over in time.
+        #: Node -> time until which it is not chosen as a transfer target, because it failed to take over in time.
         self._declined: dict[str, float] = {}
-        #: A shorter limit than `flow.lag_bytes`, while a disk is almost full.
+        #: A lower log size limit than `flow.lag_bytes`, which applies while a disk is almost full.
         self.log_bytes_max = float("inf")
-        #: The indexes of snapshots that are being sent. The log after them must stay.
+        #: Log indexes of the snapshots that are being sent. The entries after them must not be compacted.
         self.pinned: list[int] = []
 
-        # Given by the caller
-        #: Return whether the clock of a node is right enough to lead, as far as this leader knows.
+        # Callbacks that the caller sets. The first returns whether a node's clock is accurate enough to lead, as far as
+        # this leader knows.
         self.has_valid_clock: Callable[[str], bool] = lambda _node: True
-        #: Return whether a candidate with an empty log may be elected, which starts a new cluster.
+        #: Returns whether a candidate with an empty log may be elected, which bootstraps a new cluster.
         self.may_bootstrap: Callable[[], bool] = lambda: True
-        #: Return fields that go with appends and with their answers (clock, free disk).
+        #: These return extra fields to piggyback on AppendEntries and on its responses (clock, free disk space).
         self.append_extra: Callable[[], PeerMessage] = dict
         self.response_extra: Callable[[], PeerMessage] = dict
         self.on_append: Callable[[str, PeerMessage], None] = lambda _node, _message: None
-        #: Called with an answer, when its append was sent if that is known, and when the answer came.
+        #: Called with (node, append response, when the request was sent or None if unknown, when the response arrived).
         self.on_append_response: Callable[[str, PeerMessage, float | None, float], None] = lambda *_: None
         super().__init__(node_id)
         self._load_journal(journal, applied, base)
 
     def _load_journal(self, journal: Journal, applied: int, base: tuple[int, Configuration]) -> None:
-        """Use `journal`: at the start, or instead of the one before a snapshot.
+        """Initialize the state from `journal`, at startup or after a snapshot was installed.
 
-        The entries after the applied index are applied again, as far as they are known to be committed."""
+        The entries after the applied index will be applied again, as far as they are known to be committed.
+        """
         self.journal = journal
         self.term = max(journal.term, journal.last_term)
         self.vote = journal.vote if journal.term >= journal.last_term else None
@@ -121,7 +124,7 @@ class State(PysyncobjBase):
         self.memberships = Memberships(base)
         self._load_configurations(applied + 1)
         self._reconfigure()
-        if self.voters == (self.id,):  # no other node can lead or take votes
+        if self.voters == (self.id,):  # the only voter can campaign immediately
             self.election_at = self.clock()
 
     # Terms and roles
@@ -131,7 +134,7 @@ class State(PysyncobjBase):
         self.journal.set_term_and_vote(term, vote)
 
     def _become_follower(self, term: int, leader: str | None) -> None:
-        """Become a follower in `term`. The next commit writes that, before any answer leaves."""
+        """Become a follower in `term`. The next log write persists the term before any response is sent."""
         if term > self.term:
             self._set_term_and_vote(term, None)
             self._leader_commit = self._verified_index = 0
@@ -143,18 +146,18 @@ class State(PysyncobjBase):
         self.leader = leader
 
     def _reset_election_timer(self) -> None:
-        """The leader is alive."""
+        """Record that the leader is alive, and restart the election timeout."""
         self._leader_contact_at = self.clock()
         self.election_at = self._leader_contact_at + self._election_timeout()
 
     def _election_timeout(self) -> float:
         return self.timing.election_min + (self.timing.election_max - self.timing.election_min) * self.rand()
 
-    # Members
+    # Cluster configuration
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the newest in the log, committed or not."""
+        """The cluster configuration in effect: the newest one in the log, committed or not."""
         return self.memberships.current
 
     def majority(self) -> int:
@@ -164,7 +167,7 @@ class State(PysyncobjBase):
         return [node for node in self.voters if node != self.id]
 
     def _load_configurations(self, first: int) -> None:
-        """Collect the configurations in the log from index `first` on."""
+        """Read the configuration entries in the log from index `first` on into `memberships`."""
         while first <= self.journal.last_index:
             entries = self.journal.entries(first, 1 << 20, 1 << 10)
             for command, index, _ in entries:
@@ -173,7 +176,10 @@ class State(PysyncobjBase):
             first += len(entries)
 
     def _reconfigure(self) -> None:
-        """Act on the configuration in force. A member with a new folder starts as one that has no entries."""
+        """Update voters and follower progress from the configuration in effect.
+
+        The progress of a member with a new data folder is reset.
+        """
         current = self.configuration
         self.voters = current.voters
         self.others = [node for node in current.members if node != self.id]
@@ -184,11 +190,14 @@ class State(PysyncobjBase):
                 self._progress[node] = Progress(self.clock(), self.journal.last_index + 1)
 
     def _has_new_folder(self, node: str) -> bool:
-        """Whether a voter has become a learner. Then its folder is a new one, and the old one no longer counts."""
+        """Return whether `node` went from voter to learner.
+
+        That means it has a new data folder, and its old progress no longer counts.
+        """
         before = self.memberships.before.members.get(node)
         return before is not None and before.voter and node not in self.voters
 
-    # Messages
+    # Outgoing messages
 
     def _send(self, nodes: list[str], message: PeerMessage, *, after_sync: bool) -> None:
         queue = self.after_sync if after_sync else self.outbox

@@ -1,10 +1,10 @@
-"""Compares the tables of all nodes at one index.
+"""Computes and collects digests (hashes) of all nodes' tables at one log index, to check that the replicas agree.
 
-A command in the log makes every node stop applying, commit, and take a read transaction. A thread hashes the tables in
-it, and the node tells the others the digest.
+A `TakeDigest` command in the log makes every node pause applying, write a checkpoint, and open a read transaction. A
+thread hashes the tables in that transaction, and the node sends the digest to the others.
 
-Invariants: a digest is of exactly the tables at its index. A node hashes one state at a time and keeps few others open,
-because LMDB has a limited number of readers.
+Invariants: a digest covers exactly the tables at its index. A node hashes one state at a time and keeps few other read
+transactions open, because LMDB has a limited number of readers.
 """
 
 from __future__ import annotations
@@ -17,35 +17,39 @@ from raftq.storage import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
 
-#: Maximum number of indexes whose digests are remembered.
+#: Maximum number of log indexes for which digests are remembered.
 _INDEXES_MAX = 16
-#: Maximum number of states that wait to be hashed. For one more, the oldest is dropped: its caller waits the longest.
+#: Maximum number of open read transactions that wait to be hashed. On overflow the oldest is dropped, whose caller has
+#: waited the longest.
 _WAITING_MAX = 4
 
 
 class Digests:
     def __init__(self, environment: Environment, node_id: str) -> None:
         self._environment, self._node_id = environment, node_id
-        #: Index of a requested digest: apply nothing more until that is on disk and `begin` was called.
+        #: Log index of a requested digest. Applying pauses until a checkpoint has reached this index and `begin` was
+        #: called.
         self.due: int | None = None
         self._results: dict[int, dict[str, str]] = {}
-        #: One for each caller of `gather`.
+        #: One event for each running `gather` call. They are set when a digest arrives.
         self._changed: list[asyncio.Event] = []
         self._waiting: deque[digest.TablesState] = deque()
         self._hashing: asyncio.Task[None] | None = None
-        #: Index of the newest requested digest, until this node has hashed or dropped it.
+        #: Log index of the newest requested digest, until this node has computed or dropped it.
         self.newest: int | None = None
 
     def request(self, index: int) -> None:
         self.due = self.newest = index
 
     def reset(self) -> None:
-        """Other tables take the place of those whose digest was requested."""
+        """Drop the pending digest request, because a snapshot has replaced the tables."""
         self.due = self.newest = None
 
     def begin(self, announce: Callable[[int, str], None], on_failure: Callable[[BaseException], None]) -> None:
-        """The requested state is on disk: hash it in a thread, and call `announce` with its index and digest, or
-        `on_failure` if the data cannot be read."""
+        """Hash the tables in a thread, once the requested index is checkpointed.
+
+        Then call `announce` with the index and the digest, or `on_failure` if the data cannot be read.
+        """
         requested, self.due = self.due, None
         assert requested is not None
         state = digest.TablesState(self._environment)
@@ -57,7 +61,7 @@ class Digests:
             self._hashing = asyncio.get_running_loop().create_task(self._hash(announce, on_failure))
 
     async def drain(self) -> None:
-        """Drop what waits, and return when no thread reads the environment, so that it can be closed."""
+        """Drop the queued digests, and wait until no thread reads LMDB, so that it can be closed."""
         while self._waiting or self._hashing is not None:
             while self._waiting:
                 self._waiting.popleft().close()
@@ -85,7 +89,7 @@ class Digests:
             event.set()
 
     async def gather(self, index: int, nodes: list[str], within: float) -> dict[str, str | None]:
-        """Return the digest of each node at `index`, or None for a node that did not send it `within` seconds."""
+        """Return each node's digest at `index`, or None for a node that did not send it within `within` seconds."""
         event = asyncio.Event()
         self._changed.append(event)
         try:

@@ -1,6 +1,8 @@
-"""Pulls a snapshot from the leader into a file, continues after any interruption, and loads it beside the tables.
+"""The follower's side of a snapshot transfer: downloads a snapshot from the leader, and loads it next to the current
+tables.
 
-It neither steps Raft nor changes the tables: the cycle installs what is ready.
+A download resumes after any interruption. This module neither steps Raft nor changes the tables: `cycle` installs the
+snapshot when it is ready.
 """
 
 from __future__ import annotations
@@ -32,14 +34,15 @@ from raftq.storage.environment import Environment, discard
 from raftq.storage.errors import StorageError
 from raftq.storage.snapshot import PART, SnapshotDamaged, SnapshotError, SnapshotHead
 
-#: A chunk that does not arrive is asked for again after this time: the longer chunks take, the later.
+#: Bounds of the timeout after which a missing chunk is requested again. The timeout grows with the time that chunks
+#: take.
 RETRY_SECONDS_MIN: Final = 0.2
 RETRY_SECONDS_MAX: Final = 1.0
-#: A pull that receives nothing for this time is given up.
+#: A download that receives nothing for this long is abandoned.
 GIVE_UP_SECONDS: Final = 60.0
-#: Pause after a snapshot that could not be written or loaded. The next one is transferred from its beginning.
+#: Backoff after a snapshot could not be written or loaded. The next download starts from the beginning.
 FAILED_SECONDS: Final = 10.0
-#: The file of a pull that was given up stays for this time, in case the same snapshot is offered again.
+#: The partial file of an abandoned download is kept this long, in case the same snapshot is offered again.
 PART_SECONDS: Final = 600.0
 
 _ID = re.compile(r"[0-9a-f]{32}")
@@ -48,24 +51,24 @@ _log = structlog.get_logger(__name__)
 
 
 class _Download:
-    """One snapshot on its way here."""
+    """The state of one snapshot download."""
 
     def __init__(self, node: str, message: PeerMessage, now: float, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes
         self.node: str = node
         self.term: int = message["term"]
         self.id: str = message["id"]
-        #: (index, term) of the snapshot.
+        #: (index, term) of the last log entry that the snapshot includes.
         self.log_position: tuple[int, int] = (message["index"], message["snapshot_term"])
         self.bytes: int = message["bytes"]
-        #: Bytes in the file. None: it was not looked at yet.
+        #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
-        #: Offset -> when the chunk was first asked for; and chunks that arrived and are not in the file yet.
+        #: Offset -> when that chunk was first requested. Below: the chunks that have arrived and are not written yet.
         self.requested_at: dict[int, float] = {}
         self.arrived: dict[int, bytes] = {}
         self.last_arrival = self.last_request = now
         self.retry_seconds = RETRY_SECONDS_MIN
-        #: Set when a chunk arrived, or when the pull was dropped.
+        #: Set when a chunk arrives, or when the download is dropped.
         self.changed = asyncio.Event()
         self.dropped = False
 
@@ -74,12 +77,12 @@ class _Download:
         self.changed.set()
 
     def window(self) -> list[int]:
-        """Return the offsets of the chunks that may be on their way now."""
+        """Return the offsets of the chunks that may be in flight now."""
         have = self.bytes if self.written_bytes is None else self.written_bytes
         return list(range(have, min(self.bytes, have + WINDOW * self._chunk_bytes), self._chunk_bytes))
 
     def pop_contiguous(self) -> bytes:
-        """Remove and return the arrived chunks that continue the file."""
+        """Remove and return the received chunks that directly follow the end of the file."""
         parts = []
         at = self.written_bytes or 0
         while (part := self.arrived.pop(at, None)) is not None:
@@ -95,9 +98,11 @@ class _Download:
 
 
 class SnapshotReceiver:
-    """Give it the `snapshot_offer` of this term's leader and each `snapshot_chunk`, and call `tick` in each cycle.
+    """Downloads and loads snapshots. Pass it each `snapshot_offer` of the current leader and each `snapshot_chunk`, and
+    call `tick` in each cycle.
 
-    It owns `incoming.*.part` and `environment.incoming` in the data folder, and deletes nothing else."""
+    It owns `incoming.*.part` and `environment.incoming` in the data folder, and deletes nothing else.
+    """
 
     def __init__(
         self,
@@ -112,24 +117,26 @@ class SnapshotReceiver:
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
-        """`is_needless(index, term)` returns whether this node has everything in such a snapshot. `on_ready` is called
-        when one is loaded; then `ready` returns it until `done` is called."""
+        """`is_obsolete(index, term)` returns whether this node already has everything in such a snapshot.
+
+        `on_ready` is called when a snapshot is loaded; `ready` then returns it until `done` is called.
+        """
         self._environment, self._cluster_id = environment, cluster_id
         self._send, self._term, self._is_obsolete, self._on_ready = send, term, is_obsolete, on_ready
         self._reserve_bytes, self._chunk_bytes = reserve_bytes, chunk_bytes
         self._threads = ThreadTasks(on_failure)
         self.request_stop = self._threads.request_stop
-        #: The last job that uses the disk. Jobs run one after the other.
+        #: The most recently queued disk task. Disk tasks run one after another.
         self._last: asyncio.Task[None] | None = None
         self._now = float("-inf")
         self._download: _Download | None = None
         self._ready: SnapshotHead | None = None
         self._paused_until = float("-inf")
-        #: Since when the files of earlier pulls are unused. None: there are none.
+        #: Since when the partial files of earlier downloads have been unused. None if there are no such files.
         self._unused_since: float | None = float("inf")
 
     def on_offer(self, node: str, message: PeerMessage) -> bool:
-        """Return False if this node already has everything in the snapshot."""
+        """Handle the leader's offer of a snapshot. Return False if this node already has everything in it."""
         log_position = (message["index"], message["snapshot_term"])
         if self._is_obsolete(*log_position):
             return False
@@ -165,36 +172,45 @@ class SnapshotReceiver:
             self._request_chunks(download, again=True)
 
     def disconnected(self, node: str) -> None:
-        """Chunks on their way are lost: the next tick asks for them again."""
+        """Handle a lost connection to `node`. Chunks in flight are lost, so the next tick requests them again."""
         if self._download is not None and self._download.node == node:
             self._download.last_arrival = self._download.last_request = self._now - self._download.retry_seconds
 
     def ready(self) -> tuple[SnapshotHead, Path] | None:
-        """Return the snapshot to be installed now and its folder, unless it has become needless."""
+        """Return the loaded snapshot that should be installed now, and its directory.
+
+        Return None if there is none, or if it has become obsolete.
+        """
         if self._ready is not None and self._is_obsolete(self._ready.index, self._ready.term):
             self.done()
         return None if self._ready is None else (self._ready, self._environment.incoming)
 
     def done(self) -> None:
-        """The snapshot is installed or not wanted any more: delete its files."""
+        """Delete the snapshot's files, after it was installed or became obsolete."""
         self._ready = None
         if self._download is not None:
             self._drop(self._download)
         self._run_in_order(self._clean)
 
     def progress(self) -> tuple[int, int] | None:
-        """Return (bytes received, all bytes), or None."""
+        """Return (bytes received, total bytes) of the running download, or None."""
         return None if self._download is None else (self._download.written_bytes or 0, self._download.bytes)
 
     async def interrupt(self) -> None:
-        """Stop and wait until no thread writes. Received chunks stay, for the next offer or the next start."""
+        """Stop, and wait until no thread writes.
+
+        Received chunks stay on disk, so that a later offer can resume, even after a restart.
+        """
         if self._download is not None:
             self._drop(self._download)
         await self._threads.interrupt()
 
     @staticmethod
     def _is_newer(message: PeerMessage, download: _Download) -> bool:
-        """Whether to pull the offered snapshot instead. Not if `pull` has arrived completely."""
+        """Return whether to switch from `download` to the offered snapshot.
+
+        A download that is already complete is kept.
+        """
         return bool(download.window()) and (message["term"], message["index"]) > (
             download.term,
             download.log_position[0],
@@ -212,17 +228,19 @@ class SnapshotReceiver:
         self._run_in_order(partial(self._fetch, self._download))
 
     def _has_room(self, size: int) -> bool:
-        """A node needs room for the file and for the tables that it makes of that. Where files have holes, the tables
-        take the place of the file."""
+        """Return whether the disk has room for a snapshot file of `size` bytes and for the tables loaded from it.
+
+        If the file system can punch holes, the tables can reuse the file's space.
+        """
         environment = self._environment
         room = environment.free_bytes() + self._parts_bytes() - min_free_bytes(self._reserve_bytes)
         return room >= 2 * size or (room >= size and hole_punching.can_punch(environment.folder))
 
     def _parts_bytes(self) -> int:
-        """Return the size of the files of earlier pulls. `_prepare` continues or deletes them."""
+        """Return the size of the partial files of earlier downloads, which `_prepare` resumes or deletes."""
         total = 0
         for part in self._parts():
-            with suppress(FileNotFoundError):  # a thread has deleted it meanwhile
+            with suppress(FileNotFoundError):  # a thread has deleted the file meanwhile
                 total += part.stat().st_size
         return total
 
@@ -248,7 +266,7 @@ class SnapshotReceiver:
         await work()
 
     async def _fetch(self, download: _Download) -> None:
-        """Pull all chunks, starting from what the file already has, and load the snapshot."""
+        """Download all chunks, resuming from what the file already has, and load the snapshot."""
         run = asyncio.get_running_loop().run_in_executor
         part = self._part(download)
         try:
@@ -267,7 +285,7 @@ class SnapshotReceiver:
             head = await run(None, self._load, download)
         except Interrupted:
             return
-        except SnapshotError as exc:  # start again from nothing
+        except SnapshotError as exc:  # the file is invalid: start again from scratch
             _log.warning("snapshot not loaded", reason=str(exc))
             await self._clean()
         except (OSError, StorageError) as exc:
@@ -283,9 +301,10 @@ class SnapshotReceiver:
             self._drop(download)
 
     def _request_chunks(self, download: _Download, *, again: bool = False) -> None:
-        """Ask for the chunks in the window that were not asked for, or with `again`, for all that did not arrive.
+        """Request the chunks in the window that were not requested yet or, with `again`, all that have not arrived.
 
-        If all chunks are here, tell the leader that: it then keeps the log until the snapshot is loaded."""
+        If the download is complete, tell the leader, which then retains its log until the snapshot is loaded.
+        """
         message = {"type": "snapshot_ask", "term": self._term(), "id": download.id}
         missing = [offset for offset in download.window() if offset not in download.arrived]
         for offset in missing:
@@ -306,10 +325,10 @@ class SnapshotReceiver:
     def _part(self, download: _Download) -> Path:
         return self._environment.folder / f"incoming.{download.id}{PART}"
 
-    # The rest runs in threads.
+    # The following methods do their work in threads.
 
     def _prepare(self, download: _Download) -> int:
-        """Delete the files of other snapshots. Return how many bytes of this one an earlier pull has left."""
+        """Delete the files of other snapshots. Return how many bytes of this snapshot an earlier download has left."""
         part = self._part(download)
         self._delete_parts(keep=part)
         discard(self._environment.incoming)

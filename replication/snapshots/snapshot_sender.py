@@ -1,7 +1,8 @@
-"""Makes snapshots on the leader and sends them to followers in chunks; also writes backups, on any node.
+"""The leader's side of a snapshot transfer: creates snapshots and serves their chunks. It also writes backups, on any
+node.
 
-It neither steps Raft nor changes the tables. At most one snapshot exists at a time, in `snapshots/` of the data folder,
-or as a `LiveSnapshot` if the disk has no room for the file.
+This module neither steps Raft nor changes the tables. At most one snapshot exists at a time: as a file in `snapshots/`
+of the data folder, or as a `LiveSnapshot` if the disk has no room for the file.
 """
 
 from __future__ import annotations
@@ -30,22 +31,22 @@ from raftq.storage.environment import Environment
 from raftq.storage.live_snapshot import LiveSnapshot
 from raftq.storage.snapshot import PART, SnapshotError, SnapshotHead
 
-#: A follower that does not ask for chunks gets the offer again after this time.
+#: Interval at which the offer is repeated to a follower that does not request chunks.
 OFFER_SECONDS: Final = 0.5
-#: A snapshot that no follower asks for is deleted after this time, and the log after it is no longer kept.
+#: A snapshot that no follower has requested for this long is deleted, and the log after it may be compacted again.
 RETENTION_SECONDS: Final = 30.0
-#: The same while the disk is almost full.
+#: The shorter retention of an unused snapshot while the disk is almost full.
 RETENTION_SECONDS_MIN: Final = 5.0
-#: A follower may take this long to load what it got last.
+#: Time that a follower may take to load a snapshot after its last request.
 LOAD_SECONDS: Final = 600.0
 
 _log = structlog.get_logger(__name__)
 
 
 class _Snapshot(NamedTuple):
-    #: Returns a part of its content: (offset, count). Raises OSError.
+    #: Takes (offset, count), and returns those bytes of the snapshot. Raises OSError.
     read: Callable[[int, int], bytes]
-    #: Gives its disk space back.
+    #: Releases the snapshot's disk space.
     close: Callable[[], None]
     head: SnapshotHead
     id: str
@@ -53,8 +54,11 @@ class _Snapshot(NamedTuple):
 
 
 class SnapshotSender:
-    """Call `tick` in each cycle, and `on_ask` for each `snapshot_ask`. Before the environment is closed or replaced,
-    await `interrupt`."""
+    """Creates and serves snapshots.
+
+    Call `tick` in each cycle, and `on_request` for each `snapshot_ask` message. Await `interrupt` before the
+    environment is closed or replaced.
+    """
 
     def __init__(
         self,
@@ -68,8 +72,10 @@ class SnapshotSender:
         reserve_bytes: int = 0,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
-        """`on_failure` gets errors that must end the node. `queued_bytes` returns what waits for a node on the bulk
-        connection."""
+        """`on_failure` receives errors that must shut the node down.
+
+        `queued_bytes` returns how many bytes are in the send buffer of a node's snapshot connection.
+        """
         self._environment, self._cluster_id = environment, cluster_id
         self._send, self._term = send, term
         self._queued_bytes, self._reserve_bytes, self._chunk_bytes = queued_bytes, reserve_bytes, chunk_bytes
@@ -80,21 +86,21 @@ class SnapshotSender:
         self.request_stop = self._threads.request_stop
         self._now = float("-inf")
         self._snapshot: _Snapshot | None = None
-        #: The log must be kept from this index on, for the snapshot that exists or is being made.
+        #: The log must be retained from this index on, for the snapshot that exists or is being created.
         self.pinned_index: int | None = None
-        #: A snapshot is being made, or the file of the last one is being deleted.
+        #: True while a snapshot is being created, or the file of the previous one is being deleted.
         self._busy = False
         self._paused_until = float("-inf")
-        #: When the snapshot was made or last asked for, and whether a follower ever asked.
+        #: When the snapshot was created or last requested, and whether any follower has requested it.
         self._used_at = 0.0
         self._was_requested = False
-        #: Node -> when it last asked or was sent an offer.
+        #: Follower -> when it last requested a chunk or was sent an offer.
         self._contacted_at: dict[str, float] = {}
-        #: Node -> when it last asked.
+        #: Follower -> when it last requested a chunk.
         self._requested_at: dict[str, float] = {}
-        #: (node, offset) of chunks that are being read.
+        #: (follower, offset) of the chunks that are being read from disk.
         self._reading: set[tuple[str, int]] = set()
-        #: Bytes sent of all snapshots, repeated chunks included.
+        #: Total snapshot bytes sent, including retransmitted chunks.
         self.sent_bytes = 0
 
     @property
@@ -102,14 +108,16 @@ class SnapshotSender:
         return self._busy or self._snapshot is not None
 
     def serves(self, node: str) -> bool:
-        """Whether a snapshot is being made, or `node` has asked for a part lately."""
+        """Return whether a snapshot is being created, or `node` has recently requested a chunk."""
         return self._busy or self._now - self._requested_at.get(node, float("-inf")) < LOAD_SECONDS
 
     def tick(self, now: float, followers: Collection[str], log_first: int) -> None:
-        """`lacking` are the connected followers that need a snapshot; `log_first` is the first index of the log.
+        """Create, offer or delete the snapshot as needed. `followers` are the connected followers that need one, and
+        `log_first` is the first index of the log.
 
-        A snapshot below `log_first` is useless, because the log does not continue it. That happens when this node was a
-        follower in between and cut its log."""
+        A snapshot older than `log_first` is useless, because the log does not continue from it. That happens if this
+        node was a follower in between and compacted its log.
+        """
         self._now = now
         if self._busy:
             return
@@ -118,7 +126,7 @@ class SnapshotSender:
                 self._start_creating()
         elif self._snapshot.head.index < log_first:
             self._discard()
-        elif not has_room(self._environment, self._reserve_bytes):  # the log after the snapshot grows
+        elif not has_room(self._environment, self._reserve_bytes):  # the snapshot pins the log, which keeps growing
             self._pause("the disk is almost full")
             self._discard()
         elif now - self._used_at > self._retention_seconds():
@@ -146,16 +154,18 @@ class SnapshotSender:
         self._contacted_at.pop(node, None)
 
     async def backup(self, path: Path) -> SnapshotHead:
-        """Write a snapshot to `path`. Raises OSError, StorageError, or SnapshotError when this node replaces its data
-        or stops meanwhile."""
+        """Write a snapshot to `path` as a backup.
+
+        Raises OSError, StorageError, or SnapshotError if this node installs a snapshot or stops meanwhile.
+        """
         try:
-            # If the caller is cancelled, the thread still runs, and `interrupt` must wait for it.
+            # Shield the task: if the caller is cancelled, the thread still runs, and `interrupt` must wait for it.
             return await asyncio.shield(self._threads.track(asyncio.to_thread(self._write, path)))
         except Interrupted:
             raise SnapshotError(f"{path} was not written: the node stops, or installs a snapshot") from None
 
     async def interrupt(self) -> None:
-        """Stop and wait for all threads that read the environment."""
+        """Stop all threads that read the tables, wait for them, and delete the current snapshot."""
         await self._threads.interrupt()
         if self._snapshot is not None:
             self._discard()

@@ -1,4 +1,6 @@
-"""The snapshots of one replica: sent to followers that need more than the log holds, and installed when received."""
+"""Connects snapshot transfer to Raft: sends snapshots to followers whose entries were compacted, and installs received
+ones.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ class Snapshots:
         on_ready: Callable[[], None],
         on_failure: Callable[[BaseException], None],
     ) -> None:
-        """`on_ready` is called when a snapshot can be installed, `on_failure` with an error that must end the node."""
+        """`on_ready` is called when a received snapshot can be installed, and `on_failure` with an error that must shut
+        the node down.
+        """
         self._environment, self._raft, self._reachable = environment, raft, reachable
         self._sender = SnapshotSender(
             environment,
@@ -52,7 +56,7 @@ class Snapshots:
             chunk_bytes=config.chunk_bytes,
         )
         self.backup = self._sender.backup
-        #: Returns the snapshot to be installed now, and its folder.
+        #: Returns the received snapshot that should be installed now and its directory, or None.
         self.ready = self._receiver.ready
         self.installed = 0
 
@@ -62,15 +66,15 @@ class Snapshots:
 
     @property
     def active(self) -> bool:
-        """A node needs a snapshot, or one is sent or received."""
+        """Whether a follower needs a snapshot, or a snapshot is being sent or received."""
         return self._sender.active or self._receiver.progress() is not None or bool(self._raft.snapshot_candidates())
 
     def is_loaded_by(self, node: str) -> bool:
-        """Leader: whether `node` waits for a snapshot, gets it, or may still be loading it."""
+        """Leader: return whether `node` is waiting for a snapshot, downloading it, or may still be loading it."""
         return node in self._raft.snapshot_candidates() and self._sender.serves(node)
 
     def on_message(self, node: str, message: PeerMessage) -> None:
-        """Take in a message about snapshots."""
+        """Dispatch a snapshot transfer message to the sender or the receiver."""
         kind = message["type"]
         if kind == "snapshot_ask":
             self._sender.on_request(node, message)
@@ -84,7 +88,10 @@ class Snapshots:
         self._receiver.disconnected(node)
 
     def tick(self, now: float) -> None:
-        """Leader: make and offer a snapshot to followers that need it, and keep the log after it. Follower: pull."""
+        """On a leader, create and offer a snapshot to the followers that need one, and pin the log after it.
+
+        On a follower, drive the download.
+        """
         raft = self._raft
         followers = [node for node in raft.snapshot_candidates() if self._reachable(node)]
         self._sender.tick(now, followers, raft.journal.first_index)
@@ -92,12 +99,12 @@ class Snapshots:
         self._receiver.tick(now)
 
     def request_stop(self) -> None:
-        """Let all threads end soon: the process ends only after them."""
+        """Ask all snapshot threads to stop, because the process cannot exit before they do."""
         self._sender.request_stop()
         self._receiver.request_stop()
 
     async def stop_sending(self) -> None:
-        """Wait until no thread reads the environment."""
+        """Stop sending snapshots, and wait until no thread reads the tables."""
         await self._sender.interrupt()
 
     async def stop(self) -> None:
@@ -105,7 +112,10 @@ class Snapshots:
         await self._receiver.interrupt()
 
     async def install(self, head: SnapshotHead, folder: Path) -> None:
-        """Replace tables and log, which must be closed. Identity, term and vote of this node stay."""
+        """Replace the tables and the log, which must be closed, with the snapshot.
+
+        This node's identity, term and vote are preserved.
+        """
         boundary = (head.index, head.term)
         await asyncio.get_running_loop().run_in_executor(
             None, self._environment.install, folder, head.values(), boundary
@@ -114,5 +124,5 @@ class Snapshots:
         self.installed += 1
 
     def _is_obsolete(self, index: int, term: int) -> bool:
-        """Whether this node already has everything in a snapshot at (index, term)."""
+        """Return whether this node already has everything in a snapshot at (index, term)."""
         return index <= self._raft.commit_index or self._raft.journal.term_at(index) == term
