@@ -1,7 +1,8 @@
-"""`python -m raftq.bench load`, `failover` and so on: the benchmarks behind `make bench` and the other targets.
+"""Runs the benchmarks behind `make bench` and related targets: `python -m raftq.bench load`, `failover` and so on.
 
-Prints each step and each bar with its verdict, and writes JSON and a section of the page. Exits with 0 even if a bar is
-missed, and with 1 if the cluster failed, since there are no figures then.
+Prints its progress, and for each threshold whether it was met. Writes the results as JSON and as a section of the
+benchmark page. Exits with 0 even if a threshold is missed, and with 1 if the cluster failed, since there are no results
+then.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from raftq.bench import (
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.report import BenchmarkResult, Report, print_progress, save
 
-#: CPU used by other programs above which the figures say little.
+#: If other programs use more CPU than this, in cores, print a warning that the results are unreliable.
 BUSY_CORES_MAX: Final = 0.1
 
 
@@ -63,7 +64,7 @@ def main(arguments: list[str] | None = None) -> int:
     options = build_parser().parse_args(arguments)
     if sys.platform != "linux":
         raise SystemExit("bench measures through /proc and runs on Linux only (on a Mac: in a Linux container).")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))  # and end the clusters
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))  # unwinds the stack, which stops the clusters
     run = BENCHMARKS[options.command]
     values = {name: getattr(options, name) for name, *_ in benchmark_options(run)}
     options.data.mkdir(parents=True, exist_ok=True)
@@ -99,7 +100,7 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def benchmark_options(run: Callable[..., BenchmarkResult]) -> list[tuple[str, float, str]]:
-    """Return name, default and meaning of each option of a benchmark."""
+    """Return (name, default, help text) of each option of a benchmark, from the signature of its `run` function."""
     _folder, *options = inspect.signature(run, eval_str=True).parameters.values()
     return [(option.name, option.default, option.annotation.__metadata__[0]) for option in options]
 

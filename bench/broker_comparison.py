@@ -1,9 +1,10 @@
-"""`make peers`: raftq beside RabbitMQ and NATS on this machine, with a cluster of three nodes each.
+"""`make peers`: benchmark of raftq against RabbitMQ and NATS on this machine, with a cluster of three nodes each.
 
-Every answer is synced on a majority: RabbitMQ has quorum queues and confirms, NATS a JetStream with three replicas and
-`sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`. The load is a Go program
-(`peers_load/`), so that it takes little of the machine. One system runs at a time: idle nodes of the others would slow
-it down. The speed of a machine changes within minutes, so the systems take turns, and a ratio is that of one round.
+Every acknowledged message is synced to disk on a majority: RabbitMQ uses quorum queues and publisher confirms, NATS a
+JetStream with three replicas and `sync_interval: always`. Both are Debian's newest builds, unpacked into `build/peers`.
+The load generator is a Go program (`peers_load/`), so that it uses little CPU. One system runs at a time, because idle
+nodes of the others would slow it down. The speed of a machine changes within minutes, so the systems alternate, and
+each ratio compares results of the same round.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ _TRIES: Final = 3
 #: Pause after the start of a system, before it is measured.
 _SETTLE_SECONDS: Final = 2.0
 _LOAD: Final = Path(__file__).parent / "peers_load"
-#: A folder with the programs of the others and the libraries that they need.
+#: A root file system with RabbitMQ, NATS and the libraries that they need.
 _DEBIAN: Final = Path(__file__).resolve().parents[1] / "build" / "peers"
-#: The folder of a cluster, as these programs see it.
+#: Path at which a cluster's folder is mounted inside that root file system.
 _HOME: Final = Path("/mnt")
 _RABBITMQ: Final = "/usr/lib/rabbitmq"
 _NATS: Final = "/usr/sbin/nats-server"
@@ -43,21 +44,21 @@ _INSTALL_HINT: Final = (
 )
 
 
-#: Output of the load: messages a second, the latency of a request in ms, and the CPU time of all nodes for 10,000
+#: Output of the Go load generator: messages per second, request latency in ms, and the CPU time of all nodes per 10,000
 #: messages.
 Result = dict[str, float]
 
 
 class Scenario(NamedTuple):
     name: str
-    #: Arguments of the load.
+    #: Command-line arguments of the Go load generator.
     load: tuple[str, ...]
-    #: Least ratio that raftq's rate should have to that of the faster one of the others.
+    #: Threshold for raftq's rate divided by the rate of the faster of RabbitMQ and NATS.
     ratio_min: float
 
 
 class RunningSystem(NamedTuple):
-    """A system that runs: HOST:PORT of each node, and the ids of all its processes."""
+    """A running cluster: HOST:PORT of each node, and the ids of all its processes."""
 
     hosts: list[str]
     pids: list[int]
@@ -99,7 +100,10 @@ def run(
 
 
 def _unpack() -> None:
-    """Unpack the others with all that they need, unless it was done before. They are not installed."""
+    """Unpack RabbitMQ and NATS with their dependencies into `build/peers`, unless that exists.
+
+    Nothing is installed on the host.
+    """
     mmdebstrap = shutil.which("mmdebstrap")
     if mmdebstrap is None:
         raise SystemExit(_INSTALL_HINT)
@@ -120,14 +124,14 @@ def _unpack() -> None:
 
 
 def _versions() -> dict[str, str]:
-    """Return the versions of the others."""
+    """Return the versions of RabbitMQ and NATS."""
     [rabbitmq] = (_DEBIAN / "usr/lib/rabbitmq/lib").glob("rabbitmq_server-*")
     nats = subprocess.run(["/usr/sbin/chroot", _DEBIAN, _NATS, "--version"], capture_output=True, text=True, check=True)
     return {"rabbitmq": rabbitmq.name.partition("-")[2], "nats": nats.stdout.strip().rpartition("v")[2]}
 
 
 def _build_load_program(folder: Path) -> Path:
-    """Compile the load with Debian's Go packages."""
+    """Compile the Go load generator with Debian's Go packages, and return its path."""
     go = shutil.which("go")
     if go is None or not Path("/usr/share/gocode/src/github.com/nats-io").exists():
         raise SystemExit(_INSTALL_HINT)
@@ -138,7 +142,9 @@ def _build_load_program(folder: Path) -> Path:
 
 
 def _run_load(command: Sequence[str], queue: str) -> Result:
-    """Measure again if the load failed: with so many processes, a machine with few cores may elect a new leader."""
+    """Run the load generator, and retry if it fails: with so many processes, a machine with few cores may elect a new
+    leader.
+    """
     for attempt in range(_TRIES):
         done = subprocess.run([*command, f"-queue={queue}-{attempt}"], capture_output=True, text=True, check=False)
         if done.returncode == 0:
@@ -148,7 +154,7 @@ def _run_load(command: Sequence[str], queue: str) -> Result:
     raise BenchmarkError(f"the load failed {_TRIES} times")
 
 
-# Clusters
+# Starting the cluster of each system
 
 
 @contextmanager
@@ -159,14 +165,17 @@ def _raftq(folder: Path) -> Iterator[RunningSystem]:
 
 
 def _chroot_command(folder: Path, *command: str) -> list[str]:
-    """Return the command that runs a program of `build/peers`, with `folder` as _HOME. Needs root."""
+    """Return the command that runs a program in a chroot of `build/peers`, with `folder` mounted at _HOME.
+
+    Needs root.
+    """
     script = 'mount --bind "$1" "$0/mnt" && mount -t proc proc "$0/proc" && shift && exec chroot "$0" "$@"'
     return ["unshare", "--mount", "sh", "-c", script, str(_DEBIAN), str(folder), *command]
 
 
 @contextmanager
 def _rabbitmq(folder: Path) -> Iterator[RunningSystem]:
-    """Three nodes with a port mapper, a cookie and folders of their own."""
+    """Run three RabbitMQ nodes with their own Erlang port mapper, cookie and folders."""
     first = free_port_range(_NODES, 100)
     ports, mapper = range(first, first + _NODES), first + 100 + _NODES
     home = Path(tempfile.mkdtemp(prefix="rabbitmq-", dir=folder))
@@ -235,7 +244,7 @@ _STARTERS: Final = {"raftq": _raftq, "rabbitmq": _rabbitmq, "nats": _nats}
 
 
 def _processes(programs: Sequence[subprocess.Popen[bytes]]) -> list[int]:
-    """Return the ids of these programs and all their children."""
+    """Return the process ids of these programs and of all their children."""
     sessions = {program.pid for program in programs}
     pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
     members = []
@@ -253,10 +262,13 @@ def build_result(
     idle: dict[str, list[float]],
     versions: dict[str, str],
 ) -> BenchmarkResult:
-    """`found` has the results of each round, by scenario and system; `versions` those of the other systems."""
+    """Build the result tables. `results` has the result of each round, by scenario and system.
+
+    `versions` has the versions of RabbitMQ and NATS.
+    """
 
     def figures(name: str) -> list[Row]:
-        """Return the medians of one figure."""
+        """Return one table row per scenario, with each system's median of the value `name`."""
         return [
             (scenario, *(system_stats.median(one[name] for one in by_system[system]) for system in SYSTEMS))
             for scenario, by_system in results.items()

@@ -1,7 +1,7 @@
-"""Measure how fast a node catches up under a steady load, and what that costs the load and both nodes' memory.
+"""Benchmark of how fast a node catches up under load, and of the effect on latency and on memory use.
 
 Three nodes catch up in one cluster: a follower whose missing entries are all in the leader's log; a follower that was
-away so long that it needs a snapshot; and an empty node that joins. At the end all nodes must have the same digest.
+down so long that it needs a snapshot; and an empty node that joins. At the end all nodes must have the same digest.
 """
 
 from __future__ import annotations
@@ -23,18 +23,19 @@ from raftq.bench.report import BenchmarkResult, Table, mib, print_progress
 from raftq.bench.system_stats import Memory, memory
 from raftq.bench.thresholds import at_most
 
-#: Single enqueues per second.
+#: Rate of the background load, in single-message enqueues per second.
 RATE = 1000
 CONNECTIONS = 32
 QUEUE = "catchup"
-#: A follower has caught up when it lacks at most this many entries, a tenth of a second of the load.
+#: A follower has caught up when it lags by at most this many log entries, which is a tenth of a second of the load.
 CAUGHT_UP_LAG_ENTRIES = 100
-#: Messages that the first follower lacks, divided by those that the second one lacks.
+#: Messages missed by the follower that catches up from the log, as a share of those missed by the follower that needs a
+#: snapshot.
 WITHIN_LOG_SHARE = 0.1
 BATCH = 1000
 BATCH_CHARACTERS = 4_000_000
 POLL_SECONDS = 0.1
-#: Longest time to enqueue until the log is compacted.
+#: Timeout for enqueueing messages until the leader compacts its log.
 FILL_SECONDS_MAX = 300.0
 CATCHUP_SECONDS_MAX = 600.0
 DIGEST_SECONDS_MAX = 120.0
@@ -47,22 +48,22 @@ SENT_METRIC = "raftq_snapshot_sent_bytes_total"
 @dataclass(frozen=True)
 class CatchupResult:
     name: str
-    #: Messages enqueued while the node was away. For an empty node: all messages.
+    #: Number of messages enqueued while the node was down. For a new, empty node: all messages.
     messages: int
-    #: Time from the command that starts the node.
+    #: Time from the command that starts the node until it has caught up.
     seconds: float
-    #: Snapshots that the node installed, and the bytes that the leader sent for them.
+    #: Number of snapshots that the node installed, and the bytes that the leader sent for them.
     snapshots: int
     snapshot_bytes: int
     elections: int
-    #: Latency of the enqueues that were due in this part of the run.
+    #: Latency of the enqueues that were due before, during and after the catch-up.
     before: Latency
     during: Latency
     after: Latency
-    #: The highest PSS seen while the node caught up.
+    #: The leader's memory before the catch-up, and its highest PSS during the catch-up.
     leader_before: Memory
     leader_peak: Memory
-    #: None for a new node.
+    #: The follower's memory before it was killed. None for a new node.
     node_before: Memory | None
     node_peak: Memory
 
@@ -73,7 +74,7 @@ def run(
     messages: Annotated[int, "that the follower lacks"] = 1_000_000,
     seconds: Annotated[int, "of load before and afterwards"] = 10,
 ) -> BenchmarkResult:
-    """Measure a follower that lacks many messages, and an empty node, under load."""
+    """Measure how fast a lagging follower and a new, empty node catch up under load."""
     with cluster.running(folder) as nodes:
         catchup = CatchupBenchmark(nodes, request_scripts.BODY_CHARACTERS, seconds)
         within = catchup.measure_restarted_follower(
@@ -88,7 +89,7 @@ def run(
 
 
 class CatchupBenchmark:
-    """One cluster whose leader stays, in which other nodes catch up."""
+    """Runs the catch-up measurements in one cluster, whose leader does not change."""
 
     def __init__(self, nodes: cluster.Cluster, characters: int, seconds: int) -> None:
         self._nodes, self._characters, self._seconds = nodes, characters, seconds
@@ -96,8 +97,10 @@ class CatchupBenchmark:
         self._batch = min(BATCH, max(BATCH_CHARACTERS // characters, 1))
 
     def measure_restarted_follower(self, name: str, messages: int, *, by_snapshot: bool) -> CatchupResult:
-        """Kill a follower, and start it again once it lacks `messages`, or more if the log must first be compacted
-        beyond it."""
+        """Kill a follower, enqueue `messages`, then restart the follower and measure its catch-up.
+
+        With `by_snapshot`, enqueue more until the leader has compacted its log beyond the follower's last entry.
+        """
         nodes = self._nodes
         node = next(node for node in nodes.nodes() if node != self._leader)
         last_index, before = node.metric("raftq_raft_last_index"), memory([node.pid])
@@ -165,8 +168,10 @@ class CatchupBenchmark:
         )
 
     def _wait_for_catchup(self, node_id: str, command: list[str]) -> tuple[Memory, Memory]:
-        """Run `command`, and wait until the node has caught up and votes. Return the highest memory of the leader and
-        of that node."""
+        """Run `command`, and wait until the node has caught up and is a voter.
+
+        Return the peak memory of the leader and of that node.
+        """
         peaks, end = [Memory(0, 0, 0)] * 2, time.monotonic() + CATCHUP_SECONDS_MAX
         process = subprocess.Popen([cluster.find_command("raftq"), *command], stdout=subprocess.DEVNULL)
         try:
@@ -193,7 +198,7 @@ class CatchupBenchmark:
         return bool((node["applied_index"] or 0) >= leader["applied_index"] - CAUGHT_UP_LAG_ENTRIES)
 
     def _fill(self, messages: int) -> int:
-        """Enqueue exactly `messages` in batches."""
+        """Enqueue exactly `messages` messages, in bulk requests."""
         sizes = Counter(min(self._batch, messages - done) for done in range(0, messages, self._batch))
         for size, times in sizes.items():
             batch = request_scripts.messages(size, self._characters)
@@ -202,10 +207,10 @@ class CatchupBenchmark:
 
 
 def common_digest(nodes: cluster.Cluster) -> str:
-    """Return the digest of every node at one index. Raises Failed when they differ."""
+    """Return the digest that all nodes have at one log index. Raises BenchmarkError if their digests differ."""
 
     def told() -> dict[str, Any]:
-        """Return nothing until every node has answered."""
+        """Return node -> digest, or {} until every node has responded."""
         found: dict[str, Any] = nodes.request("GET", "/v1/cluster/digest")["nodes"]
         return {} if None in found.values() else found
 
@@ -243,8 +248,8 @@ def build_result(results: Sequence[CatchupResult], digest: str) -> BenchmarkResu
     ]
     text = (
         f"{RATE:,} single enqueues per second go to the leader meanwhile. Time is from the command that starts the "
-        f"node until it votes and lacks at most {CAUGHT_UP_LAG_ENTRIES} entries. Memory is the peak, with mapped data files. At "
-        "the end all nodes have the same digest."
+        f"node until it votes and lacks at most {CAUGHT_UP_LAG_ENTRIES} entries. Memory is the peak, with mapped data "
+        "files. At the end all nodes have the same digest."
     )
     elections = sum(result.elections for result in results)
     thresholds = [at_most("elections while nodes catch up", elections, 0, "without a fault of the leader")]

@@ -1,4 +1,7 @@
-"""Starts what is measured: clusters of raftq, found through the `cluster.json` of `raftq up`, and other programs."""
+"""Starts and controls the systems under test: raftq clusters, and other programs.
+
+A cluster is started with `raftq up`, whose `cluster.json` lists the nodes.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ START_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 30.0
 #: `raftq up` adds this to a node's API port to get its peer port.
 PEER_PORT_OFFSET = 1000
-#: Output of a program, in its folder.
+#: Name of the file, in a program's folder, that receives the program's output.
 LOG_FILE = "log.txt"
 
 
@@ -50,34 +53,36 @@ class Node:
 
 @dataclass(frozen=True)
 class Measurement:
-    """A load, and its cost for all nodes together."""
+    """The result of a load run, and the resources that all nodes together used for it."""
 
     load: LoadResult
-    #: For each message.
+    #: CPU time and number of fsyncs per message.
     cpu_us: float
     fsyncs: float
     commit_ms: float
     elections: int
-    #: Highest memory that no file backs.
+    #: Peak anonymous memory (not backed by a file) of all nodes together.
     anonymous_bytes: int
 
 
 class Cluster:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        #: None for a cluster without tokens.
+        #: TLS context and token for requests. None for a cluster without tokens.
         self.access: Access | None = None
 
     def nodes(self) -> list[Node]:
-        """Read `cluster.json`. Raises OSError or ValueError while it does not exist yet, and Failed while a node has no
-        process."""
+        """Return the nodes listed in `cluster.json`.
+
+        Raises OSError or ValueError while the file does not exist yet, and BenchmarkError while a node has no process.
+        """
         nodes = self._read_nodes()
         if None in nodes.values():
             raise BenchmarkError(f"no process: {', '.join(name for name, node in nodes.items() if node is None)}")
         return [node for node in nodes.values() if node]
 
     def node(self, node_id: str) -> Node | None:
-        """Return None while the node has no process."""
+        """Return the node with this id, or None while it has no process."""
         return self._read_nodes().get(node_id)
 
     def _read_nodes(self) -> dict[str, Node | None]:
@@ -88,7 +93,7 @@ class Cluster:
         }
 
     def leader(self) -> Node:
-        """Raises Failed when the nodes do not agree on a leader."""
+        """Return the leader. Raises BenchmarkError if the nodes do not agree on one."""
         leaders = {self.view(node)["leader"] for node in self.nodes()}
         for node in self.nodes():
             if leaders == {node.id}:
@@ -113,7 +118,7 @@ class Cluster:
         )
 
     def request(self, method: str, path: str, content: object = None, *, node: Node | None = None) -> Any:
-        """Ask `node`, or the leader, on a new connection."""
+        """Send a request to `node`, by default the leader, on a new connection. Return the decoded JSON response."""
         with Connection((node or self.leader()).api_url, self.access) as connection:
             return connection.json(method, path, content)
 
@@ -132,7 +137,10 @@ class Cluster:
         return reached and len({view["applied_index"] for view in views}) == 1
 
     def run_load(self, script: Script, *, connections: int, seconds: float, rate: float = 0.0) -> Measurement:
-        """Run a load on the leader. Its figures without the warm-up are those of `traffic.offer`."""
+        """Run a load against the leader, and measure the nodes' resource use.
+
+        Rates and latencies exclude the warm-up, as in `load_generator.run_load`.
+        """
         url, term, before = wait_until(self.leader, "a node leads").api_url, self.term(), self._usage()
         pids = [node.pid for node in self.nodes()]
         with system_stats.sampled(lambda: system_stats.anonymous_bytes(pids)) as samples:
@@ -149,7 +157,9 @@ class Cluster:
         )
 
     def _usage(self) -> tuple[float, float, float]:
-        """Return the CPU seconds, commits and seconds of commits of all nodes since they started."""
+        """Return the totals of all nodes since they started: CPU seconds, number of commits, and seconds spent in
+        commits.
+        """
         nodes = self.nodes()
         commits, seconds = (
             sum(node.metric(name) for node in nodes)
@@ -201,7 +211,10 @@ def running_process(
     *,
     stop: signal.Signals = signal.SIGKILL,
 ) -> Iterator[subprocess.Popen[bytes]]:
-    """Run a program in `folder` until the end of the block, and then end its children too. Its output is in LOG."""
+    """Run a program in `folder` until the `with` block exits, then stop it and its children.
+
+    Its output goes to LOG_FILE.
+    """
     with (folder / LOG_FILE).open("ab") as log:
         started = subprocess.Popen(
             command,
@@ -229,7 +242,7 @@ def is_listening(port: int) -> bool:
 
 
 def wait_until(condition: Callable[[], T], what: str, *, timeout_seconds: float = START_SECONDS_MAX) -> T:
-    """Return the first true value of `condition`. Its exceptions count as "not yet"."""
+    """Poll `condition` and return its first true value. An exception from `condition` counts as "not yet"."""
     end = time.monotonic() + timeout_seconds
     last: Exception | None = None
     while time.monotonic() < end:
@@ -243,7 +256,7 @@ def wait_until(condition: Callable[[], T], what: str, *, timeout_seconds: float 
 
 
 def find_command(name: str) -> str:
-    """Return the path of a command that this environment has."""
+    """Return the path of a command: next to this Python interpreter, or else in PATH."""
     path = Path(sys.executable).with_name(name)
     command = str(path) if path.exists() else shutil.which(name)
     if command is None:

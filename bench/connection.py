@@ -1,4 +1,4 @@
-"""HTTP for the benchmarks: requests as bytes, and a connection that sends one after another.
+"""A minimal HTTP client for the benchmarks: encodes requests as bytes, and sends one at a time on a connection.
 
 `http.client` would add 0.2 ms to each request, a fifth of what is measured.
 """
@@ -21,11 +21,11 @@ _LENGTH = re.compile(rb"\r\ncontent-length: (\d+)", re.IGNORECASE)
 
 
 class BenchmarkError(Exception):
-    """A request failed, or the cluster did not do what the benchmark needs of it. So there are no figures."""
+    """A request failed, or the cluster did not behave as the benchmark requires, so there are no results."""
 
 
 class Access(NamedTuple):
-    """How to reach a cluster with certificates and tokens."""
+    """Credentials for a cluster that uses TLS certificates and tokens."""
 
     tls: ssl.SSLContext
     #: A token without restrictions.
@@ -33,7 +33,7 @@ class Access(NamedTuple):
 
 
 def encode_request(method: str, path: str, content: object = None, headers: Mapping[str, str] | None = None) -> bytes:
-    """Return a request with `content` as JSON."""
+    """Return the bytes of an HTTP request whose body is `content` as JSON."""
     body = b"" if content is None else msgspec.json.encode(content)
     all_headers = {"Host": "raftq", "Content-Type": "application/json", "Content-Length": len(body), **(headers or {})}
     lines = [f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in all_headers.items()), "\r\n"]
@@ -41,7 +41,9 @@ def encode_request(method: str, path: str, content: object = None, headers: Mapp
 
 
 def response_length(data: bytes | bytearray) -> int | None:
-    """Return the length of the answer that begins with these bytes, or None while its head is incomplete."""
+    """Return the total length of the HTTP response that begins with `data`, or None while its headers
+    are incomplete.
+    """
     end = data.find(b"\r\n\r\n")
     if end < 0:
         return None
@@ -50,7 +52,7 @@ def response_length(data: bytes | bytearray) -> int | None:
 
 
 def frame_bounds(data: bytes) -> tuple[int, int]:
-    """Return where the content of a WebSocket's frame begins and ends."""
+    """Return the start and end offsets of the payload of a WebSocket frame."""
     size, start = int.from_bytes(data[1:2]), 2
     if size >= 126:
         start = 4 if size == 126 else 10
@@ -59,8 +61,10 @@ def frame_bounds(data: bytes) -> tuple[int, int]:
 
 
 def complete_length(data: bytes) -> int:
-    """Return the length of the answer, or frame of a WebSocket, that begins with these bytes. Return 0 while it is
-    incomplete. Of a TLS handshake, any part will do."""
+    """Return the length of the HTTP response or WebSocket frame at the start of `data`, or 0 while it is incomplete.
+
+    Other data, such as any part of a TLS handshake, counts as complete.
+    """
     size: int | None = len(data)
     if data.startswith(b"HTTP"):
         size = response_length(data)
@@ -80,7 +84,7 @@ class Response(NamedTuple):
 
 
 class Connection:
-    """A persistent connection to the node at `url`. `source` is the client's own address."""
+    """A persistent connection to the node at `url`. `source` is the local IP address to connect from."""
 
     def __init__(
         self, url: str, access: Access | None = None, *, source: str = "", seconds: float = RESPONSE_SECONDS_MAX
@@ -103,7 +107,7 @@ class Connection:
         self._socket.sendall(encode_request(method, path, content, self._headers))
 
     def receive(self) -> Response:
-        """Return the next complete answer. Raises OSError."""
+        """Return the next complete response. Raises OSError."""
         response, size = bytearray(), None
         while size is None or len(response) < size:
             part = self._socket.recv(1 << 20)
@@ -115,7 +119,7 @@ class Connection:
         return Response(int(head[9:12]), head + b"\r\n", body)
 
     def request(self, method: str, path: str, content: object = None) -> bytes:
-        """Return the body of the answer. Raises Failed for any status except 2xx."""
+        """Send a request and return the body of the response. Raises BenchmarkError for any status except 2xx."""
         self.send(method, path, content)
         response = self.receive()
         if response.status >= 300:
@@ -126,12 +130,12 @@ class Connection:
         return msgspec.json.decode(self.request(method, path, content))
 
 
-#: Method, path and content.
+#: An HTTP request: method, path and JSON content.
 Request = tuple[str, str, object]
 
 
 def request_all(url: str, calls: Sequence[Request], connections: int = 4) -> None:
-    """Send many requests, in no order."""
+    """Send many requests concurrently, in no particular order."""
 
     def some(first: int) -> None:
         with Connection(url) as connection:

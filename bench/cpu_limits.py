@@ -1,4 +1,4 @@
-"""Limits processes to a part of a core each, by the kernel's control groups (version 1 or 2; needs root)."""
+"""Limits processes to a fraction of a CPU core each, with cgroups (version 1 or 2; needs root)."""
 
 from __future__ import annotations
 
@@ -7,13 +7,14 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path("/sys/fs/cgroup")
-#: Short, so that a process that has used its part waits only for milliseconds.
+#: Period of the CPU quota. It is short, so that a process that has used up its quota is throttled only for
+#: milliseconds.
 PERIOD_US = 10_000
 
 
 @contextmanager
 def limit_cpu(pids: Iterable[int], cores: float) -> Iterator[None]:
-    """Limit each process to `cores` within the block."""
+    """Limit the CPU use of each process to `cores` until the `with` block exits."""
     is_cgroup_v2 = (ROOT / "cgroup.controllers").exists()
     parent = ROOT if is_cgroup_v2 else ROOT / "cpu"
     if is_cgroup_v2:

@@ -1,4 +1,7 @@
-"""The dashboard with thousands of queues: how fast the page is, and what open pages cost the node. Needs Chromium."""
+"""Benchmark of the dashboard with thousands of queues: page speed, and the node's CPU for open pages.
+
+Needs Chromium.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,12 @@ WORK_MS_MAX = 50
 CORES_MAX = 0.05
 ROUNDS = 7
 
-#: Milliseconds from the navigation until the first queue is shown.
+#: JavaScript that returns the milliseconds from the navigation until the first queue is shown.
 _PAINTED = """() => new Promise((done) => {
   const look = () => (document.querySelector("tbody a") ? done(performance.now()) : requestAnimationFrame(look));
   look();
 })"""
-#: Milliseconds of a click on a column, until the browser has laid out the new rows.
+#: JavaScript that clicks a column header, and returns the milliseconds until the browser has laid out the sorted rows.
 _SORT = """(label) => {
   const head = [...document.querySelectorAll("thead button")].find((one) => one.textContent === label);
   const began = performance.now();
@@ -29,7 +32,8 @@ _SORT = """(label) => {
   document.querySelector("tbody").getBoundingClientRect();
   return performance.now() - began;
 }"""
-#: The same of a text in the filter.
+#: JavaScript that types into the filter box, and returns the milliseconds until the browser has laid out the filtered
+#: rows.
 _FILTER = """(text) => new Promise((done) => {
   const input = document.querySelector("main input[type=search]");
   const body = document.querySelector("tbody");
@@ -76,15 +80,15 @@ def run(
     ]
     text = (
         f"With {queues:,} queues, a page shows the first ones after {format_number(paint)} ms. It sorts them in "
-        f"{format_number(sort)} ms, and filters them in {format_number(filter_ms)} ms. The node uses {format_number(before)} of a core, and "
-        f"{format_number(cores)} with {pages} open pages. Medians of {ROUNDS} pages in Chromium, on the same machine as the "
-        "nodes."
+        f"{format_number(sort)} ms, and filters them in {format_number(filter_ms)} ms. The node uses "
+        f"{format_number(before)} of a core, and {format_number(cores)} with {pages} open pages. Medians of {ROUNDS} "
+        "pages in Chromium, on the same machine as the nodes."
     )
     return BenchmarkResult([text], thresholds)
 
 
 def _time_page(browser: Any, url: str) -> tuple[float, float, float]:
-    """Return the milliseconds until the first paint, of a sort, and of a filter."""
+    """Open a page, and return three durations in milliseconds: first paint, sorting, and filtering."""
     page = browser.new_page()
     page.goto(f"{url}/#/queues")
     painted = float(page.evaluate(_PAINTED))

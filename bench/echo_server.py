@@ -1,4 +1,4 @@
-"""The reference for throughput: a bare aiohttp server on uvloop that returns the body of a POST.
+"""The baseline for throughput benchmarks: a bare aiohttp server on uvloop that echoes the body of a POST.
 
 `python -m raftq.bench.echo_server PORT` serves until it is killed.
 """

@@ -1,7 +1,7 @@
-"""Time without an acknowledged enqueue after the leader is killed.
+"""Benchmark of failover: the time from killing the leader until an enqueue is acknowledged again.
 
-One client sends one request after another through a node that lives. It follows redirects and retries soon. The killed
-node starts again, and the next round begins when all nodes have caught up.
+One client sends one request at a time through a surviving node. It follows redirects and retries quickly. The killed
+node is restarted, and the next round begins when all nodes have caught up.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from raftq.bench.thresholds import at_most, format_number
 
 QUEUE = "failover"
 RETRY_SECONDS = 0.005
-#: Time after which a request without an answer is abandoned.
+#: Timeout of one request.
 REQUEST_SECONDS_MAX = 1.0
 
 
 @dataclass
 class Client:
-    """Counts acknowledged enqueues."""
+    """A client that retries each enqueue until it is acknowledged, and counts the acknowledgements."""
 
     acknowledged: int = 0
 
@@ -40,7 +40,7 @@ class Client:
 
 
 def try_enqueue(url: str) -> bool:
-    """Send one enqueue to `url`, or to the leader if it redirects."""
+    """Send one enqueue to `url`, following a redirect to the leader. Return whether it was acknowledged."""
     try:
         for _ in range(2):
             with Connection(url, seconds=REQUEST_SECONDS_MAX) as connection:
@@ -68,8 +68,10 @@ def run(folder: Path, *, rounds: Annotated[int, "leaders killed"] = 20) -> Bench
 
 
 def measure_failover(nodes: cluster.Cluster, client: Client) -> float:
-    """Kill the leader once, and wait until the cluster is complete again. Return the milliseconds until an enqueue is
-    acknowledged."""
+    """Kill the leader, and return the milliseconds until an enqueue is acknowledged.
+
+    Before returning, restart the killed node and wait until it has caught up.
+    """
     leader, term, other = nodes.leader(), nodes.term(), nodes.followers()[0]
     client.enqueue(other.api_url)
     killed = time.perf_counter()
@@ -92,7 +94,7 @@ def build_result(milliseconds: list[float]) -> BenchmarkResult:
     ]
     text = (
         "Time from SIGKILL of the leader to the first acknowledged enqueue sent after it through another node, by one "
-        f"client that retries every {RETRY_SECONDS * 1e3:.0f} ms: {format_number(median)} ms (median), {format_number(p90)} ms (p90) "
-        f"and {format_number(worst)} ms at most."
+        f"client that retries every {RETRY_SECONDS * 1e3:.0f} ms: {format_number(median)} ms (median), "
+        f"{format_number(p90)} ms (p90) and {format_number(worst)} ms at most."
     )
     return BenchmarkResult([text], thresholds, {"milliseconds": milliseconds})

@@ -1,7 +1,7 @@
-"""One customer has many messages: how long another one waits, and what turns cost.
+"""Benchmark of fair queues: how long a small customer waits behind a large one, and the CPU cost of fairness.
 
-Workers that need a fixed time for each message empty a queue in which a few messages of a quiet customer follow many of
-another. Then the CPU of all nodes for a message is measured in a plain queue and in a fair one, in turn.
+Workers that need a fixed time per message drain a queue in which a few messages of a quiet customer follow many of
+another customer. Then the CPU of all nodes per message is measured alternately in a plain queue and in a fair queue.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftq.bench.report import BenchmarkResult, Row, Table, print_progress
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_most
 
-#: Setting -> what the queue is defined with.
+#: Label in the result table -> settings of the queue.
 QUEUES: Mapping[str, dict[str, Any]] = {
     "none": {},
     "`max_leased_per_group` 3": {"max_leased_per_group": 3},
@@ -28,15 +28,15 @@ QUEUES: Mapping[str, dict[str, Any]] = {
 }
 WORKERS = 10
 WORK_SECONDS = 0.045
-#: Messages of the quiet customer.
+#: Number of messages of the quiet customer.
 QUIET = 3
-#: Highest CPU of a message in a fair queue, divided by that in a plain one.
+#: Threshold for the CPU per message in a fair queue, divided by the CPU per message in a plain queue.
 CPU_RATIO_MAX = 1.5
 CONNECTIONS = 16
-#: Messages of each request whose CPU is measured, and the number of their groups.
+#: For the CPU measurement: messages per request, and the number of groups that they belong to.
 SIZES = (1, 10, 100)
 GROUPS = 10
-#: Messages that wait while it is measured.
+#: Backlog sizes, in messages, at which the CPU is measured.
 WAITING = (0, 20_000)
 
 
@@ -61,7 +61,11 @@ def run(
 
 
 def _measure_quiet_customer(nodes: Cluster, setting: str, settings: dict[str, Any], count: int) -> Row:
-    """Return the position of the first quiet message among all that were begun, and when all were done."""
+    """Drain a queue with workers.
+
+    Return a table row: the setting, the rank at which the quiet customer's first message was started, and the seconds
+    until all were done.
+    """
     print_progress(f"{WORKERS} workers: {setting}")
     queue = f"/v1/queues/customers-{len(settings)}-{'fair' in settings}"
     nodes.request("PUT", queue, settings)
@@ -94,8 +98,9 @@ def _fill(nodes: Cluster, queue: str, count: int) -> None:
 
 
 def _costs(nodes: Cluster, size: int, rounds: int, seconds: int) -> Sequence[float]:
-    """Return the number of messages in a request, the CPU of all nodes for each in a plain and a fair queue, and the
-    ratio."""
+    """Return `size`, the CPU of all nodes per message in a plain queue and in a fair queue, and the
+    ratio of the two.
+    """
     print_progress(f"CPU of messages in requests of {size}")
 
     def cpu_us(queue: str) -> float:

@@ -1,7 +1,7 @@
-"""Cost of thousands of idle connections and long polls for the leader.
+"""Benchmark of what thousands of idle connections and long polls cost the leader.
 
-Single enqueues on one connection are timed without the crowd, with the idle connections, and with the long polls too.
-Then a message arrives for each poll, in requests of up to 1,000.
+Single enqueues on one connection are timed three ways: alone, with the idle connections open, and with the long polls
+waiting too. Then one message is enqueued for each poll, in requests of up to 1,000 messages.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ from raftq.bench.request_scripts import Script
 from raftq.bench.thresholds import at_most
 
 BATCH = 1000
-#: Highest p99 of an enqueue with the crowd, divided by that without it.
+#: Threshold for the p99 latency of an enqueue with the idle connections open, divided by the p99 without them.
 P99_RATIO_MAX = 1.5
-#: Highest CPU use for the idle connections.
+#: Threshold for the CPU that the leader spends on the idle connections, in cores.
 IDLE_CORES_MAX = 0.01
 KIB_MAX = 24
 OPEN_METRIC = "raftq_connections"
 POLLS_METRIC = "raftq_waiters"
-#: Measurements of the single enqueues per phase.
+#: How often the enqueue latency is measured in each phase.
 ROUNDS = 3
 
 
 class PhaseResult(NamedTuple):
-    """Single enqueues beside a part of the crowd, as a row of the table."""
+    """One row of the result table: enqueue latency and resource use with some number of open connections."""
 
     name: str
     connections: int
     p50_ms: float
     p99_ms: float
-    #: CPU of the leader without enqueues.
+    #: CPU use of the leader while no enqueues are sent, in cores.
     cores: float
     #: Additional memory of the leader for each connection that the phase added.
     kib_each: float | None
@@ -46,10 +46,10 @@ class PhaseResult(NamedTuple):
 
 
 class WakeupResult(NamedTuple):
-    """One message for each poll."""
+    """Timing of waking all long polls, by enqueueing one message for each."""
 
     polls: int
-    #: From the first request until the last request was answered, and until the last poll was answered.
+    #: Seconds from the first enqueue request until the response to the last enqueue, and to the last long poll.
     sent_seconds: float
     woken_seconds: float
 
@@ -67,7 +67,7 @@ def run(
         print_progress(f"defining {polls:,} queues")
         nodes.request_all([("PUT", f"/v1/queues/{queue}", {}) for queue in [*many, "crowd"]])
         benchmark = IdleConnectionsBenchmark(nodes, seconds)
-        benchmark.measure_enqueues()  # the first ones warm up what is measured
+        benchmark.measure_enqueues()  # warm-up; the result is discarded
         phases, wakeups = [benchmark.measure_phase("alone", 0, 0)], []
         memory = benchmark.memory()
         with benchmark.open_connections(request_scripts.once(encode_request("GET", "/healthz")), connections) as idle:
@@ -101,10 +101,12 @@ class IdleConnectionsBenchmark:
         added: load_generator.RunningLoad | None = None,
         memory: int | None = None,
     ) -> PhaseResult:
-        """Measure once the leader has `idle` idle connections and `polls` polls. `memory` is that before the last ones
-        were added."""
+        """Wait until the leader has `idle` idle connections and `polls` long polls, then measure.
+
+        `memory` is the leader's memory before the latest connections were opened.
+        """
         print_progress(f"{name}: {idle + polls:,} connections")
-        # The connection that asks for the metrics counts too.
+        # The connection that requests the metrics is counted too.
         cluster.wait_until(
             lambda: self._leader.metric(OPEN_METRIC) == idle + polls + 1, f"{idle + polls} are connected"
         )
@@ -115,7 +117,7 @@ class IdleConnectionsBenchmark:
         return PhaseResult(name, idle + polls, latency.p50_ms, latency.p99_ms, cores, kib_each, opened_seconds)
 
     def memory(self) -> int:
-        """Return the leader's memory in bytes, once it stays the same."""
+        """Return the leader's anonymous memory in bytes, once it has stopped changing."""
 
         def anonymous() -> int:
             return system_stats.memory([self._leader.pid]).anonymous
@@ -124,7 +126,10 @@ class IdleConnectionsBenchmark:
         return anonymous()
 
     def measure_enqueues(self) -> load_result.Latency:
-        """Return the round with the median p99, since a single round may be disturbed by other programs."""
+        """Measure enqueue latency in several rounds.
+
+        Return the round with the median p99, since other programs may disturb a single round.
+        """
         url, script = self._leader.api_url, request_scripts.enqueue("single")
         rounds = [
             load_generator.run_load(url, script, connections=1, seconds=self._seconds).require_success().latency
@@ -133,7 +138,7 @@ class IdleConnectionsBenchmark:
         return sorted(rounds, key=lambda latency: latency.p99_ms)[ROUNDS // 2]
 
     def wake_polls(self, queues: Sequence[str], polls: load_generator.RunningLoad) -> WakeupResult:
-        """Send a message for each poll."""
+        """Enqueue one message for each waiting long poll, and time the responses."""
         print_progress(f"{len(queues):,} messages for the polls")
         start = time.monotonic()
         for at in range(0, len(queues), BATCH):
@@ -150,7 +155,8 @@ def build_result(phases: Sequence[PhaseResult], wakeups: Sequence[WakeupResult])
     head = ("single enqueues c=1", "connections", "p50 ms", "p99 ms", "leader idle, cores", "KiB each", "opened in s")
     text = (
         "All connections are to the leader. KiB each is the leader's additional memory for each connection that the "
-        f"line adds, without mapped files. Each poll waits up to {request_scripts.POLL_SECONDS} s and leases one message."
+        f"line adds, without mapped files. Each poll waits up to {request_scripts.POLL_SECONDS} s and leases one "
+        "message."
     )
     before, idle, *_ = phases
     thresholds = [

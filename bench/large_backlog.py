@@ -1,7 +1,7 @@
-"""The cost of size: many messages in one queue, many queues, and acks in random order.
+"""Benchmark of large backlogs: many messages in one queue, many queues, and acks in random order.
 
-Single requests are timed on an empty and on a full cluster, on one connection to the leader. A backup shows how much
-the tables hold, since the data file never shrinks: its free pages are reused.
+Single requests are timed on an empty and on a full cluster, on one connection to the leader. The size of the tables is
+measured with a backup, because the data file never shrinks: its free pages are reused.
 """
 
 from __future__ import annotations
@@ -23,25 +23,25 @@ NODES = 3
 QUEUE = "scale"
 BATCH = 1000
 IN_EACH_QUEUE = 10
-#: Repetitions of each request.
+#: How often each request is timed.
 REPETITIONS = 300
-#: Highest latency on the full cluster, divided by that on the empty one.
+#: Threshold for a request's latency on the full cluster, divided by its latency on the empty cluster.
 SLOWDOWN_MAX = 2.0
-#: Queues of the empty cluster, so that a page of the list has the same length.
+#: Number of queues in the "empty" cluster, so that a page of the queue list is as long as in the full cluster.
 QUEUES_BEFORE = 100
 LEASE_SECONDS = 3600
-#: Share of the messages that are acked first.
+#: Share of the messages that is acked before the second backup is measured.
 FIRST_ACKED_SHARE = 0.9
-#: Time after which sparse batches have been rewritten: about 10 s after the ack.
+#: How long to wait until sparse blocks have been rewritten, which happens about 10 s after the ack.
 REWRITE_SECONDS = 20.0
 SEED = 1
 
 
 @dataclass(frozen=True)
 class ClusterMeasurement:
-    """A cluster that is empty or full."""
+    """Request latencies, memory and disk use of a cluster that is either empty or full."""
 
-    #: Request -> its median latency.
+    #: Request name -> median latency in milliseconds.
     ms: dict[str, float]
     memory: system_stats.Memory
     disk_bytes: int
@@ -56,7 +56,7 @@ class Comparison(NamedTuple):
 
 
 class BackupSizes(NamedTuple):
-    """Size of a backup in bytes with all messages leased, with PART of them acked, and with all acked."""
+    """Size of a backup in bytes: with all messages leased, with FIRST_ACKED_SHARE of them acked, and with all acked."""
 
     messages: int
     leased: int
@@ -92,13 +92,13 @@ def run(
 
 
 def _measure_cluster(nodes: cluster.Cluster, paths: Sequence[str]) -> ClusterMeasurement:
-    """Send requests to random ones of these queues."""
+    """Time requests to queues chosen at random from `paths`, then measure memory and disk use."""
     ms = _median_latencies(nodes.leader().api_url, paths)
     return ClusterMeasurement(ms, nodes.memory(), system_stats.wait_until_stable(nodes.allocated_bytes))
 
 
 def _median_latencies(url: str, paths: Sequence[str]) -> dict[str, float]:
-    """Return the median milliseconds of each request."""
+    """Return the median latency of each kind of request, in milliseconds."""
     rng = random.Random(SEED)
     durations: dict[str, list[float]] = {}
     with Connection(url) as connection:
@@ -121,7 +121,7 @@ def _median_latencies(url: str, paths: Sequence[str]) -> dict[str, float]:
 
 
 def measure_random_acks(nodes: cluster.Cluster) -> BackupSizes:
-    """Ack all messages of the queue in random order."""
+    """Lease all messages of the queue and ack them in random order, measuring the size of a backup along the way."""
     with Connection(nodes.leader().api_url) as connection:
 
         def ack(receipts: list[str]) -> None:
@@ -171,15 +171,15 @@ def build_result(comparisons: Sequence[Comparison], space: BackupSizes) -> Bench
         what = f"{name}: {slowest}, the request that slowed down most"
         thresholds.append(at_most(what, times, SLOWDOWN_MAX, "times its latency on an empty cluster"))
     left = (space.part_acked - space.acked) / (space.leased - space.acked)
-    # A rewritten batch holds less than four times its live messages.
+    # A rewritten block stores less than four times as many messages as are still live in it.
     thresholds.append(
         at_most("space of acked messages that is not free", left, 4 * (1 - FIRST_ACKED_SHARE), "of what they took")
     )
     text = (
-        f"{space.messages:,} leased messages take {mib(space.leased, 1)} MiB. After {FIRST_ACKED_SHARE:.0%} of them are acked in "
-        f"random order, {mib(space.part_acked, 1)} MiB are left; after all are acked, {mib(space.acked, 1)}. One "
-        f"connection acks {space.rate:,.0f} per second. An empty cluster has one message, or {QUEUES_BEFORE} queues "
-        f"with {IN_EACH_QUEUE}."
+        f"{space.messages:,} leased messages take {mib(space.leased, 1)} MiB. After {FIRST_ACKED_SHARE:.0%} of them "
+        f"are acked in random order, {mib(space.part_acked, 1)} MiB are left; after all are acked, "
+        f"{mib(space.acked, 1)}. One connection acks {space.rate:,.0f} per second. An empty cluster has one message, "
+        f"or {QUEUES_BEFORE} queues with {IN_EACH_QUEUE}."
     )
     return BenchmarkResult(
         [Table(("p50 ms of a request", *states), costs), Table(head, footprints), text], thresholds, {"space": space}

@@ -1,7 +1,7 @@
-"""Elections under a full mixed load without faults. There must be none.
+"""Benchmark of leader stability: counts elections under full mixed load without faults. There must be none.
 
-One load enqueues, leases and acks batches; the other enqueues single messages into the same queue. The first one leases
-these too, so the queue stays small.
+One load enqueues, leases and acks messages in bulk. A second load enqueues single messages into the same queue. The
+first load leases these too, so the queue stays small.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ QUEUE = "steady"
 CYCLE_CONNECTIONS = 8
 SINGLE_CONNECTIONS = 32
 BATCH = 100
-#: More than a cycle enqueues, to include the single messages.
+#: Messages per lease request. It is more than a bulk enqueue adds, so that the single messages are consumed too.
 LEASE_MAX = 500
 PROGRESS_SECONDS = 10
 PART_SECONDS = 30
@@ -30,13 +30,13 @@ PART_SECONDS = 30
 
 @dataclass
 class ContinuousLoad:
-    """One kind of load in parts of `PART_SECONDS`, each sent to the current leader."""
+    """One kind of load, run in parts of `PART_SECONDS`. Each part is sent to the current leader."""
 
     nodes: cluster.Cluster
     script: Script
     connections: int
     parts: list[load_result.LoadResult] = field(default_factory=list)
-    #: Errors that ended a part of the load, such as a change of leader.
+    #: Errors that aborted a part of the load, such as a change of leader.
     failures: list[str] = field(default_factory=list)
 
     def run(self, seconds: float) -> None:
@@ -80,10 +80,10 @@ def run(folder: Path, *, minutes: Annotated[float, "of load"] = 10.0) -> Benchma
     text = (
         f"{CYCLE_CONNECTIONS} connections enqueue {BATCH} messages, lease up to {LEASE_MAX} and ack them: "
         f"{format_number(cycles.rate)} messages a second. Meanwhile, {SINGLE_CONNECTIONS} connections enqueue "
-        f"{format_number(singles.rate)} single messages a second into the same queue. In the worst {PART_SECONDS} s, the p99 "
-        f"of these is {format_number(singles.worst_p99_ms)} ms, and that of the three requests together "
-        f"{format_number(cycles.worst_p99_ms)} ms. The nodes use {format_number(cores)} cores. There were {elections} elections and "
-        f"{len(failures)} failures."
+        f"{format_number(singles.rate)} single messages a second into the same queue. In the worst {PART_SECONDS} s, "
+        f"the p99 of these is {format_number(singles.worst_p99_ms)} ms, and that of the three requests together "
+        f"{format_number(cycles.worst_p99_ms)} ms. The nodes use {format_number(cores)} cores. There were {elections} "
+        f"elections and {len(failures)} failures."
     )
     thresholds = [at_most(f"elections in {minutes:.1f} minutes", elections, 0, "without a fault")]
     return BenchmarkResult([text], thresholds, {"failures": failures})

@@ -1,10 +1,10 @@
-"""Makes the load: connections to one node, each of which has a conversation, in a process of its own.
+"""The load generator: a separate process with many connections to one node, each running a request script.
 
-Without a rate, a connection begins the next piece of work once the last one is complete (a closed loop). With a rate,
-pieces are due whether or not others are complete (an open loop). If no connection is free then, the piece waits, and
-its latency counts from when it was due. So a pause of the cluster shows in every piece that it delayed.
+Without a rate, a connection starts its next operation when the previous one completes (a closed loop). With a rate,
+operations are due on a fixed schedule (an open loop). If no connection is free, the operation waits, and its latency
+counts from when it was due. So a pause of the cluster shows in every operation that it delayed.
 
-The process uses sockets and epoll directly, since it shares its cores with the cluster.
+The process uses sockets and epoll directly to save CPU, since it shares its cores with the cluster.
 """
 
 from __future__ import annotations
@@ -26,30 +26,30 @@ from raftq.bench.connection import RESPONSE_SECONDS_MAX, BenchmarkError, complet
 from raftq.bench.load_result import LoadResult
 from raftq.bench.request_scripts import Done, Script
 
-#: Time at the beginning that rates and latencies leave out.
+#: Time at the start of a run that is excluded from rates and latencies.
 WARMUP_SECONDS = 1.0
-#: Addresses for thousands of connections, each of which has its own ports.
+#: Source IP addresses. Thousands of connections need several, since each address has its own range of ports.
 SOURCES = tuple(f"127.0.0.{number}" for number in range(1, 5))
 SPAWN = multiprocessing.get_context("spawn")
 
-#: Connections that are opened before the node must have accepted them, since its backlog is short.
+#: After opening this many connections, wait until the node has accepted them, since its listen backlog is short.
 _OPENING_MAX = 100
 
 
 class RunningLoad:
-    """A load that runs, with all its connections open."""
+    """Handle of a running load generator process whose connections are all open."""
 
     def __init__(self, pipe: Pipe) -> None:
         self._pipe = pipe
         self.opened_seconds: float = self._receive()
 
     def stop(self) -> LoadResult:
-        """Stop the load, and return what it saw."""
+        """Stop the load generator, and return its result."""
         self._pipe.send(None)
         return self.wait()
 
     def wait(self) -> LoadResult:
-        """Wait until the load ends by itself, and return what it saw."""
+        """Wait until the load generator finishes, and return its result."""
         result: LoadResult = self._receive()
         return result
 
@@ -73,8 +73,10 @@ def running(
     seconds: float = math.inf,
     sources: Sequence[str] = SOURCES[:1],
 ) -> Iterator[RunningLoad]:
-    """Run a load on the node at `url` until the end of the block. With a `rate` of 0, it sends as fast as requests are
-    answered. `sources` are the addresses of the clients."""
+    """Run a load against the node at `url` until the `with` block exits.
+
+    With a `rate` of 0, each connection sends as soon as it has a response. `sources` are the clients' IP addresses.
+    """
     ours, theirs = SPAWN.Pipe()
     arguments = (theirs, url, script, connections, rate, seconds, sources)
     process = SPAWN.Process(target=_serve, args=arguments, daemon=True)
@@ -89,7 +91,7 @@ def running(
 
 
 def run_load(url: str, script: Script, *, connections: int, seconds: float, **options: Any) -> LoadResult:
-    """Run a load for `seconds` after the warm-up. The options are those of `running`."""
+    """Run a load for `seconds` after the warm-up, and return its result. `options` are passed to `running`."""
     with running(url, script, connections=connections, seconds=WARMUP_SECONDS + seconds, **options) as load:
         result = load.wait()
     return result.between(result.began + WARMUP_SECONDS, result.ended)
@@ -98,11 +100,14 @@ def run_load(url: str, script: Script, *, connections: int, seconds: float, **op
 def _serve(
     pipe: Pipe, url: str, script: Script, connections: int, rate: float, seconds: float, sources: Sequence[str]
 ) -> None:
-    """Tell the parent how long it took to connect, and then what the load saw. Keep the connections until it says
-    stop."""
+    """Main function of the load generator process.
+
+    Sends the parent the time taken to connect, and later the result. Keeps the connections open until the parent says
+    stop.
+    """
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    gc.disable()  # it lives for seconds
+    gc.disable()  # this process lives only for seconds
     start = time.monotonic()
     try:
         generator = LoadGenerator(url, script, connections, sources)
@@ -114,30 +119,31 @@ def _serve(
 
 
 class Connection:
-    """A connection with at most one piece of work at a time."""
+    """State of one connection, which runs at most one operation at a time."""
 
     __slots__ = ("answer", "due", "left", "place", "sent", "socket", "talk")
 
     def __init__(self, connection_index: int, script: Script) -> None:
         self.place, self.talk = connection_index, script(connection_index)
         self.socket: socket.socket
-        #: When the current piece was due. None while there is none.
+        #: When the current operation was due. None while the connection is free.
         self.due: float | None = None
-        #: When it was sent: later than `due` if no connection was free.
+        #: When the current operation was sent. It is later than `due` if no connection was free.
         self.sent = 0.0
-        #: Unsent bytes of the request, and received bytes of the answer.
+        #: Unsent bytes of the request, and received bytes of the response.
         self.left, self.answer = memoryview(b""), b""
 
 
 class LoadGenerator:
     def __init__(self, url: str, script: Script, connections: int, sources: Sequence[str]) -> None:
-        # Created first to get a low descriptor: `select` can wait for it only below 1024, and is more exact than epoll.
+        # Create the epoll object first, so that its descriptor is below 1024 and `select` can wait for it. The timeout
+        # of `select` is more precise than that of epoll.
         self._poller = select.epoll()
         parts = urlsplit(url)
         self._address, self._script, self._sources = (parts.hostname or "", parts.port or 80), script, sources
         self._open: dict[int, Connection] = {}
         self._free: list[Connection] = []
-        self._finished = 0  # connections whose conversation has ended
+        self._finished = 0  # number of connections whose script has finished
         self._end = math.inf
         self._result = LoadResult()
         for connection_index in range(connections):
@@ -151,8 +157,11 @@ class LoadGenerator:
                 connection.socket.setblocking(False)
 
     def run(self, rate: float, seconds: float, stop: Pipe) -> LoadResult:
-        """Send until all conversations have ended or `seconds` have passed. An endless load runs until something
-        arrives at `stop`, and sends what was due until then."""
+        """Send requests until all scripts have finished or `seconds` have passed.
+
+        With infinite `seconds`, run until a message arrives on the pipe `stop`, and still send the operations that were
+        due before it.
+        """
         self._poller.register(stop, select.EPOLLIN)
         result, endless, interval = self._result, seconds == math.inf, 1 / rate if rate else 0.0
         cpu, now = time.process_time(), time.monotonic()
@@ -202,7 +211,7 @@ class LoadGenerator:
         try:
             sent = connection.socket.send(data)
         except OSError:
-            return  # it was closed, which is read as such
+            return  # the connection was closed; the next read reports that
         if sent < len(data):
             connection.left = memoryview(data)[sent:]
             self._poller.modify(connection.socket, select.EPOLLIN | select.EPOLLOUT)
@@ -212,7 +221,7 @@ class LoadGenerator:
             select.select([self._poller], [], [], timeout_seconds)
         for number, event in self._poller.poll(0 if exact else max(timeout_seconds, 0)):
             connection = self._open.get(number)
-            if connection is None:  # the parent says stop
+            if connection is None:  # the event is from the stop pipe
                 self._poller.unregister(number)
                 self._end = time.monotonic()
                 continue
@@ -264,7 +273,10 @@ class LoadGenerator:
         self._free.append(connection)
 
     def _on_connection_lost(self, connection: Connection, why: str) -> None:
-        """Replace a broken connection. A free one may be closed by the node."""
+        """Reconnect after a connection broke.
+
+        It counts as an error only during an operation, since the node may close idle connections.
+        """
         if connection.due is not None:
             self._result.errors[why] += 1
             connection.due = None

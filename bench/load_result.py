@@ -1,4 +1,4 @@
-"""Result of a load: rates, latencies and failures."""
+"""The result of a run of the load generator: rates, latencies and failures."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from dataclasses import dataclass, field, replace
 from raftq.bench.connection import BenchmarkError
 from raftq.bench.system_stats import percentile
 
-#: When a piece of work was due, sent and complete, and its messages. All processes of a machine share this clock.
+#: Timing of one operation: when it was due, sent and completed, and its number of messages. The times are from the
+#: monotonic clock, which all processes of a machine share.
 OperationTiming = tuple[float, float, float, int]
 
 
 @dataclass(frozen=True)
 class Latency:
-    """Not a number if there was no work."""
+    """Latency percentiles. They are NaN if no operation was measured."""
 
     p50_ms: float
     p99_ms: float
@@ -26,29 +27,34 @@ class Latency:
 
 @dataclass
 class LoadResult:
-    """Rates and latencies are those of the time from `began` to `ended`. All else includes the warm-up."""
+    """What the load generator observed.
 
-    #: Whether each connection sent again as soon as it was answered.
+    Rates and latencies cover only the time from `began` to `ended`; all other values include the warm-up.
+    """
+
+    #: True for a closed loop, in which each connection sends again as soon as it has a response.
     closed: bool = False
     began: float = 0.0
     ended: float = math.inf
     done: list[OperationTiming] = field(default_factory=list)
-    #: Answers 429 with Retry-After.
+    #: Operations that got the response 429 with Retry-After.
     refused: list[OperationTiming] = field(default_factory=list)
-    #: Other answers and failures.
+    #: Counts of other error statuses and of connection failures.
     errors: Counter[str] = field(default_factory=Counter)
-    #: Pieces of work that were due but found no free connection.
+    #: Number of operations that were due but never sent, because no connection was free.
     unsent: int = 0
-    #: Seconds of each request, for work with several.
+    #: For each operation that consists of several requests: the duration of each request in seconds.
     steps: list[tuple[float, ...]] = field(default_factory=list)
-    #: CPU used by the load itself.
+    #: CPU used by the load generator itself, in cores.
     cores: float = 0.0
 
     def between(self, start: float, ended: float) -> LoadResult:
         return replace(self, began=start, ended=ended)
 
     def require_success(self) -> LoadResult:
-        """Raise Failed if any request failed or was refused: the figures would be useless."""
+        """Return self, or raise BenchmarkError if any request failed or was refused, which makes the
+        results useless.
+        """
         if self.errors or self.refused or not self.done:
             raise BenchmarkError(
                 f"{len(self.done)} succeeded, {len(self.refused)} were refused, and errors: {dict(self.errors)}"
@@ -73,7 +79,7 @@ class LoadResult:
 
     @property
     def latency(self) -> Latency:
-        """Time from when the work was due until it was complete."""
+        """Time from when an operation was due until it completed."""
         return self._latency(self.done)
 
     @property
@@ -90,7 +96,11 @@ class LoadResult:
 
 
 def latency(milliseconds: Iterable[float], *, closed: bool = False) -> Latency:
-    """In a closed loop, an answer that took n times the mean counts as the n requests that would have waited."""
+    """Return latency percentiles.
+
+    With `closed`, correct for coordinated omission: a response that took n times the mean counts as the n requests that
+    would have waited.
+    """
     waited = sorted(milliseconds)
     if not waited:
         return Latency(math.nan, math.nan)

@@ -1,4 +1,6 @@
-"""Measure the leader's CPU for requests that reach a follower, and the throughput of more nodes and more clusters."""
+"""Benchmark of scaling out: the leader's CPU for requests sent to a follower, and throughput with more nodes and
+clusters.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +24,14 @@ from raftq.client.request_retries import LEADER_ONLY_REQUESTS_MAX
 CONNECTIONS = 64
 SHARE_MAX = 0.4
 SIZES = (3, 5, 7)
-#: Clusters side by side.
+#: Numbers of independent clusters that run at the same time.
 CLUSTERS = (1, 2, 4)
-#: Requests at a time, for the number from which on all nodes do more than the leader alone.
+#: Numbers of concurrent requests to try. They show from which concurrency on it is faster to use all nodes than only
+#: the leader.
 CONCURRENCIES = (8, 16, 24, 48)
 QUEUE = "jobs"
 
-#: Lets a follower forward a request, which it would redirect.
+#: Header that makes a follower forward a request to the leader instead of redirecting the client.
 FORWARDED = {"Raftq-Forward": "proxy"}
 ENQUEUE = request_scripts.enqueue(QUEUE, headers=FORWARDED)
 KINDS = {
@@ -45,7 +48,7 @@ def run(
     seconds: Annotated[int, "per measurement"] = 5,
     cores: Annotated[float, "of a node"] = 0.15,
 ) -> BenchmarkResult:
-    """Measure the leader's CPU for requests at followers, and the throughput of more nodes."""
+    """Measure the leader's CPU for requests sent to followers, and the throughput with more nodes."""
     costs = {}
     spreads: list[Row] = []
     capacities: list[Row] = []
@@ -83,7 +86,7 @@ def _leader_first(nodes: Cluster) -> list[Node]:
 
 
 def _cpu_us(leader: Node, target: Node, script: Script, seconds: int) -> float:
-    """Return the leader's CPU time for each message."""
+    """Send load to `target`, and return the leader's CPU time per message in microseconds."""
     with load_generator.running(target.api_url, script, connections=CONNECTIONS, seconds=seconds) as load:
         before = cpu_seconds(leader.pid)
         done = load.wait().require_success()
@@ -91,8 +94,10 @@ def _cpu_us(leader: Node, target: Node, script: Script, seconds: int) -> float:
 
 
 def _capacity(nodes: Sequence[Node], seconds: int, cores: float) -> tuple[float, ...]:
-    """Return the rate with clients at the leader alone, the rate with clients spread as the Python client does it, and
-    their ratio; then the parts of their CPU that the leader and the busiest other node use for spread clients."""
+    """Return five values: the rate with all clients on the leader; the rate with clients spread over the nodes, as the
+    Python client does it; the ratio of the two; and, with spread clients, the share of its CPU quota used by the leader
+    and by the busiest follower.
+    """
     alone, before = _rate(nodes[:1], CONNECTIONS, seconds), [cpu_seconds(node.pid) for node in nodes]
     spread = _rate(nodes[1:] if len(nodes) >= MANY_NODES else nodes, CONNECTIONS, seconds)
     allowed = cores * (load_generator.WARMUP_SECONDS + seconds)
@@ -101,7 +106,7 @@ def _capacity(nodes: Sequence[Node], seconds: int, cores: float) -> tuple[float,
 
 
 def _rate(targets: Sequence[Node], connections: int, seconds: int) -> float:
-    """Return the single enqueues a second on so many connections, which are shared among the nodes."""
+    """Return the rate of single enqueues per second, with `connections` divided evenly among `targets`."""
 
     def one(node: Node) -> float:
         each = connections // len(targets)
@@ -118,8 +123,9 @@ def build_result(
     spreads: Sequence[Row],
     cluster_rows: Sequence[Row],
 ) -> BenchmarkResult:
-    """`costs` are the leader's CPU for each message at the leader and through a follower, and their ratio. The others
-    are the rows of the tables."""
+    """Build the result tables. `costs` has, for each kind of request, the leader's CPU per message when it is sent
+    directly and through a follower, and their ratio. The remaining arguments are table rows.
+    """
     parts = (
         Table(
             ("nodes", "clients at the leader", "spread", "ratio", "leader busy", "busiest other node"),
@@ -129,7 +135,8 @@ def build_result(
         f"ask all nodes, and from {MANY_NODES} nodes on all but the leader. It still orders every command, and every "
         "node applies it.",
         Table(("requests at a time, 3 nodes", "clients at the leader", "at all nodes"), spreads),
-        f"The Python client asks the leader alone with up to {LEADER_ONLY_REQUESTS_MAX} requests at a time, and spreads more.",
+        f"The Python client asks the leader alone with up to {LEADER_ONLY_REQUESTS_MAX} requests at a time, and "
+        "spreads more.",
         "### Clusters",
         Table(("clusters", "single enqueues a second", "ratio"), cluster_rows),
         "Clusters of three nodes side by side, each with clients at its leader.",

@@ -1,6 +1,7 @@
-"""The latency of a quiet client: first alone, then next to clients that send as much as they can.
+"""Benchmark of isolation between clients: the latency of a quiet client, alone and next to noisy neighbours.
 
-All clients use the leader. The quiet one has its own address and sends one request after another (`quiet.py`).
+A noisy neighbour is a client that sends as much as it can. All clients use the leader. The quiet client has its own IP
+address and sends one request at a time (`quiet_client.py`).
 """
 
 from __future__ import annotations
@@ -22,26 +23,26 @@ from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.request_scripts import Conversation, Done, Script
 from raftq.bench.thresholds import at_most, format_number
 
-#: Highest p99 next to a greedy client, divided by that without one.
+#: Threshold for the quiet client's p99 latency next to a noisy neighbour, divided by its p99 alone.
 P99_RATIO_MAX = 5
-#: Address of the greedy clients.
+#: Source IP address of the noisy neighbours.
 SOURCE = "127.0.0.8"
-#: Connections with single requests, and enqueues in flight on a WebSocket.
+#: FLOOD: number of connections that send single enqueues. DEPTH: number of enqueues in flight on one WebSocket.
 FLOOD = 1_000
 DEPTH = 1_000
-#: Requests at once, each with a batch just below the limit of 8 MiB.
+#: Number of concurrent bulk enqueues, each just below the request size limit of 8 MiB.
 HUGE = 4
 HUGE_MESSAGES, HUGE_CHARACTERS = 1_000, 8_300
 LISTS = 8
 LISTED_QUEUES = 500
 BATCH = 1_000
 HANDSHAKES = 64
-#: Time between the start of the greedy client and the measurement, and again afterwards.
+#: The noisy neighbour starts this long before the measurement, and continues this long after it.
 LEAD_SECONDS = 1.5
 
 
 class LatencyRow(NamedTuple):
-    """Latencies of the quiet client, as a row of the table."""
+    """One row of the result table: the quiet client's latencies next to one noisy neighbour."""
 
     neighbour: str
     requests: int
@@ -49,11 +50,11 @@ class LatencyRow(NamedTuple):
     p99_ms: float
     refusals: int
     elections: int
-    #: Result of the greedy client, for people.
+    #: Human-readable summary of what the noisy neighbour achieved.
     got: str
 
 
-#: Load the leader for this many seconds, and return a description of the result.
+#: A noisy neighbour: loads the leader for the given number of seconds, and returns a summary of its results.
 Neighbour = Callable[[float], str]
 
 
@@ -64,7 +65,7 @@ def run(
     messages: Annotated[int, "that are purged"] = 1_000_000,
     seconds: Annotated[int, "per measurement"] = 6,
 ) -> BenchmarkResult:
-    """Measure the latency of a quiet client next to greedy ones."""
+    """Measure the latency of a quiet client next to noisy neighbours."""
     with cluster.running(folder) as nodes:
         plain = NoisyNeighbourBenchmark(nodes, seconds).measure_plain(polls, messages)
     with cluster.running(folder, secure=True) as nodes:
@@ -75,12 +76,12 @@ def run(
 class NoisyNeighbourBenchmark:
     def __init__(self, nodes: cluster.Cluster, seconds: int) -> None:
         self._nodes, self._seconds = nodes, seconds
-        for queue in ("quiet", "crowd"):  # a poll does not create its queue
+        for queue in ("quiet", "crowd"):  # a long poll does not create its queue
             nodes.request("PUT", f"/v1/queues/{queue}", {})
-        self._run_quiet_client(1.0)  # the first ones warm up what is measured
+        self._run_quiet_client(1.0)  # warm-up; the result is discarded
 
     def measure_plain(self, polls: int, messages: int) -> list[LatencyRow]:
-        """Measure without a greedy client first."""
+        """Measure on a cluster without TLS or tokens. The first row is the baseline without a neighbour."""
         huge = encode_request(
             "POST", "/v1/queues/huge/messages", request_scripts.messages(HUGE_MESSAGES, HUGE_CHARACTERS)
         )
@@ -109,7 +110,7 @@ class NoisyNeighbourBenchmark:
         return rows
 
     def measure_secure(self) -> list[LatencyRow]:
-        """Measure the same on a cluster with certificates and tokens."""
+        """Measure on a cluster with TLS and tokens. The first row is the baseline without a neighbour."""
         handshakes = self._load(partial(_handshakes, urlsplit(self._leader()).hostname or ""), HANDSHAKES)
         return [
             self._measure_with("alone, with TLS and a token", _no_neighbour),
@@ -125,7 +126,7 @@ class NoisyNeighbourBenchmark:
             observed = self._run_quiet_client(self._seconds)
             try:
                 got = loading.result()
-            except (BenchmarkError, OSError) as error:  # a greedy client may fail, as when the leader changes
+            except (BenchmarkError, OSError) as error:  # a neighbour may fail, for example when the leader changes
                 got = f"failed: {str(error).splitlines()[-1][:100]}"
         if observed.failed_cycles:
             print_progress(f"  {observed.failed_cycles} cycles of the quiet client failed")
@@ -164,8 +165,10 @@ def _no_neighbour(_seconds: float) -> str:
 
 
 def _handshakes(host: str, _connection_index: int) -> Conversation:
-    """Begin handshakes, each on its own connection, and never end one. They cost the server a signature and the client
-    nothing."""
+    """Start TLS handshakes, each on a new connection, and never complete them.
+
+    Each costs the server a signature and the client nothing.
+    """
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         ssl.create_default_context().wrap_bio(incoming, outgoing, server_hostname=host).do_handshake()

@@ -1,4 +1,4 @@
-"""The commit rate of PostgreSQL with and without the outbox, and the time from a commit to its delivery."""
+"""Benchmark of the outbox: PostgreSQL's commit rate with and without it, and the time from commit to delivery."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from raftq.client.sync import Client
 from raftq.outbox.schema import TABLE, insert_statement
 
 CONNECTIONS = 16
-#: Time that a commit waits in addition to the disk, as for a standby in another zone.
+#: Artificial delays added to each commit, to simulate a standby in another zone.
 DELAYS_MS = (0, 10)
 RATIO_MIN = 0.8
 LATENCY_MS_MAX = 100
-#: The schema whose rows no relay sends.
+#: Name of the schema whose outbox rows no relay sends.
 UNSERVED = "unserved"
 
 
@@ -41,7 +41,7 @@ def _enqueue(db: Any) -> None:
     outbox.enqueue(db, "mails", 1)
 
 
-#: The schema of each variant, and what it adds to a transaction. The others are compared with the first.
+#: Variant -> its schema, and the function that adds its statement to a transaction. The first variant is the baseline.
 VARIANTS: dict[str, tuple[str, Callable[[Any], None]]] = {
     "a plain INSERT of the row": (UNSERVED, _plain_insert),
     "`outbox.enqueue`": (UNSERVED, _enqueue),
@@ -85,7 +85,10 @@ def run(
 
 
 def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
-    """Commit single messages at random moments of the relay's polls, after it has become idle."""
+    """Commit single messages at random times between the polls of an idle relay.
+
+    Return the sorted times from commit to delivery.
+    """
     client.queue("single").define()
     pauses, latencies_ms = random.Random(1), []
     for _ in range(1 + count):
@@ -95,11 +98,11 @@ def _latencies_ms(db: Any, client: Client, count: int) -> list[float]:
         [message] = client.lease("single", wait_seconds=60)
         latencies_ms.append((time.monotonic() - committed) * 1000)
         client.ack("single", [message.receipt])
-    return sorted(latencies_ms[1:])  # the first has waited for the start of the relay
+    return sorted(latencies_ms[1:])  # the first message also waited for the relay to start
 
 
 def _measure_round(db: Any, writers: Sequence[Any], delay_ms: int, seconds: float, round_index: int) -> list[float]:
-    """Return the commits a second of each variant. Each round begins with another one."""
+    """Return the commits per second of each variant. Each round starts with a different variant."""
     names, rates = list(VARIANTS), {}
     first = round_index % len(names)
     for name in names[first:] + names[:first]:
@@ -128,7 +131,9 @@ def _rate(writers: Sequence[Any], store: Callable[[Any], None], seconds: float) 
 
 
 def build_result(rates: dict[int, list[list[float]]], latencies_ms: Sequence[float]) -> BenchmarkResult:
-    """rates: by delay, the commits a second of each variant in each round."""
+    """Build the result table. `rates` maps each commit delay to the commits per second of each variant
+    in each round.
+    """
     rows, thresholds = [], [at_most("median from commit to delivery", median(latencies_ms), LATENCY_MS_MAX, "ms")]
     for delay_ms, rounds in rates.items():
         ratios = medians([rate / each[0] for rate in each] for each in rounds)

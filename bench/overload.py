@@ -1,7 +1,7 @@
-"""Requests beyond the cluster's capacity: how many are accepted and refused, and how long both take.
+"""Benchmark of overload: how many requests beyond the cluster's capacity are accepted and refused, and their latency.
 
-A closed loop finds the capacity. Then an open loop sends fractions and multiples of it, each step into its own queue,
-so that the queue's content can be compared with the answers.
+A closed loop finds the capacity. Then an open loop sends fractions and multiples of that rate. Each step uses its own
+queue, so that the queue's content can be compared with the responses.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from raftq.bench.report import BenchmarkResult, Row, Table, mib, print_progress
 from raftq.bench.thresholds import Threshold, at_least, at_most
 
 BATCH = 100
-#: Rates of the steps, divided by the capacity. The first one is the unloaded latency.
+#: Request rate of each step, as a multiple of the capacity. The first step measures the baseline latency.
 LOAD_FACTORS = (0.1, 1.0, 2.0, 3.0)
-#: Name, messages per request, and connections of the closed loop.
+#: Kinds of requests: name, messages per request, and number of connections of the closed loop.
 KINDS = (("single POSTs", 1, 256), (f"batches of {BATCH}", BATCH, 32))
-#: The step that the bars are for.
+#: The load factor at which the thresholds are checked.
 OVERLOAD = 2.0
 P99_TIMES_MAX = 10
 GOODPUT_MIN = 0.7
@@ -31,12 +31,12 @@ MEMORY_TIMES_MAX = 1.5
 
 @dataclass(frozen=True)
 class Step:
-    """A load at a fixed rate. Rates are in requests per second."""
+    """The result of one load run at a fixed rate. Rates are in requests per second."""
 
     times: float
     rate: float
     seen: Measurement
-    #: Accepted messages missing in the queue, and refused messages found in it.
+    #: `lost`: accepted messages that are missing from the queue. `unasked`: refused messages that are in the queue.
     lost: int = 0
     unasked: int = 0
 
@@ -73,7 +73,7 @@ def run(
 
 @dataclass(frozen=True)
 class OverloadRun:
-    """One kind of requests, on its own cluster, which is empty before each load."""
+    """Runs the loads for one kind of request on its own cluster, which is empty before each load."""
 
     nodes: Cluster
     messages: int
@@ -95,13 +95,16 @@ class OverloadRun:
         accepted, unknown = (
             measured.load.messages,
             sum(measured.load.errors.values()),
-        )  # a failed request may be applied
+        )  # a request that failed may still have been applied
         stored = self.nodes.stats(queue)["totals"]["enqueued"] / self.messages
         self.nodes.request("DELETE", f"/v1/queues/{queue}")
         return Step(times, rate, measured, max(accepted - stored, 0), max(stored - accepted - unknown, 0))
 
     def _last_index(self) -> int:
-        """Return the last index. It also grows while deleted messages are removed in steps."""
+        """Return the leader's last log index.
+
+        It keeps growing while the messages of a deleted queue are removed in steps.
+        """
         return int(self.nodes.leader().metric("raftq_raft_last_index"))
 
 

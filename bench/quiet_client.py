@@ -1,7 +1,7 @@
-"""A client that sends one request after another on its own queue, to measure what other clients' load costs it.
+"""A client that sends one request at a time to its own queue, to measure how other clients' load affects its latency.
 
-A cycle is a long poll, an enqueue that ends the poll, and an ack. Each is timed from when it could be sent, the poll
-from the enqueue on. A refused request is repeated after its Retry-After, and that time counts.
+A cycle is a long poll, an enqueue that wakes the poll, and an ack. Each request is timed from when it could be sent;
+the poll is timed from the enqueue. A refused request is retried after its Retry-After, and that wait counts as latency.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import msgspec
 from raftq.bench import request_scripts
 from raftq.bench.connection import Access, BenchmarkError, Connection, Request
 
-#: Address that no other client uses.
+#: Source IP address that no other client uses.
 SOURCE = "127.0.0.9"
 WAIT_SECONDS = 20
 
@@ -27,19 +27,19 @@ class QuietClientResult:
 
     milliseconds: list[float] = field(default_factory=list)
     refusals: int = 0
-    #: Cycles that failed, as when the leader changes.
+    #: Number of poll-enqueue-ack cycles that failed, for example because the leader changed.
     failed_cycles: int = 0
 
 
 class QuietClient:
-    """Two connections to the leader from an address of its own: one polls. They follow the leader when it changes."""
+    """Uses two connections to the leader, one of them for the long poll. Reconnects when the leader changes."""
 
     def __init__(self, leader: Callable[[], str], queue: str, access: Access | None = None) -> None:
         self._leader, self._access, self._path = leader, access, f"/v1/queues/{queue}"
         self.result = QuietClientResult()
 
     def run(self, seconds: float) -> QuietClientResult:
-        """Repeat cycles for `seconds`, and until at least one was complete."""
+        """Repeat the poll-enqueue-ack cycle for `seconds`, and until at least one cycle has completed."""
         end, completed = time.monotonic() + seconds, 0
         while time.monotonic() < end or not completed:
             try:
@@ -68,7 +68,7 @@ class QuietClient:
         self._receive_response(connection, start, request)
 
     def _receive_response(self, connection: Connection, start: float, request: Request) -> bytes:
-        """Return the body of the first answer that is neither a refusal nor an empty lease."""
+        """Return the body of the response, resending the request after each 429 and each empty lease."""
         while True:
             response = connection.receive()
             if response.status == 429:

@@ -1,4 +1,4 @@
-"""Write results as JSON, and as Markdown between two markers of a page. The rest of the page is written by hand."""
+"""Writes benchmark results as JSON, and as Markdown between two markers in an otherwise hand-written page."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftq.bench import system_stats
 from raftq.bench.system_stats import MIB
 from raftq.bench.thresholds import Threshold, format_number
 
-#: The cells of a table. Numbers get three significant digits, and None is a dash.
+#: One row of a table. Numbers are shown with three significant digits, and None as a dash.
 Row = Sequence[str | float | None]
 
 
@@ -34,10 +34,10 @@ class Table:
 class BenchmarkResult:
     """Result of a benchmark."""
 
-    #: For the page. The last one ends with a sentence.
+    #: Tables and paragraphs for the Markdown page. The last part must end with a sentence.
     parts: Sequence[Table | str]
     thresholds: Sequence[Threshold]
-    #: Figures that the page does not show.
+    #: Additional values for the JSON file, which the page does not show.
     extra: Mapping[str, Any] = field(default_factory=dict)
 
     @property
@@ -68,7 +68,10 @@ class Report:
         return msgspec.json.format(msgspec.json.encode(content), indent=2).decode() + "\n"
 
     def as_markdown(self) -> str:
-        """Return what a reader of the page decides by. The bars are for those who change raftq."""
+        """Return the section for the benchmark page.
+
+        It leaves out the thresholds, which matter only to raftq's developers.
+        """
         return f"{self.outcome.body} Measured by `{self.command}` on {self.date}, commit {self.machine.commit}."
 
 
@@ -105,7 +108,7 @@ def format_machine(machine: system_stats.Machine) -> str:
 
 
 def format_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Align the first column left and the others right."""
+    """Return a Markdown table with the first column aligned left and the others right."""
     line = ["---", *["---:"] * (len(head) - 1)]
     return "\n".join("| " + " | ".join(cells) + " |" for cells in (head, line, *rows))
 
@@ -121,5 +124,5 @@ def mib(size: float, digits: int = 0) -> str:
 
 
 def print_progress(line: str) -> None:
-    """Tell the person who waits for the figures what is measured now."""
+    """Print a progress message to stderr."""
     print(line, file=sys.stderr, flush=True)

@@ -1,4 +1,7 @@
-"""Requests that the connections of a load send. Functions that return a `Script` are for `traffic.py`."""
+"""Request scripts: the sequences of requests that each connection of the load generator sends.
+
+A function that returns a `Script` builds the argument for `load_generator.py`.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +15,34 @@ import msgspec
 
 from raftq.bench.connection import BenchmarkError, encode_request, frame_bounds
 
-#: Length of a body. As JSON it has two more bytes.
+#: Length of a message body. As JSON it has two more bytes.
 BODY_CHARACTERS = 100
 POLL_SECONDS = 60
 
 
 class Done(NamedTuple):
-    """A complete piece of work."""
+    """Yielded by a script after each completed operation."""
 
     messages: int = 1
-    #: Messages that the node refused because it was busy.
+    #: Number of messages that the node refused because it was busy.
     refused: int = 0
-    #: Seconds of each request.
+    #: Duration of each request of the operation, in seconds.
     steps: tuple[float, ...] = ()
 
 
-#: It yields a request and gets the whole answer. It yields a `Done` after each piece of work, b"" to wait for more, and
-#: None to connect again. When it ends, its connection stays open.
+#: The running script of one connection: a generator that yields a request and receives the complete response. It yields
+#: `Done` after each operation, b"" to wait for more data, and None to reconnect. When it returns, its connection stays
+#: open.
 Conversation = Generator[bytes | Done | None, bytes, None]
-#: Begins the conversation of the connection with this number.
+#: Creates the generator for the connection with the given index.
 Script = Callable[[int], Conversation]
 
 
 def messages(count: int = 1, characters: int = BODY_CHARACTERS, groups: int = 0, first: int = 0) -> dict[str, Any]:
-    """Return the content of an enqueue. groups: number of group keys that the messages get in turn, from `first` on."""
+    """Return the JSON content of an enqueue request.
+
+    `groups`: number of group keys, which are assigned round robin starting at `first`.
+    """
     one = {"body": "x" * characters}
     if groups:
         return {"messages": [one | {"group": f"group-{at % groups}"} for at in range(first, first + count)]}
@@ -48,7 +55,7 @@ def enqueue(queue: str, count: int = 1, headers: Mapping[str, str] | None = None
 
 
 def repeat(encoded: bytes, count: int = 1) -> Script:
-    """Send one request again and again. It counts as `count` messages."""
+    """Send the same request repeatedly. Each counts as `count` messages."""
     return partial(_repeat, encoded, count)
 
 
@@ -60,7 +67,7 @@ def _repeat(encoded: bytes, count: int, _connection_index: int) -> Conversation:
 
 
 def once(encoded: bytes) -> Script:
-    """Send one request, and keep the connection."""
+    """Send one request, and keep the connection open."""
     return partial(_once, encoded)
 
 
@@ -70,7 +77,7 @@ def _once(encoded: bytes, _connection_index: int) -> Conversation:
 
 
 def poll(queues: Sequence[str]) -> Script:
-    """Wait for one message, each connection for one of its own queue."""
+    """Long-poll for one message. Connection number i polls `queues[i]`."""
     return partial(_poll, queues)
 
 
@@ -86,8 +93,11 @@ def _poll(queues: Sequence[str], connection_index: int) -> Conversation:
 def cycle(
     queue: str, count: int, *, lease_max: int = 0, headers: Mapping[str, str] | None = None, groups: int = 0
 ) -> Script:
-    """Enqueue `count` messages, lease as many (or up to `lease_max`) and ack them, repeatedly. The acked ones count.
-    groups: see `messages`. Each connection begins with another one."""
+    """Repeatedly enqueue `count` messages, lease as many (or up to `lease_max`) and ack them. Only acked messages are
+    counted.
+
+    groups: see `messages`. Each connection starts with a different group.
+    """
     return partial(_cycle, f"/v1/queues/{queue}", count, groups, lease_max or count, headers)
 
 
@@ -125,7 +135,8 @@ def _stream(queue: str, depth: int, _connection_index: int) -> Conversation:
     yield encode_request("GET", "/v1/stream", headers=headers)
     enqueue = {"op": "enqueue", "queue": queue, "body": "x" * BODY_CHARACTERS}
     content = msgspec.msgpack.encode([enqueue | {"id": number} for number in range(depth)])
-    frame = b"\x82\xff" + len(content).to_bytes(8) + bytes(4) + content  # a mask of zeros changes nothing
+    # a WebSocket mask of zeros leaves the payload unchanged
+    frame = b"\x82\xff" + len(content).to_bytes(8) + bytes(4) + content
     while True:
         responses: list[dict[str, Any]] = []
         while len(responses) < depth:

@@ -1,4 +1,4 @@
-"""`make sqs`: SQS clients on raftq beside moto's server, and single sends beside those of raftq's own API.
+"""`make sqs`: benchmark of raftq's SQS API against moto's server, and of single sends against raftq's own API.
 
 Each worker is a process with boto3 that sends, receives and deletes ten messages at a time. moto keeps messages in the
 memory of one process, and is made for tests.
@@ -25,7 +25,7 @@ from raftq.free_ports import free_port
 _WORKERS: Final = 8
 _CONNECTIONS: Final = (1, 8, 32)
 _BATCH: Final = 10
-#: Most CPU for a single send, as a multiple of that of raftq's own API.
+#: Threshold for the CPU of a single send through SQS, as a multiple of an enqueue through raftq's own API.
 SINGLE_SENDS_MAX: Final = 2.0
 
 
@@ -69,8 +69,9 @@ def run(
 
 
 def _single_sends(nodes: cluster.Cluster, connections: int, seconds: int) -> tuple[float, float, float, float, float]:
-    """Return the rate and the CPU of a send through SQS, then through raftq's own API, and how many times as much CPU
-    the first takes."""
+    """Return the rate and CPU per send through SQS, the same two values through raftq's own API, and the ratio of the
+    CPU times.
+    """
     _client(nodes.leader().api_url).create_queue(QueueName="single")
     sqs, own = (
         nodes.run_load(script, connections=connections, seconds=seconds)
@@ -86,7 +87,7 @@ def _single_sends(nodes: cluster.Cluster, connections: int, seconds: int) -> tup
 
 
 def _send(queue: str, _connection_index: int) -> request_scripts.Conversation:
-    """Send messages as boto3 does. Each send has an id of its own: equal ones count as repeated."""
+    """Send messages as boto3 does. Each send has a new invocation id, because a repeated id is treated as a retry."""
     content = {
         "QueueUrl": f"http://127.0.0.1:7701/000000000000/{queue}",
         "MessageBody": "x" * request_scripts.BODY_CHARACTERS,
@@ -117,8 +118,9 @@ def _enqueue(queue: str, _connection_index: int) -> request_scripts.Conversation
 
 
 def _measure_workers(url: str, pids: Sequence[int], queue: str, seconds: float) -> tuple[float, float, float]:
-    """Return the messages a second, the 99th percentile of the time of a request in ms, and the CPU time of the server
-    for a message in us."""
+    """Run the boto3 workers. Return messages per second, the p99 request latency in ms, and the server's CPU time per
+    message in microseconds.
+    """
     _client(url).create_queue(QueueName=queue)
     ready = load_generator.SPAWN.Barrier(_WORKERS + 1)
     with load_generator.SPAWN.Pool(_WORKERS, _prepare, (ready,)) as pool:
@@ -145,7 +147,10 @@ def _prepare(ready: Barrier) -> None:
 
 
 def _work(url: str, name: str, seconds: float) -> tuple[int, list[float]]:
-    """Send, receive and delete messages. Return their number, and the milliseconds of each request."""
+    """Send, receive and delete messages.
+
+    Return the number of messages, and the latency of each request in milliseconds.
+    """
     client = _client(url)
     queue = client.get_queue_url(QueueName=name)["QueueUrl"]
     entries = [{"Id": str(at), "MessageBody": "x" * request_scripts.BODY_CHARACTERS} for at in range(_BATCH)]

@@ -1,4 +1,7 @@
-"""CPU, memory, disk and commits of processes, and facts about the machine, read from /proc and `/metrics`."""
+"""Measures the CPU, memory, disk use and commits of processes, and describes the machine.
+
+Reads /proc and `/metrics`.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,10 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
-#: Records of the log: one fdatasync each. The checkpoints of the tables, at most five a second, come on top.
+#: Metric that counts commits to the Raft log, with one fdatasync each. It excludes checkpoints of the tables, of which
+#: there are at most five a second.
 COMMITS_METRIC = "raftq_commit_seconds_count"
-#: Time spent in these commits.
+#: Metric of the total time spent in commits to the Raft log.
 COMMIT_SECONDS_METRIC = "raftq_commit_seconds_sum"
 
 MIB = 1 << 20
@@ -26,7 +30,7 @@ _TICKS = os.sysconf("SC_CLK_TCK")
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """Return the smallest sorted value that at least `share` (0 to 1) of the values do not exceed."""
+    """Return the nearest-rank percentile of sorted values. `share` is between 0 and 1."""
     if not ordered:
         raise ValueError("no values")
     rank = -int(-share * len(ordered) // 1)
@@ -57,8 +61,10 @@ def cores(pid: int, seconds: float) -> float:
 
 @dataclass(frozen=True)
 class Memory:
-    """Memory in bytes. `pss` counts a page shared by n processes as 1/n, so it can be added over processes. It includes
-    mapped pages of the data file (`pss_file`), which the kernel can take back."""
+    """Memory use in bytes. `pss` counts a page shared by n processes as 1/n, so it can be summed over processes.
+
+    It includes mapped pages of the data file (`pss_file`), which the kernel can reclaim.
+    """
 
     rss: int
     pss: int
@@ -78,7 +84,7 @@ def parse_smaps(text: str) -> Memory:
 
 
 def memory(pids: Iterable[int]) -> Memory:
-    """Add the memory of all processes."""
+    """Return the total memory use of these processes."""
     total = Memory(0, 0, 0)
     for pid in pids:
         total += parse_smaps(Path(f"/proc/{pid}/smaps_rollup").read_text())
@@ -86,14 +92,17 @@ def memory(pids: Iterable[int]) -> Memory:
 
 
 def anonymous_bytes(pids: Iterable[int]) -> int:
-    """Add the memory of the processes that no file backs. Cheap enough to sample during a measurement."""
+    """Return the total anonymous memory (not backed by a file) of these processes.
+
+    Cheap enough to sample during a measurement.
+    """
     pages = "".join(Path(f"/proc/{pid}/status").read_text() for pid in pids)
     return sum(1024 * int(kib) for kib in re.findall(r"^RssAnon:\s+(\d+) kB$", pages, re.MULTILINE))
 
 
 @contextmanager
 def sampled(value: Callable[[], int]) -> Iterator[list[int]]:
-    """Call `value` every 0.1 s until the end of the block."""
+    """Call `value` every 0.1 s in a thread until the `with` block exits. Yield the list that collects the samples."""
     samples, ended = [value()], threading.Event()
 
     def sample() -> None:
@@ -110,12 +119,15 @@ def sampled(value: Callable[[], int]) -> Iterator[list[int]]:
 
 
 def allocated_bytes(folder: Path) -> int:
-    """Return the allocated blocks in bytes: the data file is sparse."""
+    """Return the disk space allocated to `folder`, in bytes.
+
+    File sizes would be misleading, because the data file is sparse.
+    """
     return sum(path.lstat().st_blocks for path in (folder, *folder.rglob("*"))) * 512
 
 
 def metric(text: str, name: str) -> float:
-    """Add the values of a metric in the Prometheus text format over all label sets. Raises KeyError."""
+    """Return the sum of a metric over all label sets, from a page in the Prometheus text format. Raises KeyError."""
     values = re.findall(rf"^{re.escape(name)}(?:{{[^}}]*}})? (\S+)", text, re.MULTILINE)
     if not values:
         raise KeyError(f"/metrics has no {name}")
@@ -123,7 +135,7 @@ def metric(text: str, name: str) -> float:
 
 
 def wait_until_stable(value: Callable[[], int], *, stable_seconds: float = 2.0, timeout_seconds: float = 30.0) -> int:
-    """Return `value()` once it has not changed for `still_seconds`, or at the latest after `most_seconds`."""
+    """Return `value()` once it has not changed for `stable_seconds`, or at the latest after `timeout_seconds`."""
     last, since, end = value(), time.monotonic(), time.monotonic() + timeout_seconds
     while time.monotonic() < min(since + stable_seconds, end):
         time.sleep(0.1)
@@ -164,7 +176,10 @@ def sync_latency(folder: Path, seconds: float = 1.0) -> SyncLatency:
 
 @dataclass(frozen=True)
 class Machine:
-    """Facts that the figures depend on. The host's name is not one of them."""
+    """The hardware and software on which a benchmark ran.
+
+    The host name is left out, since the results do not depend on it.
+    """
 
     cores: int
     #: CPU used by other programs just before the run.
@@ -204,7 +219,7 @@ def busy_cores(seconds: float = 1.0) -> float:
 
 
 def busy_ticks(stat: str) -> int:
-    """Return the busy time in /proc/stat: everything except idle time and waiting for the disk."""
+    """Return the busy CPU ticks in the text of /proc/stat: everything except idle and iowait."""
     user, nice, system, _idle, _waiting, *others = map(int, stat.splitlines()[0].split()[1:9])
     return user + nice + system + sum(others)
 
@@ -225,7 +240,7 @@ def file_system(folder: Path, mounts: str) -> str:
 
 
 def _commit() -> str:
-    """Return the measured commit, with a + if there are uncommitted changes."""
+    """Return the git commit of the code under test, with a + if there are uncommitted changes."""
     git = shutil.which("git")
     if git is None:
         return "unknown"

@@ -1,4 +1,4 @@
-"""A temporary PostgreSQL server for a test or a benchmark, on a socket in its own folder."""
+"""Runs a temporary PostgreSQL server for a test or a benchmark, on a Unix socket in its own folder."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-#: Debian keeps the programs of each version in a folder that is not in PATH.
+#: Where to look for PostgreSQL's programs. Debian keeps them in a folder per version, which is not in PATH.
 SEARCH_PATH = os.pathsep.join(
     [os.environ.get("PATH", ""), *map(str, sorted(Path("/usr/lib/postgresql").glob("*/bin")))]
 )
@@ -32,11 +32,13 @@ class Database(NamedTuple):
 
 @contextmanager
 def running(*settings: str, encoding: str = "UTF8") -> Iterator[Database]:
-    """Start PostgreSQL. It refuses to run as root, and then runs as the user nobody.
+    """Run PostgreSQL until the `with` block exits. PostgreSQL refuses to run as root, so root runs it as the user
+    nobody.
 
-    settings: such as `fsync=on`. By default, it does not sync."""
+    settings: server settings, such as `fsync=on`. By default, fsync is off.
+    """
     user = "nobody" if os.geteuid() == 0 else pwd.getpwuid(os.geteuid()).pw_name
-    folder = Path(tempfile.mkdtemp(prefix="raftq-pg-"))  # short: the path of a socket has 107 bytes at most
+    folder = Path(tempfile.mkdtemp(prefix="raftq-pg-"))  # the path must be short: Unix sockets are limited to 107 bytes
     data = folder / "data"
 
     def run(program: str, *arguments: str) -> None:

@@ -1,4 +1,4 @@
-"""A measured figure and the limit promised for it."""
+"""Performance thresholds: compares a measured value with the limit that it must meet."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Threshold:
     unit: str
     #: value / limit, or limit / value for "at most": 1 just meets the limit, 2 is twice as good, below 1 misses it.
     ratio: float
-    #: "at least" or "at most".
+    #: Direction of the limit: "at least" or "at most".
     sense: str
 
     @property
@@ -40,7 +40,7 @@ def at_least(what: str, value: float, limit: float, unit: str) -> Threshold:
 
 
 def at_most(what: str, value: float, limit: float, unit: str) -> Threshold:
-    """A limit of 0 is met only by 0."""
+    """Return a threshold with an upper limit. A limit of 0 is met only by a value of 0."""
     margin = limit / value if value else math.inf
     return Threshold(what, value, limit, unit, margin if limit else float(not value), "at most")
 
@@ -54,5 +54,5 @@ def format_number(value: float) -> str:
 
 
 def format_ratio(value: float) -> str:
-    """Round down, so that a missed limit never reads 1.00."""
+    """Format a ratio, rounded down so that a missed limit is never shown as 1.00."""
     return f"{math.floor(min(value, 1e6) * 100) / 100:,.2f}"

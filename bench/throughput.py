@@ -1,7 +1,7 @@
-"""`make bench`: throughput, latency, memory and disk, and the bars for them.
+"""`make bench`: the main benchmark of throughput, latency, memory and disk use, with its thresholds.
 
-Each rate of single requests is compared with that of a bare echo server at the same concurrency in the same run: rates
-vary up to two times between runs, ratios do not.
+Each rate of single requests is compared with the rate of a bare echo server at the same concurrency in the same run.
+Absolute rates vary by up to a factor of two between runs, but these ratios do not.
 """
 
 from __future__ import annotations
@@ -28,13 +28,16 @@ BATCH = 100
 BATCH_CONNECTIONS = (1, 32)
 CYCLE_CONNECTIONS = 32
 WAITING = 200_000
-#: Highest CPU use of the load, which has one thread.
+#: Warn if the single-threaded load generator uses more CPU than this, in cores: it may be the bottleneck.
 LOAD_CORES_MAX = 0.9
 
 
 @dataclass(frozen=True)
 class ScenarioResult:
-    """Times are those of one request, or of a whole cycle; CPU and fsyncs those of all nodes together."""
+    """The result of one scenario.
+
+    Latencies are per request, or per enqueue-lease-ack cycle. CPU and fsyncs are totals of all nodes.
+    """
 
     name: str
     #: Messages per second.
@@ -45,14 +48,15 @@ class ScenarioResult:
     cpu_us_per_message: float
     #: Mean commit time over all nodes.
     commit_ms: float
-    #: CPU that the load itself used, in cores.
+    #: CPU used by the load generator itself, in cores.
     load_cores: float
-    #: Median latency of each step of a cycle.
+    #: Median latency of each request of an enqueue-lease-ack cycle.
     steps_p50_ms: Sequence[float] = ()
-    #: Requests per second of the echo server at the same concurrency, and the rate divided by that.
+    #: Requests per second of the echo server at the same concurrency, and `rate` divided by that.
     echo_rate: float = math.nan
     echo_ratio: float = math.nan
-    #: Rate of each round. The figure is the round with the median rate, but the ratio is the median of all.
+    #: The rate of each round. The other fields come from the round with the median rate, except `echo_ratio`, which is
+    #: the median over all rounds.
     rounds: Sequence[float] = ()
 
 
@@ -95,11 +99,14 @@ class HttpBenchmark:
     nodes: Cluster
     echo_url: str
     seconds: int
-    #: Each load has its own queue, whose content shows whether all answers were true.
+    #: Number of queues used so far. Each load run gets a new queue, whose totals are compared with the responses.
     queues: int = 0
 
     def run_scenarios(self, rounds: int) -> list[ScenarioResult]:
-        """Measure single requests in rounds, each after an echo. Batches and cycles come last: they fill the disk."""
+        """Measure single enqueues in rounds, each after a run against the echo server.
+
+        The bulk scenarios come last, because they fill the disk.
+        """
         results = []
         for count in CONNECTIONS:
             singles = []
@@ -126,7 +133,9 @@ class HttpBenchmark:
         )
 
     def _measure(self, name: str, script: Callable[[str], Script], connections: int, total: str) -> ScenarioResult:
-        """Raises Failed unless the queue's `total` is as many messages as were answered."""
+        """Run one scenario. Raises BenchmarkError if the queue's counter `total` is below the number of acknowledged
+        messages.
+        """
         print_progress(name)
         self.queues += 1
         queue = f"load-{self.queues}"
@@ -152,7 +161,7 @@ class HttpBenchmark:
 
 
 def median_round(results: Sequence[ScenarioResult]) -> ScenarioResult:
-    """Return the figure with the median rate, and the rates and the median ratio of all."""
+    """Return the round with the median rate, with the rates of all rounds and their median echo ratio added."""
     rates = [result.rate for result in results]
     middle = next(result for result in results if result.rate == system_stats.median(rates))
     ratio = system_stats.median(result.rate / result.echo_rate for result in results)

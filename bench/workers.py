@@ -1,6 +1,6 @@
-"""`make workers`: empty jobs in workers of raftq beside Celery, whose jobs are in a Redis server without persistence.
+"""`make workers`: benchmark of raftq's workers against Celery on Redis without persistence, with jobs that do nothing.
 
-A job of raftq is on the disks of three nodes, and is acked there when it is done. Celery acks late, too.
+A raftq job is stored on the disks of three nodes, and is acked when it is done. Celery is configured to ack late, too.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_least
 from raftq.free_ports import free_port
 
-#: Name -> options of the handler, and whether it is async.
+#: Worker configuration -> options of the handler, and whether the handler is async.
 RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
     "raftq, 5 threads (the default)": ("", False),
     "raftq, 50 threads": ("concurrency=50", False),
@@ -30,9 +30,9 @@ RAFTQ: Final[Mapping[str, tuple[str, bool]]] = {
     "raftq, asyncio, 50 at a time": ("concurrency=50", True),
 }
 CELERY: Final = "Celery, 2 processes"
-#: Least rate, where Celery's is 1.
+#: Worker configuration -> threshold for its rate, as a multiple of Celery's rate.
 RATIO_MIN: Final = {"raftq, 5 threads (the default)": 1.5, "raftq, 2 processes": 1.0}
-#: Share of the jobs after which the measurement begins: the worker has started, and has found its pace.
+#: Share of the jobs that is left out of the measurement, while the worker starts and reaches a steady rate.
 _WARMUP_SHARE: Final = 0.2
 
 _RAFTQ_PROGRAM = """
@@ -62,7 +62,7 @@ if __name__ == "__main__":
 
 class WorkerResult(NamedTuple):
     per_second: float
-    #: CPU of the worker for a job.
+    #: CPU time of the worker per job.
     cpu_ms: float
 
 
@@ -131,7 +131,7 @@ def _raftq(nodes: Cluster, name: str, round_index: int, jobs: int) -> WorkerResu
 
 
 def _measure_worker(command: Sequence[str], folder: Path, left: Callable[[], int], jobs: int) -> WorkerResult:
-    """Run a worker until no job is left."""
+    """Run a worker until no job is left, and return its rate and CPU use."""
     with cluster.running_process(command, folder) as worker:
         remaining = cluster.wait_until(
             lambda: 0 < (count := left()) <= jobs * (1 - _WARMUP_SHARE) and count, "the worker works"

@@ -1,7 +1,7 @@
-"""One client of a run: performs operations through `raftq.client`, and writes what it learns to the history.
+"""A client of a chaos run: performs operations through `raftq.client`, and records each in the history.
 
-An operation without a `request_id` is sent once. With one, the client's own retries apply. An operation whose client
-dies has no end in the history.
+An operation without a `request_id` is sent once. With a `request_id`, the library's own retries apply. If the client
+crashes during an operation, the history has no completion for that operation.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from raftq.client.models import Enqueued, NewMessage, NextMessage, Published, Se
 from raftq.client.request_retries import FORWARD_HEADERS, LEADER_HEADER, Patience
 from raftq.client.transport import AiohttpTransport, Exchange, Lost, NotSent, Response, Socket
 
-#: Shorter than most faults, so that many operations end without an answer.
+#: Timeouts shorter than most faults, so that many operations end with an unknown outcome.
 SHORT_TIMEOUTS: Final = Patience(timeout_seconds=3.0, attempt_seconds=1.5, look_seconds=0.5, max_delay_seconds=0.2)
 
 
 class OperationResponse(NamedTuple):
     got: dict[str, Any]
-    #: Index of the entry in the log.
+    #: Index of the Raft log entry that applied the operation, if the response has it.
     log_index: int | None = None
 
 
 class Client:
-    """`ids` numbers the operations of all clients."""
+    """One logical client. `ids` is shared by all clients of a run, and numbers their operations."""
 
     def __init__(
         self,
@@ -48,7 +48,9 @@ class Client:
         patience: Patience = SHORT_TIMEOUTS,
         to_followers: bool = False,
     ) -> None:
-        """folder: contains the files that this client copies. to_followers: never ask the leader."""
+        """folder: contains the files that the `files` workload copies. to_followers: never send requests
+        to the leader.
+        """
         self.name, self.folder = name, folder
         #: Node -> URL.
         self.urls = {node: cluster.url(node) for node in cluster.nodes}
@@ -75,7 +77,7 @@ class Client:
             return await self._crash()
 
     async def _crash(self) -> OpResult:
-        """Break the connections, and continue as a new client."""
+        """Simulate a crash: close the connections, and continue under a new client name."""
         await self.close()
         self.client = self._connect()
         self._incarnation += 1
@@ -96,7 +98,7 @@ class Client:
         return OpResult(completed.outcome, completed.got)
 
 
-# Operations. Each takes what is `given`, and returns what the history records.
+# Operations. Each reads its arguments from `op.given`, and returns the result that the history records.
 
 
 def _send(verb: str) -> Callable[[Client, Op], Awaitable[OperationResponse]]:
@@ -142,7 +144,10 @@ async def _redrive(actor: Client, op: Op) -> OperationResponse:
 
 
 async def _read(actor: Client, op: Op) -> OperationResponse:
-    """Read the counts of the queue. A stale read asks one node by name."""
+    """Read the queue's message counts.
+
+    If `op.node` is set, as for a stale read, send the request to exactly that node.
+    """
     if op.node is None:
         return OperationResponse(dict(await actor.client.stats(op.queue)))
     transport = AiohttpTransport(ca_file=actor.access.ca_file)
@@ -151,7 +156,7 @@ async def _read(actor: Client, op: Op) -> OperationResponse:
         response = await transport.send(
             Exchange("GET", url, authorization(actor.access), None, SHORT_TIMEOUTS.attempt_seconds)
         )
-    except (NotSent, Lost) as error:  # a read that was not answered changed nothing
+    except (NotSent, Lost) as error:  # a read without a response changed nothing
         raise NotApplied(str(error)) from error
     finally:
         await transport.close()
@@ -171,7 +176,10 @@ async def _subscribe(actor: Client, op: Op) -> OperationResponse:
 
 
 async def _schedule(actor: Client, op: Op) -> OperationResponse:
-    """`queue` receives the schedule's messages. Without a schedule, remove the one of that name."""
+    """Define a schedule that enqueues into `op.queue`.
+
+    If the operation has no schedule, delete the schedule with that name.
+    """
     name, given = op.given["name"], op.given.get("schedule")
     if given is None:
         state = await actor.client.schedule(name)
@@ -184,7 +192,7 @@ async def _schedule(actor: Client, op: Op) -> OperationResponse:
 
 
 async def _create_batch(actor: Client, op: Op) -> OperationResponse:
-    """`queue` receives the message that follows the batch."""
+    """Create a batch whose completion message goes to `op.queue`."""
     batch = actor.client.batch(op.given["batch"], then=NextMessage(queue=op.queue, body=op.given["key"]))
     return OperationResponse(dict(await batch.create()))
 
@@ -217,7 +225,7 @@ _OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[OperationResponse]
 
 
 def _build_messages(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
-    """Make messages whose body is their key, filled up with spaces to `bytes`."""
+    """Build messages whose body is their key, padded with spaces to the length `bytes`."""
     return [
         NewMessage(
             body=given["key"].ljust(given.get("bytes", 0)),
@@ -233,8 +241,10 @@ def _request_id_option(op: Op) -> dict[str, Any]:
 
 
 class FollowerTransport:
-    """A transport that sends requests only to nodes that do not lead, and asks them to serve these requests. It learns
-    who leads from the answers: only another node names the leader."""
+    """A transport that sends requests only to followers, with the header that makes them forward instead of redirect.
+
+    It learns which node leads from the responses: only a follower sends the leader header.
+    """
 
     def __init__(self, urls: Sequence[str], ca_file: str | None = None) -> None:
         self._real = AiohttpTransport(ca_file=ca_file)

@@ -1,6 +1,6 @@
-"""The history of a run as JSON lines: the only input of the checks.
+"""The file format of a chaos run's history: JSON lines, which are the only input of the checkers.
 
-Lines are written as things happen, so an aborted run leaves everything seen until then. `at` is in seconds since the
+Lines are written as events happen, so an aborted run leaves a history up to that point. `at` is in seconds since the
 start of the run.
 """
 
@@ -15,7 +15,7 @@ import msgspec
 
 VERSION = 1
 
-#: fail: it certainly did not happen. unknown: it may have happened.
+#: Outcome of an operation. fail: it certainly did not take effect. unknown: it may have taken effect.
 Outcome = Literal["ok", "fail", "unknown"]
 
 
@@ -25,7 +25,7 @@ class Line(msgspec.Struct, kw_only=True, tag_field="line", tag=str.lower):
 
 
 class Run(Line, kw_only=True):
-    """The first line."""
+    """The first line of a history, which describes the run."""
 
     version: int = VERSION
     workload: str
@@ -38,7 +38,7 @@ class Run(Line, kw_only=True):
     #: The version of raftq.
     raftq: str = ""
     started_at_ms: int = 0
-    #: Nodes at the start.
+    #: Names of the nodes at the start of the run.
     nodes: list[str] = []
     #: Queue -> settings, as defined by the workload.
     queues: dict[str, dict[str, Any]] = {}
@@ -56,18 +56,18 @@ class Invoke(Line, kw_only=True):
 
 
 class Complete(Line, kw_only=True):
-    """End of an operation. Without this line the client died, and the result is unknown."""
+    """The completion of an operation. If this line is missing, the client crashed, and the outcome is unknown."""
 
     id: int
     outcome: Outcome
-    #: Index of the entry in the log, if the answer contains it.
+    #: Index of the Raft log entry, if the response contains it.
     index: int | None = None
     got: dict[str, Any] = {}
     error: str | None = None
 
 
 class Fault(Line, kw_only=True):
-    """Beginning or end of a fault. A momentary fault has both lines too."""
+    """The beginning or end of a fault. An instantaneous fault has both lines too."""
 
     id: int
     nemesis: str
@@ -90,8 +90,9 @@ class Sample(Line, kw_only=True):
 
 
 class Phase(Line, kw_only=True):
-    """faults: faults begin. healed: all faults have ended. drain: clients have ended, and the queues are being emptied.
-    end: the run is complete."""
+    """The start of a phase of the run. faults: faults begin. healed: all faults have ended. drain: clients have
+    stopped, and the queues are being emptied. end: the run is complete.
+    """
 
     name: Literal["faults", "healed", "drain", "end"]
 
@@ -99,9 +100,9 @@ class Phase(Line, kw_only=True):
 class Final(Line, kw_only=True):
     """State of the nodes after the drain."""
 
-    #: {"index": index, "nodes": {node: digest}}
+    #: Digests of the nodes' tables at one log index: {"index": index, "nodes": {node: digest}}.
     digests: dict[str, Any] = {}
-    #: Node -> queue -> {"ready", "leased", "delayed"}.
+    #: Message counts on each node: node -> queue -> {"ready", "leased", "delayed"}.
     replicas: dict[str, dict[str, dict[str, int]]] = {}
     stats: dict[str, Any] = {}
     #: Log lines that report a defect.
@@ -113,7 +114,7 @@ LineT = TypeVar("LineT", Run, Invoke, Complete, Fault, Sample, Phase, Final)
 
 
 class Writer:
-    """Appends complete lines to a file, with the time since the writer was created."""
+    """Appends whole lines to a history file, each stamped with the seconds since the writer was created."""
 
     def __init__(self, path: Path, *, clock: Callable[[], float] = time.monotonic) -> None:
         self._file = path.open("wb", buffering=0)
@@ -122,7 +123,7 @@ class Writer:
         self._began = clock()
 
     def write(self, line: LineT) -> LineT:
-        """Set `at`, and write the line."""
+        """Set the timestamp `line.at`, and write the line."""
         line.at = round(self._clock() - self._began, 6)
         self._file.write(self._encoder.encode(line) + b"\n")
         return line

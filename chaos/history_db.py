@@ -1,19 +1,19 @@
-"""The history of a run as tables, for checks to ask: a private SQLite database that goes with its process.
+"""Loads the history of a chaos run into a temporary SQLite database, which the checkers query with SQL.
 
-So a question is a query, and memory is bounded however long the run was: what does not fit into the cache lies in a
-temporary file. Invariant: what certainly did not happen is in no table but `op`, and what may have happened is in the
-tables like what did, without the answers that nobody got.
+Memory use is bounded however long the run was: what does not fit into SQLite's cache goes to a temporary file, which is
+deleted with the process. Invariant: an operation that certainly failed is only in the table `op`. An operation with an
+unknown outcome is in the other tables like a successful one, but without the values from its response.
 
 | table | a row is |
 |---|---|
-| op | an operation. first: when it began, or the first one with its request id. ended: NULL without an answer |
-| enqueued | a message for one queue, by enqueue, publish or transaction. numbered: NULL if no answer told it |
-| leased | a message in a lease. home: the queue that it was enqueued into, also of a dead letter |
-| settled | a receipt in an ack, nack, release, reject or extend. status: NULL if no answer told it |
+| op | an operation. first: when it began, or the first attempt with its request id. ended: NULL without a response |
+| enqueued | a message for one queue, by enqueue, publish or transaction. numbered: its sequence number, if known |
+| leased | a message in a lease. home: the queue that it was first enqueued into, also for a dead letter |
+| settled | a receipt in an ack, nack, release, reject or extend. status: NULL without a response |
 | scheduled | a body that a schedule, a batch or a chain enqueues |
 | follower | a message in `then` of the message `step` |
-| tick | a message of a schedule in a lease, and the tick that it is |
-| sample | what one node said of itself |
+| tick | a leased message of a schedule, with its tick number |
+| sample | the state that one node reported at one time |
 | limited | a queue with a limit of leased messages per group |
 """
 
@@ -64,13 +64,14 @@ CREATE INDEX op_kind ON op (kind);
 CREATE INDEX op_request ON op (request);
 ANALYZE;
 """
-_LAST_DRAIN_READ: Final = """SELECT got FROM op WHERE kind = 'read' AND client = 'drain' AND queue = ? AND outcome = 'ok'
-ORDER BY id DESC"""
+_LAST_DRAIN_READ: Final = """SELECT got FROM op WHERE kind = 'read' AND client = 'drain' AND queue = ?
+AND outcome = 'ok' ORDER BY id DESC"""
 _SET_FIRST_ATTEMPT: Final = """UPDATE op SET first = (SELECT min(began) FROM op same
   WHERE same.request = op.request AND same.kind = op.kind AND same.queue = op.queue) WHERE request IS NOT NULL"""
-#: Queues that lease one message of a group at a time.
+#: Query for the queues that lease only one message of a group at a time.
 STRICT_ORDER_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
-#: Applied to the seconds of a lease: its clock differs from the history's.
+#: SQL fragment that shortens a lease's duration by a safety margin, because the cluster's lease clock differs from the
+#: history's clock.
 LEASE_CLOCK_MARGIN: Final = "* 0.98 - 0.05"
 _CACHE_KIB: Final = 200_000
 _LINES_PER_INSERT: Final = 20_000
@@ -81,7 +82,7 @@ Row = tuple[Any, ...]
 
 
 class FaultSpan(msgspec.Struct):
-    """A fault from beginning to end."""
+    """One injected fault, with its start and end time."""
 
     nemesis: str
     what: str
@@ -91,7 +92,7 @@ class FaultSpan(msgspec.Struct):
 
 
 class HistoryDb:
-    """Raises ValueError when the file is not a history."""
+    """The history at `path` as SQL tables. Raises ValueError if the file is not a history."""
 
     def __init__(self, path: Path) -> None:
         #: An empty name makes a temporary database that only this connection can use.
@@ -101,10 +102,10 @@ class HistoryDb:
         )
         self.run: Run
         self.faults: list[FaultSpan] = []
-        #: Phase -> start in seconds.
+        #: Phase name -> its start, in seconds since the start of the run.
         self.phases: dict[str, float] = {}
         self.final: history.Final | None = None
-        #: Time of the last line in seconds.
+        #: Time of the history's last line, in seconds since the start of the run.
         self.ended = 0.0
         self.lines = 0
         self._load(path)
@@ -122,7 +123,7 @@ class HistoryDb:
 
     @cached_property
     def drained(self) -> bool:
-        """Return whether all queues were seen empty after the last client had ended."""
+        """Whether all queues were seen empty after the last client had stopped."""
         return "end" in self.phases and all(map(self._is_empty, self.run.queues))
 
     def _is_empty(self, queue: str) -> bool:
@@ -134,7 +135,7 @@ class HistoryDb:
         found = self.run.queues.get(queue, {}).get(name)
         return default if found is None else found
 
-    # Loading
+    # Loading the history file
 
     def _load(self, path: Path) -> None:
         loader = _Loader(self)
@@ -157,7 +158,10 @@ class HistoryDb:
 
 
 class _Loader:
-    """Turns lines into rows. An operation becomes a row when its end is known."""
+    """Converts history lines into table rows.
+
+    An operation becomes a row when it completes, or at the end of the file.
+    """
 
     def __init__(self, db: HistoryDb) -> None:
         self.rows: dict[str, list[Row]] = defaultdict(list)
@@ -277,7 +281,7 @@ class _Loader:
 
 
 class Topics:
-    """The queues that receive a published message, according to the subscriptions in a history."""
+    """Computes which queues receive a published message, from the subscriptions in a history."""
 
     def __init__(self) -> None:
         #: Topic -> queue -> filter. A filter maps an attribute to conditions, one of which must match.
@@ -306,12 +310,13 @@ def _matches(value: Any, condition: Any) -> bool:
     return value is not None and all(_COMPARATORS[sign](value, bound) for sign, bound in pairs)
 
 
-#: Their messages and receipts are in tables of their own.
+#: Operations whose arguments and results are not stored in the table `op`, because their messages and receipts have
+#: their own tables.
 _OPS_WITH_OWN_TABLES: Final = frozenset({"enqueue", "publish", "lease", *_RECEIPT_OPS})
 
 
 def _parse_message_id(message_id: str | None) -> tuple[int | None, int | None, int | None]:
-    """Return queue number, priority and message number."""
+    """Split a message id into queue number, priority and sequence number."""
     if message_id is None:
         return None, None, None
     queue_number, priority, number = map(int, message_id.split("-"))

@@ -1,4 +1,4 @@
-"""The plan of a run, and whether a cluster can follow it."""
+"""The parameters of a chaos run, and checks that they are valid and that the cluster supports them."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from raftq.chaos.nemeses.nemesis import Nemesis, Target
 
 class Plan(msgspec.Struct, kw_only=True, frozen=True):
     workload: str
-    #: For example `kill` or `kill:leader`.
+    #: Names of nemeses with an optional target, for example `kill` or `kill:leader`.
     nemeses: tuple[str, ...]
     cluster: str
     seconds: float
     seed: int
     nodes: int = 3
-    #: Faults go on until clients have enqueued this many messages, or lines of a file.
+    #: Faults continue until the clients have enqueued at least this many messages, or lines of a file.
     messages: int = 0
-    #: Where clients send their requests: to any node, or only to those that do not lead.
+    #: Where clients send their requests: to any node, or only to followers.
     clients: Literal["any", "followers"] = "any"
     #: Version that the nodes start in: the Python interpreter of an older installation, or an older image.
     upgrade_from: str | None = None
-    #: Node -> URL, of a cluster on other machines.
+    #: For a cluster on other machines: node -> URL.
     urls: dict[str, str] = {}
-    #: Name of an option -> command that causes or ends a fault there.
+    #: For a cluster on other machines: option name -> shell command that injects or undoes a fault.
     commands: dict[str, str] = {}
 
     @property
@@ -46,17 +46,17 @@ class Plan(msgspec.Struct, kw_only=True, frozen=True):
 
 
 def parse_nemeses(plan: Plan) -> list[tuple[str, Nemesis, Target | None]]:
-    """Return (name, nemesis, target) of each fault. Raises ValueError."""
+    """Return (name, nemesis, target) for each nemesis of the plan. Raises ValueError."""
     return [parse_nemesis(text) for text in plan.nemeses if text != "none"]
 
 
 def wanted_capabilities(plan: Plan) -> set[Capability]:
-    """Return the abilities that the plan needs or uses."""
+    """Return the cluster capabilities that the plan's nemeses require or can use."""
     return {capability for _, nemesis, _ in parse_nemeses(plan) for capability in (*nemesis.needs, *nemesis.uses)}
 
 
 def check_names(plan: Plan) -> None:
-    """Check the workload, the faults and their options. Raises ValueError."""
+    """Check the names of the workload and the nemeses, and that the options fit them. Raises ValueError."""
     if plan.workload not in WORKLOADS:
         raise ValueError(f"there is no workload {plan.workload}: there are {', '.join(WORKLOADS)}")
     if plan.messages and plan.workload == "schedules":
@@ -69,7 +69,7 @@ def check_names(plan: Plan) -> None:
 
 
 def check_supported(plan: Plan, cluster: Cluster) -> None:
-    """Raises Unable when the cluster cannot do what the plan needs."""
+    """Raise Unsupported if the cluster cannot inject the faults of the plan."""
     for name, nemesis, _ in parse_nemeses(plan):
         if plan.nodes < nemesis.nodes:
             raise Unsupported(f"{name} takes {nemesis.nodes} nodes or more: --nodes {nemesis.nodes}")

@@ -1,8 +1,8 @@
-"""Write a history for porcupine, a public checker of linearizability. `porcupine/main.go` reads the file.
+"""Exports a history for Porcupine, a third-party linearizability checker. `porcupine/main.go` reads the file.
 
-Each line has all operations on one row of messages: those of a group in a queue that leases one message of a group at a
-time, or else a single message. A request without an answer took effect before the next lease of its message, or is left
-out if it certainly had no effect.
+Each line has all operations on one independent partition of the history: one group of a queue that leases one message
+per group at a time, or else a single message. A request with an unknown outcome is treated as taking effect before the
+next lease of its message, or is left out if it certainly had no effect.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, STRICT_ORDER_QUEUES, Hist
 _NEVER_SECONDS: Final = 1e9
 _NEXT: Final = """(SELECT min(op.ended) FROM leased next JOIN op ON op.id = next.op
   WHERE next.key = {0}.key AND next.home = {0}.home AND next.fence > {0}.fence)"""
-#: A message has the number of its place, which an answer or a lease tells.
+#: Query for all exported operations, sorted by partition. A message's sequence number comes from its enqueue response,
+#: or else from a lease.
 _OPERATIONS: Final = f"""
 WITH granted AS (
   SELECT home, grp, key, receipt, fence, min(first) + seconds {LEASE_CLOCK_MARGIN} AS ends, min(first) AS called,
@@ -47,16 +48,16 @@ FROM found WHERE NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = found
 
 
 class Operation(msgspec.Struct):
-    """Times are in microseconds since the start of the run."""
+    """One operation in the exported file. Times are in microseconds since the start of the run."""
 
     verb: str
     key: str
     receipt: str
-    #: done, gone or unknown.
+    #: Result of the operation: done, gone or unknown.
     status: str
-    #: Place of an enqueued message in its queue, or fence of a lease. Both grow.
+    #: Sequence number of an enqueued message, or fence of a lease. Both only increase.
     number: int
-    #: Earliest end of the lease.
+    #: Earliest time at which the lease can expire.
     ends: int
     called: int
     returned: int

@@ -1,4 +1,4 @@
-"""Requests to one node by name, without redirects or retries and with a short timeout."""
+"""Reads the state of individual nodes during a chaos run, with short timeouts and without redirects or retries."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftq.client.transport import AiohttpTransport, Exchange, Lost, NotSent
 
 _SECONDS = 1.0
 _ROLE = re.compile(r'^raftq_role\{.*role="(\w+)".*\} 1', re.MULTILINE)
-#: Field of a sample -> metric.
+#: Field of `Sample` -> the Prometheus metric that it is read from.
 _METRICS = {
     "term": "raftq_raft_term",
     "commit_index": "raftq_raft_commit_index",
@@ -35,7 +35,7 @@ class Probes:
         await self._transport.close()
 
     async def get(self, node: str, path: str, *, seconds: float = _SECONDS) -> bytes | None:
-        """Return None unless the node answers 200."""
+        """Return the body of a GET response, or None unless the node responds with 200."""
         url, headers = self._cluster.direct_url(node) + path, authorization(self._cluster.access)
         exchange = Exchange("GET", url, headers, None, seconds)
         try:
@@ -45,7 +45,7 @@ class Probes:
         return response.body if response.status == 200 else None
 
     async def describe(self, node: str) -> dict[str, Any] | None:
-        """Return the node's `/v1/cluster`."""
+        """Return the node's view of the cluster (`GET /v1/cluster`), or None if it does not respond."""
         return _decode(await self.get(node, "/v1/cluster"))
 
     async def leader(self) -> str | None:
@@ -65,18 +65,21 @@ class Probes:
         return [node["id"] for node in view["nodes"] if node["voter"]] if view else None
 
     async def wait_ready(self, node: str, seconds: float = 60.0) -> None:
-        """Return when the node can serve requests. Raises TimeoutError."""
+        """Wait until the node is ready to serve requests. Raises TimeoutError."""
         async with asyncio.timeout(seconds):
             while await self.get(node, "/readyz") is None:
                 await asyncio.sleep(0.05)
 
     async def wait_caught_up(self, nodes: list[str], seconds: float = 60.0) -> None:
-        """Return when these nodes, one of which must lead, have all that is committed now. Raises TimeoutError."""
+        """Wait until these nodes, which must include the leader, have applied everything that is committed now.
+
+        Raises TimeoutError.
+        """
         committed = None
         async with asyncio.timeout(seconds):
             while True:
                 leader = await self.leader()
-                # A node that answers a linearizable read knows everything that is committed.
+                # A node that serves a linearizable read knows everything that is committed.
                 if leader in nodes and await self.get(leader, "/v1/queues") is not None:
                     samples = await asyncio.gather(*map(self.sample, nodes))
                     if committed is None:
@@ -86,7 +89,7 @@ class Probes:
                 await asyncio.sleep(0.05)
 
     async def counts(self, node: str) -> dict[str, dict[str, int]] | None:
-        """Return queue -> {"ready", "leased", "delayed"} as this node has applied it."""
+        """Return the message counts in this node's own state: queue -> {"ready", "leased", "delayed"}."""
         page = _decode(await self.get(node, "/healthz?queues=true&limit=500", seconds=5.0))
         if page is None:
             return None
@@ -113,7 +116,7 @@ class Probes:
 
 
 def _parse_metrics(text: str) -> Mapping[str, int]:
-    """Read the measured values from a page of metrics."""
+    """Extract the fields of a `Sample` from the text of `/metrics`."""
     found = {name: re.search(rf"^{metric} (\S+)$", text, re.MULTILINE) for name, metric in _METRICS.items()}
     return {name: int(float(match[1])) for name, match in found.items() if match}
 

@@ -1,4 +1,6 @@
-"""One self-contained HTML page about a run: its faults, its load, and each verdict."""
+"""Renders the report of a chaos run as one self-contained HTML page: its faults, its load, and each
+checker's verdict.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ _HEADLINES: Final = {
 
 
 def render_page(db: HistoryDb, analysis: Analysis) -> str:
-    """Return HTML. `judgement` must be that of the ledger's run."""
+    """Return the HTML of the report. `analysis` must be the result of checking the history in `db`."""
     run = analysis.run
     title = f"{run.workload} under {', '.join(run.nemeses) or 'no fault'}"
     body = [
@@ -54,7 +56,7 @@ def _figures(analysis: Analysis) -> Iterator[str]:
 
 
 def _rows(analysis: Analysis) -> Iterator[str]:
-    """Yield the worst verdicts first."""
+    """Yield one table row per checker, the worst verdicts first."""
     worst_first = sorted(
         analysis.verdicts.items(), key=lambda item: ("violated", "undecided", "valid").index(item[1].outcome)
     )

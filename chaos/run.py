@@ -1,7 +1,7 @@
-"""One chaos run: a cluster, its clients, the faults, and the history of all.
+"""Executes one chaos run: starts a cluster, runs clients and nemeses against it, and records the history.
 
-The seed decides what clients do, which faults strike, which nodes and for how long. Real time varies, so the same seed
-gives a similar run, not the same one. `history.Phase` lists the phases.
+The seed determines what clients do, and which faults hit which nodes for how long. Real timing varies, so the same seed
+gives a similar run, not an identical one. `history.Phase` lists the phases.
 """
 
 from __future__ import annotations
@@ -35,22 +35,23 @@ from raftq.chaos.probes import Probes
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.request_retries import Patience
 
-#: Time for which clients continue after the faults.
+#: How long clients keep running after all faults are healed.
 HEALED_SECONDS: Final = 3.0
 READY_SECONDS: Final = 60.0
 DRAIN_SECONDS: Final = 120.0
 SAMPLE_SECONDS: Final = 0.5
-#: Shortest and longest pause between two strikes of a nemesis.
+#: Shortest and longest pause between two faults of one nemesis.
 PAUSE_SECONDS: Final = (0.5, 2.5)
 
 _LONG_TIMEOUTS = Patience(timeout_seconds=30.0, attempt_seconds=3.0, look_seconds=0.5)
 _DEFECT = re.compile(rb"Traceback|should not have happened|never retrieved|never awaited")
-_STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOTALL)  # it may be killed as it stops
+# log output during a shutdown, which a kill may cut short
+_STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOTALL)
 _LINES_MAX = 20
 
 
 async def run(plan: Plan, folder: Path, tell: Callable[[str], None]) -> Path:
-    """Run the plan in the existing `folder`, and return the path of the history. Raises Unable and ValueError."""
+    """Run the plan in the existing `folder`, and return the path of the history. Raises Unsupported and ValueError."""
     check_names(plan)
     cluster = _cluster(plan, folder)
     try:
@@ -65,19 +66,19 @@ async def run(plan: Plan, folder: Path, tell: Callable[[str], None]) -> Path:
 
 
 def _cluster(plan: Plan, folder: Path) -> Cluster:
-    """Raises Unable."""
+    """Create the kind of cluster that the plan names. Raises Unsupported."""
     if plan.cluster == "remote":
         return RemoteCluster(folder, plan.urls, plan.commands)
     with_clocks = "clocks" in wanted_capabilities(plan) and not faketime.why_unavailable()
     if plan.cluster == "local":
         return LocalCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
-    from raftq.chaos.clusters.docker import DockerCluster  # brings a library along
+    from raftq.chaos.clusters.docker import DockerCluster  # imported late: it needs the docker library
 
     return DockerCluster(folder, plan.nodes, with_clocks=with_clocks, older=plan.upgrade_from)
 
 
 class Runner:
-    """Leads the run through its phases."""
+    """Drives a chaos run through its phases: setup, faults, healing, drain, and final comparison."""
 
     def __init__(
         self, plan: Plan, cluster: Cluster, folder: Path, history: Writer, tell: Callable[[str], None]
@@ -85,7 +86,7 @@ class Runner:
         """folder: contains the files that clients copy."""
         self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, tell
         self._workload = get_workload(plan.workload, plan.messages)
-        #: Acknowledged messages, or lines of a file.
+        #: Number of acknowledged messages so far, or of lines of a file.
         self._enqueued = 0
         self._probes = Probes(cluster)
         self._operations, self._faults = itertools.count(1), itertools.count(1)
@@ -97,7 +98,7 @@ class Runner:
         self._expected_exit_codes = {code for _, nemesis, _ in parse_nemeses(plan) for code in nemesis.exits}
 
     async def run(self) -> None:
-        """Use a running cluster, and leave it running."""
+        """Run all phases on a cluster that is already started, and leave it running."""
         await self._wait_for_leader()
         self._history.write(self._first_line())
         setup, drain = self._client("setup", _LONG_TIMEOUTS), self._client("drain", _LONG_TIMEOUTS)
@@ -121,7 +122,7 @@ class Runner:
             await self._drain(drain)
             self._enter_phase("end")
             await self._finish(drain)
-            with suppress(NotApplied, OutcomeUnknown):  # the next run in this cluster names a queue that stays
+            with suppress(NotApplied, OutcomeUnknown):  # if a queue remains, the next run on this cluster reports it
                 for queue in self._workload.queues:
                     await setup.client.delete_queue(queue)
         finally:
@@ -150,7 +151,10 @@ class Runner:
         self._history.write(Phase(name=name))
 
     async def _define_queues(self, setup: Client) -> None:
-        """Raises Unable if a queue exists: its messages may be needed."""
+        """Create the workload's queues.
+
+        Raises Unsupported if one already exists, since someone may need its messages.
+        """
         queues = self._workload.queues
         if existing := queues.keys() & {queue["name"] for queue in await setup.client.queues()}:
             raise Unsupported(f"the cluster has a queue {min(existing)}: delete it, or use another cluster")
@@ -189,7 +193,7 @@ class Runner:
                     response = OpResult("ok")
                 step = steps.send(response)
         except StopIteration:
-            pass  # it has done all that it wanted
+            pass  # the script has finished
         finally:
             await client.close()
 
@@ -206,20 +210,23 @@ class Runner:
             await asyncio.gather(self._wait(self.plan.seconds), *nemeses)
             if self._enqueued >= self.plan.messages or self._unrecovered.is_set():
                 return
-            # On a slow machine clients may get nothing done during faults.
+            # On a slow machine, clients may make no progress during faults, so let the cluster recover before the next
+            # round.
             with suppress(TimeoutError):
                 await self._wait_for_leader()
 
     async def _wait(self, seconds: float) -> None:
-        """Wait, but not longer than the cluster recovers from faults."""
+        """Sleep for `seconds`, or until the cluster fails to recover from a fault."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self._unrecovered.wait(), seconds)
 
     async def _run_nemesis(
         self, end: float, rng: random.Random, name: str, nemesis: Nemesis, target: Target | None
     ) -> None:
-        """Strike repeatedly until `end`, a time of the monotonic clock, or until the cluster fails to recover. Another
-        strike then would exceed the failures that the cluster tolerates."""
+        """Inject faults repeatedly until the monotonic time `end`, or until the cluster fails to recover.
+
+        A further fault would then exceed the failures that the cluster tolerates.
+        """
         await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
         while (left := end - time.monotonic()) > nemesis.seconds[0] and not self._unrecovered.is_set():
             await self._inject_fault(name, nemesis, target, rng, min(rng.uniform(*nemesis.seconds), left))
@@ -251,15 +258,17 @@ class Runner:
                 self._history.write(msgspec.structs.replace(fault, phase="end"))
 
     async def _heal(self) -> bool:
-        """End all faults, and upgrade the nodes that are still in an older version. Return whether the cluster works
-        again."""
+        """Undo all faults, and upgrade the nodes that still run the older version.
+
+        Return whether the cluster works again.
+        """
         await self._cluster.heal()
         for node in self._cluster.nodes:
             await self._cluster.resume(node)
             await self._cluster.start(node)
         try:
             await self._wait_for_leader()
-            while self._cluster.old_version_nodes:  # no strike came to these
+            while self._cluster.old_version_nodes:  # nodes that the upgrade nemesis did not reach
                 await self._inject_fault("upgrade", NEMESES["upgrade"], None, random.Random(self.plan.seed), 0.0)
                 await self._wait_for_leader()
         except TimeoutError:
@@ -268,7 +277,7 @@ class Runner:
         return True
 
     async def _wait_for_leader(self) -> None:
-        """Return when every node names the same leader. Raises TimeoutError."""
+        """Wait until every node reports the same leader. Raises TimeoutError."""
         async with asyncio.timeout(READY_SECONDS):
             while True:
                 views = [await self._probes.describe(node) for node in self._cluster.nodes]
@@ -289,13 +298,14 @@ class Runner:
                 self._history.write(sample)
             await asyncio.sleep(SAMPLE_SECONDS)
 
-    # The end
+    # Draining the queues and comparing the nodes
 
     async def _drain(self, client: Client) -> None:
         """Lease and ack all messages until the queues are empty, for at most DRAIN_SECONDS."""
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS):
-                seen_empty = 0  # twice in a row: between two looks a message may go from one queue to another
+                # all queues must be empty twice in a row, since a message may move to another queue between two checks
+                seen_empty = 0
                 while seen_empty < 2:
                     found = [queue for queue in self._workload.queues if await _drain_queue(client, queue)]
                     seen_empty = 0 if found else seen_empty + 1
@@ -315,8 +325,9 @@ class Runner:
 
 
 def find_defects(log: bytes, *, older: bool = False) -> list[bytes]:
-    """Return the first lines that report a defect. older: leave out what the node logged while it stopped, since an
-    older version may have defects there that are fixed now."""
+    """Return the first log lines that report a defect. older: ignore what the node logged while shutting down, since an
+    older version may have shutdown bugs that are fixed now.
+    """
     if older:
         log = _STOP.sub(b"", log)
     return list(itertools.islice(filter(_DEFECT.search, log.splitlines()), _LINES_MAX))
@@ -333,7 +344,10 @@ async def _invoke_all(client: Client, ops: tuple[Op, ...]) -> None:
 
 
 async def _drain_queue(client: Client, queue: str) -> bool:
-    """Return whether there may be more messages: some were found, or are leased or delayed."""
+    """Lease and ack all ready messages of the queue.
+
+    Return whether there may be more: some were found, or some are leased or delayed.
+    """
     found = False
     while True:
         leased = await client.invoke(Op("lease", queue, {"max": 500, "lease_seconds": 30.0}))

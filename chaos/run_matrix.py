@@ -1,6 +1,6 @@
-"""`make chaos`: many runs, and a summary of their results.
+"""`make chaos`: runs many combinations of workloads and nemeses, and summarizes their results.
 
-Results are kept, so an interrupted matrix continues where it stopped.
+Results are saved, so an interrupted matrix resumes where it stopped.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftq.chaos.run import run
 BEGIN: Final = "<!-- chaos matrix: begin -->"
 END: Final = "<!-- chaos matrix: end -->"
 
-#: Faults for the workload `queue`.
+#: Nemeses that are run with the workload `queue`, on a local and on a Docker cluster.
 _LOCAL_NEMESES: Final = (
     "none kill kill:leader kill:all pause pause:leader partition isolate bridge one-way flap clients loss delay "
     "throttle clock-jump clock-drift bit-flips truncation lost-data old-data members rolling kill,partition mixed"
@@ -35,12 +35,12 @@ _DOCKER_NEMESES: Final = (
     "none kill kill:all pause partition one-way flap unplug loss disk-full disk-slow squeeze squeeze-memory clock-jump "
     "lost-data old-data rolling kill,partition mixed"
 )
-#: Faults for each of the other workloads.
+#: Kind of cluster -> the nemeses that are run with every workload except `queue`.
 _OTHER_WORKLOAD_NEMESES: Final = {"local": "kill,pause", "docker": "kill,partition"}
 
 
 def plans(seconds: float, clusters: tuple[str, ...] = ("local", "docker")) -> Iterator[Plan]:
-    """Yield the same plans each time, including their seeds."""
+    """Yield the plans of the matrix. They are the same on every call, including their seeds."""
     for cluster in clusters:
         combinations = [
             ("queue", nemesis, 3) for nemesis in (_LOCAL_NEMESES if cluster == "local" else _DOCKER_NEMESES).split()
@@ -56,7 +56,7 @@ def plans(seconds: float, clusters: tuple[str, ...] = ("local", "docker")) -> It
 
 
 def run_or_load(plan: Plan, folder: Path) -> Analysis:
-    """Return the result of a run, which is made unless its result exists. Raises Unable."""
+    """Return the analysis saved in `folder`. If there is none, run the plan first. Raises Unsupported."""
     result = folder / "judgement.json"
     if not result.exists():
         shutil.rmtree(folder, ignore_errors=True)
@@ -112,7 +112,7 @@ def summary_table(analyses: Sequence[Analysis]) -> list[str]:
 
 
 def write_table(path: Path, lines: list[str], begin: str = BEGIN, end: str = END) -> None:
-    """Write the table between the markers of the page."""
+    """Replace the text between the markers `begin` and `end` in the Markdown file with the table `lines`."""
     text = path.read_text(encoding="utf-8")
     assert begin in text, f"{path} has no place for the table: {begin}"
     table = "\n".join([begin, "", *lines, "", end])

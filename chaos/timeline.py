@@ -1,6 +1,6 @@
-"""A picture of a run: faults, requests and their latency, and leaders, above one time axis.
+"""Draws the timeline of a chaos run: faults, throughput, latency and node roles over one time axis.
 
-It is SVG without external parts. Its colours come from the page (`report`).
+The result is self-contained SVG. Its colours come from the stylesheet of the report (`report.py`).
 """
 
 from __future__ import annotations
@@ -19,20 +19,21 @@ _LEFT: Final = 124
 _RIGHT: Final = 1040
 _BUCKETS: Final = 240
 _BUCKET_SECONDS_MIN: Final = 0.2
-#: Width of a character in charts.
+#: Approximate width of a label's character, in pixels.
 _CHARACTER_WIDTH: Final = 6.1
 _LATENCIES: Final = (0.001, 0.01, 0.1, 1.0, 10.0)
 
 _DONE: Final = """SELECT CAST(coalesce(ended, began) / ? AS INTEGER) AS bucket, sum(outcome = 'ok'),
   sum(outcome <> 'ok') FROM op WHERE began >= ? GROUP BY bucket"""
-#: Leave out leases, which wait for messages, and files, which take long.
+#: Query for operation latencies by time bucket. It excludes leases, which wait for messages, and file copies, which
+#: take long.
 _DURATIONS: Final = """SELECT CAST(ended / ? AS INTEGER) AS bucket, ended - began AS seconds FROM op
 WHERE outcome = 'ok' AND kind IN ('enqueue', 'publish', 'transact', 'ack', 'nack', 'release', 'extend', 'reject')
 ORDER BY bucket, seconds"""
 
 
 class Row(NamedTuple):
-    """One chart above the axis."""
+    """One of the charts that are stacked above the time axis."""
 
     title: str
     height: int
@@ -41,7 +42,7 @@ class Row(NamedTuple):
 
 
 class Segment(NamedTuple):
-    """State of a node during some time."""
+    """An interval during which a node's state did not change."""
 
     began: float
     ended: float
@@ -52,7 +53,7 @@ class Segment(NamedTuple):
 class Timeline:
     def __init__(self, db: HistoryDb) -> None:
         self._db = db
-        #: From the start of the clients to the end.
+        #: Range of the time axis: from the start of the clients to the end of the history.
         self._began, self._ended = db.phases.get("faults", 0.0), db.ended
         self._seconds = max(self._ended - self._began, 1.0)
         self._bucket = max(self._seconds / _BUCKETS, _BUCKET_SECONDS_MIN)
@@ -86,7 +87,7 @@ class Timeline:
     # Faults
 
     def _bands(self) -> Iterator[tuple[float, float]]:
-        """Mark the times with any fault."""
+        """Yield (x, width) of the background bands that mark when any fault was active."""
         end = -1.0
         for fault in sorted(self._db.faults, key=lambda fault: fault.began):
             began, ended = max(self.x(fault.began), end), self.x(fault.ended)
@@ -95,13 +96,13 @@ class Timeline:
                 end = ended
 
     def _fault_width(self, fault: FaultSpan) -> float:
-        """Return the width in pixels, including the text beside the box if it does not fit inside."""
+        """Return the width of a fault's box in pixels, including its label if that does not fit inside."""
         inside, label_width = (fault.ended - fault.began) * self._per_second, len(fault.what) * _CHARACTER_WIDTH + 10
         return max(inside, 4) if self._crowded else inside if inside > label_width else inside + label_width
 
     @property
     def _crowded(self) -> bool:
-        """Return whether there are too many faults to name each."""
+        """Whether there are too many faults to label each."""
         return len(self._db.faults) > 24
 
     def _faults(self, top: int) -> Iterator[str]:
@@ -117,7 +118,7 @@ class Timeline:
                     yield self._name(fault, x, width, y + 12)
 
     def _name(self, fault: FaultSpan, x: float, width: float, y: float) -> str:
-        """Write the fault's name in its box, or next to it."""
+        """Return the fault's label, placed inside its box or next to it."""
         label_width = len(fault.what) * _CHARACTER_WIDTH + 10
         if width > label_width:
             return _text(x + 5, y, fault.what, "on-fault")
@@ -132,7 +133,7 @@ class Timeline:
                 yield f'<line class="phase" x1="{x}" x2="{x}" y1="2" y2="{height}"/>'
                 yield _text(x - 4, 10, name, "end") if name == "healed" else _text(x + 4, 10, name, "quiet")
 
-    # Clients
+    # Charts of client operations
 
     def _throughput(self, top: int) -> Iterator[str]:
         height = 170
@@ -152,7 +153,7 @@ class Timeline:
         yield from self._longest(top + height)
 
     def _longest(self, y: int) -> Iterator[str]:
-        """Mark the longest time without a success."""
+        """Draw a marker for the longest interval without a successful operation."""
         window = max(cluster_health.success_gaps(self._db), key=lambda window: window.seconds, default=None)
         if window is not None and window.seconds >= 0.5:
             x, end = self.x(window.began), self.x(window.ended)
@@ -181,14 +182,14 @@ class Timeline:
     def _path(
         self, points: Sequence[tuple[float, float]], y: Callable[[float], float], gap: float | None = None
     ) -> str:
-        """Return the path of a line, with gaps where there are no values."""
+        """Return the SVG path of a line, with gaps where there are no values."""
         parts, last = [], -math.inf
         for at, value in points:
             parts.append(f"{'L' if at - last <= (gap or self._bucket * 1.6) else 'M'}{self.x(at)} {y(value)}")
             last = at
         return "".join(parts)
 
-    # Nodes
+    # Charts of the nodes
 
     @property
     def _nodes(self) -> list[str]:
@@ -208,7 +209,7 @@ class Timeline:
                     yield _text(x + 5, y + 14, label, f"on-{segment.state}")
 
     def _segments(self, node: str) -> Iterator[Segment]:
-        """Yield times in which the samples of a node do not change."""
+        """Yield the intervals in which the node's state (leader, follower, silent or down) does not change."""
         query = "SELECT at, up, role, term FROM sample WHERE node = ? ORDER BY at"
         current: Segment | None = None
         for at, up, role, term in self._db.query(query, node):
@@ -275,7 +276,7 @@ def _text(x: float, y: float, label: str, kind: str) -> str:
 
 
 def _labels(segment: Segment) -> tuple[str, ...]:
-    """Return texts for the segment, the longest first."""
+    """Return possible labels for the segment, the longest first."""
     if segment.state == "leader":
         return f"leader, term {segment.term}", f"term {segment.term}", str(segment.term)
     return {"down": ("down",), "silent": ("no answer",), "follower": ()}[segment.state]

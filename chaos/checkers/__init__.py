@@ -1,6 +1,7 @@
-"""What raftq promises, how clients test it (workloads), and how the history of a run is judged (checks).
+"""The workloads that clients run in a chaos run, and the checkers that verify raftq's guarantees on its history.
 
-A module has both for one subject. A check reads only the ledger of a history and returns valid, violated or undecided,
+Each module has the workload and the checker for one subject; `total_queue.py` is the one to start with. `workload.py`
+and `verdict.py` define the common types. A checker reads only the `HistoryDb` and returns valid, violated or undecided,
 so any history can be checked again later.
 """
 
@@ -67,8 +68,11 @@ CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
 
 
 def get_workload(name: str, messages: int) -> Workload:
-    """Return the workload. `messages` sets the length of the file to copy; 0 for the default. Other workloads enqueue
-    without an end."""
+    """Return the workload with this name.
+
+    For `files`, `messages` sets the number of lines to copy; 0 means the default. Other workloads enqueue until they
+    are stopped.
+    """
     return file_copy.copy_workload(messages) if name == "files" and messages else WORKLOADS[name]
 
 
@@ -77,7 +81,7 @@ class Analysis(msgspec.Struct):
     run: Run
     operations: int
     faults: int
-    #: Check -> verdict.
+    #: Name of a checker -> its verdict.
     verdicts: dict[str, Verdict]
 
 
@@ -88,7 +92,7 @@ def analyze(db: HistoryDb) -> Analysis:
 
 
 def check(path: Path) -> Analysis:
-    """Check the history in a file. Raises ValueError when the file is not a history."""
+    """Run all checkers on a history file. Raises ValueError if the file is not a history."""
     db = HistoryDb(path)
     try:
         return analyze(db)

@@ -1,7 +1,7 @@
-"""A request takes effect completely or not at all: an enqueue, a publish into several queues, a transaction.
+"""Checks that an enqueue, a publish to several queues, and a transaction each take effect completely or not at all.
 
-`messages` looks for the messages of successful requests. This check handles requests without an answer: once the queues
-are empty, either all of their messages were delivered and receipts settled, or none.
+`total_queue.py` checks the messages of successful requests. This checker covers requests with an unknown outcome: once
+the queues are empty, either all of their messages were delivered and all of their receipts settled, or none.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ TOPICS: Final = Workload(
     ),
 )
 
-#: The parts of each operation without an answer, and whether each was seen to have happened.
+#: Query for the parts (messages and acks) of each operation with an unknown outcome, and whether each part took effect.
 _PARTS: Final = """
 SELECT e.op AS op, EXISTS (SELECT 1 FROM leased WHERE key = e.key AND home = e.queue) AS happened
 FROM enqueued e JOIN op ON op.id = e.op WHERE outcome = 'unknown' AND dedup_id IS NULL

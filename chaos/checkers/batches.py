@@ -1,4 +1,6 @@
-"""The message that follows a batch comes exactly once, after all of its parts were acked, whatever dies on the way."""
+"""Checks that a batch's completion message is sent exactly once, and only after all parts were acked,
+despite faults.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,8 @@ WORKLOAD: Final = Workload(
     clients={"b": (24, _produce), "w": (8, partial(work, queue=_PARTS)), "a": (2, partial(work, queue=_AFTER))},
 )
 
-#: Each batch with the message that follows it, and when a client first saw that.
+#: SQL prefix with one row per batch: its completion message, how often that was enqueued, and when a client first saw
+#: it.
 _BATCHES: Final = """
 WITH created AS (
   SELECT DISTINCT json_extract(given, '$.batch') AS batch, queue AS home, json_extract(given, '$.key') AS key
@@ -53,7 +56,7 @@ batches AS (
 _ARRIVALS: Final = (
     f"{_BATCHES} SELECT home, key, came, coalesce(closed.outcome, 'never') FROM batches LEFT JOIN closed USING (batch)"
 )
-#: Parts that were certainly not acked when the message that follows was seen.
+#: Query for parts that were certainly not acked yet when their batch's completion message was seen.
 _EARLY: Final = f"""{_BATCHES}
 SELECT DISTINCT queue, enqueued.key, batches.key FROM enqueued JOIN batches USING (batch)
 WHERE EXISTS (SELECT 1 FROM leased WHERE leased.key = enqueued.key AND home = queue)

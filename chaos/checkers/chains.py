@@ -1,7 +1,7 @@
-"""A chain continues only after its step has succeeded, and sends its failure messages otherwise: one of the two, once.
+"""Checks that a step of a chain sends either its next step (after success) or its failure messages, exactly once.
 
-Steps are acked, rejected or fail until they are dead letters. Some of these are redriven, and the others are acked in
-the dead-letter queue, which is no success.
+In the workload, steps are acked, rejected, or fail until they are dead letters. Some dead letters are redriven. The
+others are acked in the dead-letter queue, which does not count as success.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_key
 from raftq.chaos.history_db import HistoryDb
 
 _AFTER: Final = "after"
-#: The `when` of the messages that follow a step. Without a failure message, a redrive resumes the chain.
+#: Shapes of chains: the `when` of each message that follows a step. If there is no failure message, a redrive resumes
+#: the chain.
 _CHAINS: Final = (("succeeded",), (None, "failed"), (None, "failed", "always"))
 
 
@@ -53,7 +54,8 @@ WORKLOAD: Final = Workload(
     },
 )
 
-#: Each step that may exist, what is known of its outcome, and how often each message that follows it came.
+#: Query for each step that may have been enqueued: what is known of its outcome, and how often each follow-up message
+#: arrived.
 _CHAINED: Final = """
 WITH steps AS (
   SELECT e.queue, e.key, max(op.outcome = 'ok' OR leased.key IS NOT NULL) AS existed,
@@ -71,7 +73,9 @@ FROM steps JOIN follower ON follower.step = steps.key ORDER BY steps.queue, step
 
 
 def _violation(arrived: dict[str, int], known: tuple[Any, ...], *, is_drained: bool) -> str | None:
-    """came: how often the message for each `when` came. known: the columns of `steps` after the key."""
+    """Return how one step violated the guarantee, or None. arrived: `when` -> how often that follow-up message arrived.
+    known: the columns of the subquery `steps` after the key.
+    """
     existed, was_dead, may_be_acked, is_acked, is_acked_first = known
     has_failure_message = "failed" in arrived
     succeeded, failed = arrived["succeeded"], arrived.get("failed", 0)

@@ -1,4 +1,6 @@
-"""The nodes recover, stay small and agree: what a cluster promises under every workload."""
+"""Checkers that apply to every workload: replicas agree, the cluster recovers, resource use is bounded,
+logs are clean.
+"""
 
 from __future__ import annotations
 
@@ -10,26 +12,27 @@ from typing import Final, NamedTuple
 from raftq.chaos.checkers.verdict import Finding, Findings, Verdict
 from raftq.chaos.history_db import HistoryDb
 
-#: Longest time without success, after the last fault or without any fault.
+#: Longest allowed time without a successful operation while no fault is active.
 RECOVERY_SECONDS: Final = 10.0
-#: Leave out operations that take long by themselves, and setup and drain, which run alone.
+#: SQL condition that selects normal client operations. It excludes file copies, which take long anyway, and the setup
+#: and drain phases.
 _WORK: Final = "client NOT IN ('setup', 'drain') AND kind NOT IN ('write_file', 'read_file')"
 _SUCCESSES: Final = f"""SELECT ended FROM op WHERE outcome = 'ok' AND {_WORK} AND ended BETWEEN ? AND ?
 ORDER BY ended"""
-#: Shortest run in which growth can be told from warming up.
+#: Minimum length of a run for detecting leaks. In a shorter run, growth cannot be told apart from warm-up.
 TREND_SECONDS: Final = 300.0
 _MIB: Final = 1024 * 1024
 
 
 class ResourceLimit(NamedTuple):
-    """Limits of a measure of one node."""
+    """Limits for one resource of a node, such as memory. `column` is its column in the table `sample`."""
 
     column: str
     name: str
     unit: int
-    #: Absolute limit.
+    #: Highest allowed value, in multiples of `unit`.
     maximum: float
-    #: It is growth if the difference exceeds this and half of the earlier value.
+    #: An increase counts as a leak if it exceeds both this amount and half of the earlier value.
     growth_min: float
 
 
@@ -41,7 +44,7 @@ RESOURCE_LIMITS: Final = (
 
 
 def check_logs(db: HistoryDb) -> Verdict:
-    """No log reports a defect, and no node ended unexpectedly."""
+    """Check that no log reports a defect, and that no node exited unexpectedly."""
     if db.final is None:
         return Verdict("undecided", "the logs were not read: the run broke off")
     findings = Findings(db)
@@ -51,7 +54,7 @@ def check_logs(db: HistoryDb) -> Verdict:
 
 
 def check_replicas(db: HistoryDb) -> Verdict:
-    """At the end all nodes have equal tables and equal counts of messages."""
+    """Check that all nodes have equal tables and equal message counts at the end of the run."""
     final = db.final
     if final is None or not final.digests or not final.replicas:
         return Verdict("undecided", "the nodes were not compared at the end")
@@ -77,7 +80,7 @@ def _digest_mismatches(digests: dict[str, str | None], index: int) -> Iterator[s
 
 
 def _leftover_messages(db: HistoryDb) -> Iterator[str]:
-    """Yield counts that are not 0 although the queues were seen empty."""
+    """Yield a violation for each node that still has messages in a queue that clients saw empty."""
     assert db.final is not None
     for node, queues in db.final.replicas.items():
         for queue, counts in queues.items():
@@ -96,8 +99,10 @@ class Window(NamedTuple):
 
 
 def check_availability(db: HistoryDb) -> Verdict:
-    """Requests succeed again soon after the faults. A long time without success is a violation only when no fault could
-    have caused it."""
+    """Check that requests succeed again soon after the faults.
+
+    A long time without success is a violation only if no fault could have caused it.
+    """
     if "faults" not in db.phases:
         return Verdict("undecided", "it broke off before clients began")
     gaps = list(success_gaps(db))
@@ -114,7 +119,7 @@ def check_availability(db: HistoryDb) -> Verdict:
 
 
 def success_gaps(db: HistoryDb) -> Iterator[Window]:
-    """Yield the times between one success and the next while clients were running."""
+    """Yield the intervals between consecutive successful operations while clients were running."""
     last = began = db.phases["faults"]
     end = db.phases.get("drain", db.ended)
     at = None
@@ -143,22 +148,22 @@ def _availability_violations(db: HistoryDb, gaps: list[Window], recovery: float 
 
 
 def _fault_free_seconds(db: HistoryDb, window: Window) -> float:
-    """Return the seconds without a fault at the end of the window."""
+    """Return for how many seconds no fault had been active when the window ended."""
     over = (min(fault.ended, window.ended) for fault in db.faults if fault.began < window.ended)
     return window.ended - max(window.began, *over, 0.0)
 
 
 def _faults_during(db: HistoryDb, window: Window) -> str:
-    """Name the faults during the window."""
+    """Return text that names the faults active during the window."""
     active = [fault.what for fault in db.faults if fault.began < window.ended and fault.ended > window.began]
     return f" ({', '.join(dict.fromkeys(active[:3]))})" if active else ""
 
 
 def check_growth(db: HistoryDb) -> Verdict:
-    """Memory, descriptors and disk do not grow with time.
+    """Check that memory, file descriptors and disk use do not grow over time.
 
-    Compares the medians of the second and the last quarter of the run, so that starts and faults do not count. Only the
-    absolute limits apply to a short run.
+    Compares the medians of the second and the last quarter of the run, so that restarts and faults do not count. A
+    short run is checked only against the absolute limits.
     """
     highest = {
         limit.column: float(db.scalar(f"SELECT coalesce(max({limit.column}), 0) FROM sample") / limit.unit)

@@ -1,6 +1,6 @@
-"""A dedup id, or a request id, enqueues once, however often it is sent.
+"""Checks that enqueues with a dedup id or a request id are idempotent, however often they are sent.
 
-Clients repeat each request until it is answered, and sometimes after that.
+In the workload, clients retry each request until it succeeds, and sometimes repeat it after that.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ _QUEUE: Final = "once"
 _LEASE_SECONDS: Final = 5.0
 _WINDOW_SECONDS: Final = 300.0
 
-#: All messages that were reported or acked for an enqueue with an id.
+#: Query template that counts, for each dedup id or request id, the distinct messages that were returned by enqueues or
+#: acked.
 _IDS: Final = """
 SELECT e.queue, e.key, {id} AS id, count(DISTINCT coalesce(leased.numbered, e.numbered)) AS messages,
   max(op.first) - min(op.first) AS apart
@@ -56,7 +57,7 @@ def _work(client: str, rng: random.Random) -> Steps:
 
 
 def _retry_until_ok(op: Op, rng: random.Random, again: float = 0.1) -> Generator[Op | Sleep, OpResult, OpResult]:
-    """Repeat `op` until it succeeds, and return the answer. With the probability `again`, send it once more."""
+    """Retry `op` until it succeeds, and return its result. With probability `again`, send it once more afterwards."""
     while (response := (yield op)).outcome != "ok":
         yield Sleep(rng.uniform(0.02, 0.2))
     if rng.random() < again:

@@ -1,4 +1,4 @@
-"""A file that killed commands copied through a queue is unchanged.
+"""Checks that a file copied through a queue arrives unchanged, even though the copying commands are killed.
 
 `raftq write` puts a file into a queue while `raftq read` copies it to another file. Both are killed repeatedly.
 """
@@ -22,7 +22,7 @@ from raftq.chaos.history_db import HistoryDb
 from raftq.client.errors import OutcomeUnknown
 from raftq.node_process import RAFTQ
 
-#: Default length of the file.
+#: Default number of lines in the file.
 LINES: Final = 10_000
 _QUEUE: Final = "lines"
 _TIMEOUT_SECONDS: Final = 60
@@ -32,7 +32,10 @@ _LAST: Final = "SELECT id, got FROM op WHERE kind = ? AND queue = ? AND outcome 
 
 
 def _lifetimes(rng: random.Random) -> Iterator[float]:
-    """Seconds until each command is killed: they grow, so that commands make progress on a slow machine too."""
+    """Yield how many seconds each command may run before it is killed.
+
+    The times grow, so that commands make progress on a slow machine too.
+    """
     longest = 5.0
     while True:
         yield rng.uniform(1, longest)
@@ -53,14 +56,20 @@ def _read(_client: str, rng: random.Random, copied: dict[str, Any]) -> Steps:
 
 
 def _poll_stats(_client: str, rng: random.Random) -> Steps:
-    """Shows when the cluster answers: the other operations take long."""
+    """Read the queue's counts repeatedly, so that the history shows when the cluster is available.
+
+    The copy operations take too long to show that.
+    """
     while True:
         yield Op("read", _QUEUE, {"what": "stats", "consistency": "linearizable"})
         yield Sleep(rng.uniform(0, 0.2))
 
 
 def copy_workload(lines: int) -> Workload:
-    """Requests are small enough for the copy to last longer than several faults."""
+    """Return the workload that copies a file with this many lines.
+
+    Its requests are small, so that the copy lasts through several faults.
+    """
     written = {"path": "original", "lines": lines, "batch": max(lines // 500, 20)}
     copied = {"path": "copy", "batch": max(lines // 200, 50), "until_empty_seconds": 1.0}
     return Workload(
@@ -71,15 +80,17 @@ def copy_workload(lines: int) -> Workload:
             "reader": (1, partial(_read, copied=copied)),
             "r": (1, _poll_stats),
         },
-        # Finish what was interrupted.
+        # After the faults, finish the interrupted copy.
         last=(Op("write_file", _QUEUE, written), Op("read_file", _QUEUE, copied)),
     )
 
 
 async def transfer(op: str, queue: str, given: dict[str, Any], folder: Path, urls: Sequence[str]) -> dict[str, Any]:
-    """Copy the file at `given["path"]` in `folder` into or out of the queue with a command, which is killed if the
-    caller is cancelled. Return its number of lines and SHA-256. After OutcomeUnknown the same call continues the
-    copy."""
+    """Run `raftq write` or `raftq read` on the file `given["path"]` in `folder`. Return the file's number of lines and
+    SHA-256.
+
+    The command is killed if the caller is cancelled. After OutcomeUnknown, the same call resumes the copy.
+    """
     path = folder / given["path"]
     if op == "write_file":
         await asyncio.to_thread(_create_file, path, given["lines"])
@@ -106,7 +117,9 @@ def _command(op: str, queue: str, path: Path, given: dict[str, Any], urls: Seque
 
 
 def _create_file(path: Path, lines: int) -> None:
-    """Uneven lines, with a very long one in the middle; the last one has no newline."""
+    """Create the test file unless it exists: lines of varying length, a very long one in the middle, and no final
+    newline.
+    """
     if not path.exists():
         part = path.with_suffix(".part")
         made = [_line(number) for number in range(lines)]

@@ -1,4 +1,6 @@
-"""With a limit of one leased message per group, acks follow the order of enqueue, whatever workers do."""
+"""Checks that with `max_leased_per_group` 1, the messages of a group are acked in enqueue order,
+whatever workers do.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +14,13 @@ from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_key
 from raftq.chaos.history_db import STRICT_ORDER_QUEUES, HistoryDb
 
 _QUEUE: Final = "ordered"
-#: Groups of each producer. Only one producer enqueues into a group, so its order is that of the keys.
+#: Number of groups per producer. Only one producer enqueues into a group, so the group's order is the order of its
+#: keys.
 _GROUPS: Final = 3
 
 _CHECKED_LEASES: Final = f"grp IS NOT NULL AND NOT dead AND home IN ({STRICT_ORDER_QUEUES})"
-#: A delay of an enqueue and a dead letter change the order of a group, so they are left out.
+#: Query for messages acked out of order. Delayed messages and dead letters legitimately change the order, so they are
+#: excluded.
 _OUT_OF_ORDER: Final = f"""
 SELECT home, key, 'acked after a later one of its group' FROM (
   SELECT home, key, numbered, max(numbered) OVER (PARTITION BY queue_number, priority, grp ORDER BY fence

@@ -1,5 +1,8 @@
-"""One live lease of a message at a time, and only its receipt settles the message. Fences grow with every lease of the
-cluster, and deliveries with every lease of a message."""
+"""Checks that a message has one live lease at a time, and that only the receipt of that lease settles it.
+
+Also checks that the fence increases with every lease in the cluster, and the delivery count with every lease of a
+message.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,8 @@ from raftq.chaos.checkers.order import conflicts
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, HistoryDb
 
-#: For a row of `leased`: a later lease of the same message. Fences give the order of the log.
+#: SQL condition: the row `later` is a later lease of the same message as the row `leased`. Fences give the order in the
+#: Raft log.
 _LATER: Final = """later.queue_number = leased.queue_number AND later.numbered = leased.numbered
   AND later.fence > leased.fence"""
 _DELIVERED_AFTER_ACK: Final = f"""
@@ -42,9 +46,10 @@ def check(db: HistoryDb) -> Verdict:
 
 
 def overlap_query(same: str, only: str = "1") -> str:
-    """Return a query for leases that began while the previous one was live: not settled, and not expired even if it
-    began as late as possible. same: columns that both leases have in common. only: condition for the leases to
-    consider."""
+    """Return a query for leases granted while the previous lease was certainly live: not settled, and not expired even
+    if it began as late as possible. same: columns that both leases have in common. only: SQL condition that selects the
+    leases.
+    """
     return f"""
 WITH granted AS (
   SELECT home, key, queue_number, numbered, grp, receipt, fence, seconds, min(op.first) AS began, min(op.ended) AS ended

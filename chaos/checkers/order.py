@@ -1,5 +1,4 @@
-"""Messages are first delivered by priority, then in the order of enqueue. The order of the log never contradicts real
-time."""
+"""Checks that first deliveries follow priority and then enqueue order, and that the log order agrees with real time."""
 
 from __future__ import annotations
 
@@ -9,8 +8,9 @@ from typing import Final, NamedTuple
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.history_db import HistoryDb
 
-#: Fences give the order of the deliveries in the log. A message whose first lease had no answer is left out, because
-#: its next delivery is not the first. Delayed messages, dead letters and limited groups are left out too.
+#: Query for the first delivery of each message. Fences give the order of deliveries in the Raft log. A message is
+#: excluded if the response to its first lease was lost, because its next delivery is not the first. Delayed messages,
+#: dead letters and groups with a lease limit are excluded too.
 _FIRST_DELIVERIES: Final = """
 SELECT queue_number, priority, numbered, fence, place, home, key, op.first AS leased_at,
   (SELECT min(asked.ended) FROM enqueued e JOIN op asked ON asked.id = e.op WHERE e.key = leased.key AND e.queue = home
@@ -23,7 +23,8 @@ GROUP BY queue_number, numbered"""
 _INDEXES: Final = (
     "SELECT id AS op, first, ended, log_index AS lowest, log_index AS highest FROM op WHERE log_index IS NOT NULL"
 )
-#: A repeated request may return messages of an earlier entry.
+#: Query that pairs each enqueued message with the previous one in log order. Requests with a request id are excluded,
+#: since a retry may return the messages of an earlier entry.
 _NUMBERS: Final = """
 SELECT enqueued.op AS op, lag(enqueued.op) OVER same AS op_before, numbered, lag(numbered) OVER same AS before
 FROM enqueued JOIN op ON op.id = enqueued.op
@@ -40,7 +41,7 @@ def check(db: HistoryDb) -> Verdict:
 
 
 def _overtaken(db: HistoryDb) -> Iterator[tuple[str, str, str]]:
-    """Yield the queue, the message, and a later message that was delivered before it."""
+    """Yield (queue, message, a message of the same priority that was enqueued later but delivered earlier)."""
     yield from db.query(f"""
 SELECT home, key, (SELECT key FROM leased WHERE queue_number = found.queue_number AND numbered = overtaker) FROM (
   SELECT *, max(numbered) OVER (PARTITION BY queue_number, priority ORDER BY fence, place
@@ -49,8 +50,10 @@ WHERE overtaker > numbered""")
 
 
 def _overtaken_by_lower(db: HistoryDb) -> Iterator[tuple[str, str, str]]:
-    """The same for a message of a higher priority that had certainly been enqueued. Goes from the last delivery to the
-    first, and keeps the earliest message of each priority."""
+    """Yield (queue, message, a message of lower priority that was delivered while the first was certainly waiting).
+
+    Scans from the last delivery to the first, remembering the earliest enqueued message of each priority.
+    """
     earliest: dict[tuple[int, int], tuple[float, str]] = {}
     rows = db.query(f"SELECT * FROM ({_FIRST_DELIVERIES}) ORDER BY fence DESC, place DESC")
     for queue, priority, _, _, _, home, key, leased_at, enqueued_at in rows:
@@ -64,8 +67,9 @@ def _overtaken_by_lower(db: HistoryDb) -> Iterator[tuple[str, str, str]]:
 
 
 def check_log(db: HistoryDb) -> Verdict:
-    """An answer names its index in the log, which must be higher than that of every operation that ended before it
-    began. `reads` checks reads, and `fences` leases."""
+    """Check linearizability of writes: the log index in a response must be higher than that of every operation that
+    completed before the request began. The checker `reads` covers reads, and `fences` covers leases.
+    """
     findings = Findings(db)
     for conflict in conflicts(db, _INDEXES):
         text = (
@@ -79,20 +83,20 @@ def check_log(db: HistoryDb) -> Verdict:
 
 
 class Conflict(NamedTuple):
-    #: Operation that had ended, and its place, which is higher.
+    #: The operation that completed first, and its position (log index or fence), which is wrongly the higher one.
     before: int
     before_position: int
-    #: Operation that began later, and its place, which is lower.
+    #: The operation that began later, and its position (log index or fence), which is wrongly the lower one.
     after: int
     after_position: int
 
 
 def conflicts(db: HistoryDb, positions: str) -> Iterator[Conflict]:
-    """Yield operations whose order in time contradicts that of their places: an operation that ended before another
-    began must have a lower place.
+    """Yield pairs of operations whose positions (log indexes or fences) contradict real time: an operation that
+    completed before another began must have the lower position.
 
-    places: a query for (op, first, ended, lowest place, highest place). Memory use does not depend on the number of
-    operations.
+    positions: a query for (op, first, ended, lowest position, highest position). Memory use does not depend on the
+    number of operations.
     """
     ended = db.query(f"SELECT op, ended, highest FROM ({positions}) WHERE ended IS NOT NULL ORDER BY ended")
     before, before_ended, before_highest = next(ended, (0, float("inf"), 0))

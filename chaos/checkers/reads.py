@@ -1,6 +1,6 @@
-"""A read sees everything acknowledged before it began. A read with `consistency=stale` never goes back on its node.
+"""Checks that a read sees everything acknowledged before it began, and that stale reads are monotonic on each node.
 
-The totals of a queue only grow. A read with lower totals than clients already knew is of an earlier state.
+The totals of a queue only grow. So a read with lower totals than clients already knew must have seen an earlier state.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftq.chaos.history_db import HistoryDb
 
 def _read(_client: str, rng: random.Random) -> Steps:
     while True:
-        # In a run with fewer nodes the name may be unknown: then the first node is asked.
+        # In a run with fewer nodes, the name may not exist. The read then goes to the first node.
         node = rng.choice((None, "n1", "n2", "n3"))
         consistency = "linearizable" if node is None or rng.random() < 0.3 else "stale"
         yield Op("read", QUEUE, {"what": "stats", "consistency": consistency}, node=node)
@@ -32,7 +32,7 @@ WORKLOAD: Final = Workload(
     clients={"p": (3, produce), "w": (4, work), "r": (4, _read)},
 )
 
-#: Total -> a query for the times at which its operations had certainly been acknowledged.
+#: Name of a queue's total -> query for the times at which the operations that it counts were certainly acknowledged.
 _ACKNOWLEDGED: Final = {
     "enqueued": """SELECT min(ended) FROM enqueued JOIN op ON op.id = op WHERE enqueued.queue = ? AND outcome = 'ok'
 AND NOT duplicate GROUP BY queue_number, numbered ORDER BY 1""",
@@ -71,7 +71,7 @@ def _reads(db: HistoryDb, queue: str, *, stale: bool) -> Iterator[Read]:
 
 
 def _find_outdated_reads(db: HistoryDb, queue: str, findings: Findings) -> None:
-    """Find linearizable reads that lack acknowledged operations."""
+    """Find linearizable reads that miss operations acknowledged before the read began."""
     for total, query in _ACKNOWLEDGED.items():
         acknowledged, known = (at for (at,) in db.query(query, queue)), 0
         next_at = next(acknowledged, None)
@@ -84,7 +84,9 @@ def _find_outdated_reads(db: HistoryDb, queue: str, findings: Findings) -> None:
 
 
 def _find_regressions(db: HistoryDb, queue: str, findings: Findings) -> None:
-    """Find stale reads that are older than the previous one of their node, unless a fault struck it in between."""
+    """Find stale reads that saw an older state than the previous read on the same node, unless a fault hit that node in
+    between.
+    """
     last: dict[str | None, Read] = {}
     for read in _reads(db, queue, stale=True):
         before = last.get(read.node)

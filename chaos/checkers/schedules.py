@@ -1,4 +1,4 @@
-"""Each tick of a schedule is one message: none is missing, and none appears twice, also while leaders die."""
+"""Checks that each tick of a schedule enqueues exactly one message, even while leaders are killed."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ WORKLOAD: Final = Workload(
     first=tuple(
         Op("schedule", _QUEUE, {"name": name, "key": name, "schedule": given}) for name, given in _SCHEDULES.items()
     ),
-    # The answer contains the number of ticks.
+    # Delete the schedules at the end. The result of each deletion records the schedule's number of ticks.
     last=tuple(Op("schedule", _QUEUE, {"name": name, "schedule": None}) for name in _SCHEDULES),
 )
 
 _DOUBLED: Final = """SELECT schedule, number, count(DISTINCT numbered) AS messages, min(op), max(op) FROM tick
 GROUP BY schedule, number HAVING messages > 1"""
-#: State of a schedule when it was removed.
+#: Query for the state of each schedule when it was deleted.
 _REMOVED: Final = (
     "SELECT id, got FROM op WHERE kind = 'schedule' AND outcome = 'ok' AND json_extract(given, '$.key') IS NULL"
 )

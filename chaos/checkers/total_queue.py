@@ -1,7 +1,7 @@
-"""Each acknowledged message is acked once, and no other message appears (Jepsen's "total queue").
+"""Checks that each acknowledged message is acked once, and that no other message appears (Jepsen's "total queue").
 
-Three workloads: small messages, messages of 1 MB, and messages that become dead letters. Workers ack, nack, release and
-extend them, are slow, or die.
+Defines three workloads: small messages, messages of 1 MB, and messages that become dead letters. Workers ack, nack,
+release and extend messages, are slow, or crash.
 """
 
 from __future__ import annotations
@@ -44,12 +44,12 @@ def work(_client: str, rng: random.Random, queue: str = QUEUE) -> Steps:
 
 
 def settle(leased: OpResult, rng: random.Random, queue: str) -> Steps:
-    """Settle the messages in one of several ways."""
+    """Do what a worker might do with leased messages, at random: ack, nack, release, extend, be late, or crash."""
     receipts = [message["receipt"] for message in leased.messages]
     fate = rng.random()
-    if fate < 0.03:  # it died with the messages in its hands
+    if fate < 0.03:  # the worker crashes without settling
         return
-    if fate < 0.06:  # too slow: the lease has passed
+    if fate < 0.06:  # the worker is too slow, so its lease expires
         yield Sleep(LEASE_SECONDS * 1.5)
     elif fate < 0.12:
         yield Op("extend", queue, {"receipts": receipts, "lease_seconds": LEASE_SECONDS})
@@ -131,18 +131,19 @@ DEAD_LETTERS: Final = Workload(
 
 #: Kind of violation -> query for the queue and the key of each such message.
 _VIOLATIONS: Final = {
-    # Acknowledged, and neither acked nor possibly acked. No workload removes messages in another way.
+    # The enqueue was acknowledged, but the message was certainly never acked. No workload removes messages in another
+    # way.
     "lost": """
 SELECT e.queue, e.key FROM enqueued e JOIN op ON op.id = e.op
 WHERE op.outcome = 'ok' AND NOT EXISTS (SELECT 1 FROM leased JOIN settled USING (receipt)
   WHERE key = e.key AND home = e.queue AND verb = 'ack' AND (status IS NULL OR status = 'done'))
 AND NOT (coalesce(duplicate, 0) AND EXISTS (
   SELECT 1 FROM leased WHERE queue_number = e.queue_number AND numbered = e.numbered))""",
-    # Delivered, although no enqueue of it may have succeeded.
+    # The message was delivered, although no enqueue of it can have succeeded.
     "unexpected": """
 SELECT home, key FROM leased WHERE NOT EXISTS (SELECT 1 FROM enqueued e WHERE e.key = leased.key AND queue = home)
 AND NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = leased.key AND queue = home) GROUP BY home, key""",
-    # Acked more often than enqueued. `dedup` checks messages with a dedup id.
+    # The message was acked more often than it was enqueued. `dedup.py` checks messages with a dedup id.
     "doubled": """
 SELECT home, key FROM (
   SELECT home, key, count(DISTINCT queue_number || '-' || numbered) AS acked FROM leased JOIN settled USING (receipt)
@@ -152,7 +153,8 @@ WHERE acked > (SELECT count(DISTINCT coalesce(request, op.id)) FROM enqueued e J
 AND NOT EXISTS (SELECT 1 FROM scheduled WHERE scheduled.key = found.key AND queue = home)
 AND NOT EXISTS (SELECT 1 FROM enqueued e WHERE e.key = found.key AND queue = home AND dedup_id IS NOT NULL)""",
 }
-#: Messages that were delivered although their enqueue had no answer. This is correct and only counted.
+#: Query that counts messages that were delivered although their enqueue had an unknown outcome. This is not a
+#: violation.
 _RECOVERED: Final = """
 SELECT count(*) FROM enqueued e JOIN op ON op.id = e.op WHERE op.outcome = 'unknown'
 AND EXISTS (SELECT 1 FROM leased WHERE key = e.key AND home = e.queue)"""

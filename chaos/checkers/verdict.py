@@ -1,4 +1,4 @@
-"""The result of a check: an outcome, and violations with the part of the history that shows them."""
+"""The result of a checker: an outcome, and each violation with the slice of the history that shows it."""
 
 from __future__ import annotations
 
@@ -9,12 +9,13 @@ import msgspec
 
 from raftq.chaos.history_db import HistoryDb
 
-#: undecided: the history does not tell, for example because a run ended before its queues were empty.
+#: Outcome of a checker. undecided: the history is inconclusive, for example because the run ended before its queues
+#: were empty.
 Outcome = Literal["valid", "undecided", "violated"]
 _FROM_GOOD_TO_BAD: Final[tuple[Outcome, ...]] = ("valid", "undecided", "violated")
-#: Findings that are shown. Further ones are only counted.
+#: Maximum number of violations that a checker reports in detail. Further violations are only counted.
 _SHOWN_MAX: Final = 5
-#: Highest number of events of one message.
+#: Maximum number of history events shown for one message.
 _EVENTS_MAX: Final = 24
 _CHARACTERS_MAX: Final = 160
 
@@ -35,13 +36,13 @@ SELECT line, began, ended, client, kind, queue, node, outcome, log_index, error,
 
 
 class Event(msgspec.Struct):
-    """A line of the history, for people."""
+    """One operation of the history, in human-readable form."""
 
-    #: Line number in the file, from 1.
+    #: Line number in the history file, starting at 1.
     line: int
-    #: Seconds.
+    #: Start of the operation, in seconds since the start of the run.
     began: float
-    #: None if there was no answer.
+    #: Completion time of the operation. None if it never completed.
     ended: float | None
     client: str
     says: str
@@ -56,9 +57,9 @@ class Finding(msgspec.Struct):
 
 class Verdict(msgspec.Struct):
     outcome: Outcome
-    #: One line for people.
+    #: Human-readable summary in one line.
     says: str
-    #: Figures for tables, by name.
+    #: Statistics for reports, by name.
     counts: dict[str, float] = {}
     findings: list[Finding] = []
 
@@ -68,7 +69,7 @@ def worst(outcomes: Iterable[Outcome]) -> Outcome:
 
 
 class Findings:
-    """Counts violations, and keeps the first ones with their part of the history."""
+    """Counts violations, and stores the first few with their slice of the history."""
 
     def __init__(self, db: HistoryDb) -> None:
         self._db = db
@@ -76,11 +77,13 @@ class Findings:
         self.shown: list[Finding] = []
 
     def add(self, text: str, *ops: int) -> None:
-        """Add a violation that these operations show."""
+        """Add a violation. `ops` are the ids of the operations that show it."""
         self._add(text, (event for op in dict.fromkeys(ops) for event in _operation_events(self._db, op)))
 
     def add_messages(self, text: str, home: str, *keys: str) -> None:
-        """Add a violation that all events of these messages show. home: the queue into which they were enqueued."""
+        """Add a violation, with all events of the messages `keys` as evidence. home: the queue into which they were
+        enqueued.
+        """
         self._add(text, (event for key in keys for event in _message_events(self._db, home, key)))
 
     def _add(self, text: str, events: Iterator[Event]) -> None:
@@ -89,7 +92,10 @@ class Findings:
             self.shown.append(Finding(text, sorted(events, key=lambda event: event.began)))
 
     def verdict(self, what: str, summary: str, counts: dict[str, float] | None = None) -> Verdict:
-        """Return `violated` if there are findings. `what` names them."""
+        """Return `violated` if there are findings, described as their count and `what`.
+
+        Otherwise return `valid` with `summary`.
+        """
         if self.count:
             return Verdict("violated", f"{self.count:,} {what}", counts or {}, self.shown)
         return Verdict("valid", summary, counts or {})
@@ -117,7 +123,7 @@ def _fences(db: HistoryDb, op: int) -> str:
 
 
 def _abbreviate(got: str) -> str:
-    """Put counts first."""
+    """Shorten the JSON result of an operation for display. If it has message counts, show only those."""
     response = msgspec.json.decode(got)
     counts = {name: response[name] for name in ("ready", "leased", "delayed") if name in response}
     totals = response.get("totals", {})

@@ -1,6 +1,6 @@
-"""The steps of clients, as data.
+"""The types that define a workload: client scripts, and the operations that they perform.
 
-A script is a generator: it yields steps and receives the answer to each. It uses no cluster, clock or network, and
+A script is a generator: it yields steps and receives the result of each. It uses no cluster, clock or network, and
 takes all random choices from the given `Random`.
 """
 
@@ -21,9 +21,9 @@ class Op(msgspec.Struct):
     op: str
     queue: str
     given: dict[str, Any] = {}
-    #: Node to ask, even if it does not lead. None: the client chooses.
+    #: Node to send the request to, even if it is not the leader. None: the client chooses.
     node: str | None = None
-    #: Seconds after which the client dies. Another one replaces it.
+    #: If the operation takes longer than this, the client simulates a crash, and a new client replaces it.
     dies_seconds: float | None = None
 
 
@@ -32,7 +32,7 @@ class Sleep(msgspec.Struct):
 
 
 class OpResult(msgspec.Struct):
-    #: unknown: the client died, or no answer came.
+    #: "unknown" means that the client crashed, or that no response arrived.
     outcome: Outcome
     got: dict[str, Any] = {}
 
@@ -44,23 +44,23 @@ class OpResult(msgspec.Struct):
 
 
 Steps = Generator[Op | Sleep, OpResult, None]
-#: Gets the unique name of its client, and its random numbers.
+#: What one client does. It is called with the client's unique name and its random number generator.
 Script = Callable[[str, random.Random], Steps]
 
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
-    #: Queue -> settings. At the end all queues are emptied in this order, repeatedly until nothing is left.
+    #: Queue -> settings. At the end of a run, the queues are drained in this order, repeatedly until all are empty.
     queues: Mapping[str, Mapping[str, Any]]
     #: Prefix of the clients' names -> number of clients, and their script.
     clients: Mapping[str, tuple[int, Script]]
-    #: Operations before the clients begin and after they have ended.
+    #: Operations that run before the clients start, and after they have stopped.
     first: tuple[Op, ...] = ()
     last: tuple[Op, ...] = ()
 
 
 def unique_keys(client: str) -> Iterator[str]:
-    """Yield unique texts."""
+    """Yield unique message keys: the client's name and a counter."""
     number = 0
     while True:
         number += 1

@@ -1,7 +1,7 @@
 """The interface of a cluster under test, whether its nodes are processes or containers.
 
-Every method may be called at any time: killing a dead node or resuming a running one does nothing. `lacks` tells before
-a run what a cluster cannot do.
+Every method may be called at any time: killing a dead node or resuming a running one does nothing. `why_unsupported`
+reports before a run which faults a cluster cannot inject.
 """
 
 from __future__ import annotations
@@ -14,26 +14,27 @@ from typing import Literal, NamedTuple
 from raftq.client.environment import Access
 from raftq.client.transport import Headers
 
-#: links: cut links, also in one direction. loss, delay: affect packets. throttle: limits links. clocks: set wall
-#: clocks. disks: fill or hang disks. data: change a stopped node's folder. squeeze: limit CPU and memory. unplug:
-#: remove a node's network. older: start nodes in an older version. clients: cut links to clients.
+#: What a nemesis may need a cluster to do. links: cut links, also in one direction. loss, delay: drop or delay packets.
+#: throttle: limit bandwidth. clocks: set wall clocks. disks: fill or hang disks. data: change a stopped node's data
+#: folder. squeeze: limit CPU and memory. unplug: disconnect a node from all networks. older: start nodes in an older
+#: version. clients: cut links to clients.
 Capability = (
     Literal["links", "loss", "delay", "throttle", "clocks", "disks", "data", "squeeze", "unplug", "older", "clients"]
     | Literal["kill", "pause", "stop"]
 )
 
-#: Stands for all clients in a pair of `Ways`.
+#: Used instead of a node name in `DirectedLinks`, to mean all clients.
 CLIENTS = "clients"
-#: Pairs of source and target.
+#: Network links, as (source, target) pairs of node names.
 DirectedLinks = Sequence[tuple[str, str]]
 
 
 class Unsupported(Exception):
-    """This cluster cannot do that. The message says what to do instead."""
+    """The cluster cannot do what was requested. The message says what to do instead."""
 
 
 class NodeExit(NamedTuple):
-    """A node that ended by itself or was stopped."""
+    """The exit of a node's process, on its own or after it was stopped."""
 
     node: str
     #: Exit code, or the negative signal number.
@@ -42,7 +43,7 @@ class NodeExit(NamedTuple):
 
 
 class LinkDegradation(NamedTuple):
-    """Slowness of a link in one direction."""
+    """Delay, packet loss and bandwidth limit of a link in one direction."""
 
     delay_seconds: float = 0.0
     #: Share of lost packets.
@@ -51,29 +52,29 @@ class LinkDegradation(NamedTuple):
 
 
 def authorization(access: Access) -> Headers:
-    """Return the headers of a request to one node, without a client."""
+    """Return the Authorization header for a request that is sent without the client library."""
     return Headers({} if access.token is None else {"Authorization": f"Bearer {access.token}"})
 
 
 class Cluster(ABC):
     kind: str
-    #: All nodes that were started, members or not.
+    #: Names of all nodes that were started, whether or not they are members now.
     nodes: list[str]
-    #: Nodes that start in an older version. A node removed from this set starts in this version.
+    #: Nodes that run the older version. A node removed from this set runs the current version after its next start.
     old_version_nodes: set[str]
     #: The token and certificates that clients need.
     access = Access(namespace=None, token=None, ca_file=None)
 
     @abstractmethod
     def why_unsupported(self, capability: Capability) -> str | None:
-        """Return why the cluster cannot do that and what to do, or None if it can."""
+        """Return why the cluster lacks this capability and what to do about it, or None if it has the capability."""
 
     @abstractmethod
     def url(self, node: str) -> str:
-        """Return the URL for clients."""
+        """Return the URL at which clients reach the node."""
 
     def direct_url(self, node: str) -> str:
-        """Return a URL that works despite cut links, if there is one."""
+        """Return a URL of the node that bypasses network faults, if there is one; otherwise its normal URL."""
         return self.url(node)
 
     @abstractmethod
@@ -85,7 +86,7 @@ class Cluster(ABC):
 
     @abstractmethod
     async def poll_exits(self) -> list[NodeExit]:
-        """Return the nodes that ended by themselves since the last call."""
+        """Return the nodes that exited on their own since the last call."""
 
     @abstractmethod
     async def set_up(self) -> None:
@@ -93,18 +94,21 @@ class Cluster(ABC):
 
     @abstractmethod
     async def close(self) -> None:
-        """End all nodes, and keep their logs."""
+        """Stop all nodes, and keep their logs."""
 
     @abstractmethod
     async def start(self, node: str) -> None: ...
 
     @abstractmethod
     async def kill(self, node: str) -> None:
-        """Send SIGKILL, and return when the node is gone."""
+        """Send SIGKILL, and return when the node has exited."""
 
     @abstractmethod
     async def stop(self, node: str) -> NodeExit | None:
-        """Send SIGTERM, and SIGKILL if that does not help. Return None if it was down or another call ended it."""
+        """Send SIGTERM, and SIGKILL if the node does not exit.
+
+        Return None if the node was already down, or if another call stopped it.
+        """
 
     @abstractmethod
     async def pause(self, node: str) -> None: ...
@@ -114,7 +118,7 @@ class Cluster(ABC):
 
     @abstractmethod
     async def cut(self, links: DirectedLinks) -> None:
-        """Stop all traffic in these directions. Call `reconnect` once for each `cut` to restore it."""
+        """Block all traffic on these links. Call `reconnect` once for each `cut` to restore it."""
 
     @abstractmethod
     async def reconnect(self, links: DirectedLinks) -> None: ...
@@ -127,7 +131,7 @@ class Cluster(ABC):
         """Restore all links."""
 
     async def set_clock(self, node: str, ahead_seconds: float, speed: float = 1.0) -> None:
-        """Set the node's wall clock ahead, and change its speed."""
+        """Set the node's wall clock `ahead_seconds` ahead of real time, running at `speed`."""
         raise NotImplementedError
 
     async def fill_disk(self, node: str, *, leave_bytes: int) -> None:
@@ -137,24 +141,27 @@ class Cluster(ABC):
         raise NotImplementedError
 
     async def hang_disk(self, node: str, *, hangs: bool) -> None:
-        """Let writes wait, or continue."""
+        """Block all writes to the node's disk, or unblock them."""
         raise NotImplementedError
 
     async def limit_resources(self, node: str, *, cpus: float | None = None, memory_bytes: int | None = None) -> None:
-        """Limit CPU and memory. None removes the limit."""
+        """Limit the node's CPU and memory. None removes the limit."""
         raise NotImplementedError
 
     async def unplug(self, node: str) -> None:
-        """Remove the node's network, for clients too."""
+        """Disconnect the node from the network, including from clients."""
         raise NotImplementedError
 
     async def plug_in(self, node: str) -> None:
         raise NotImplementedError
 
     def data(self, node: str) -> Path:
-        """Return the folder of a node that is down."""
+        """Return the data folder of a node that is down."""
         raise NotImplementedError
 
     async def start_empty(self, node: str) -> str:
-        """Start a node that is down with an empty folder, ready to be added. Return its peer address."""
+        """Start a node that is down with an empty data folder, ready to be added to the cluster.
+
+        Return its peer address.
+        """
         raise NotImplementedError

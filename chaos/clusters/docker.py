@@ -1,6 +1,6 @@
-"""A cluster of Docker containers. Each has its own packet filter and a small disk.
+"""A cluster under test whose nodes are Docker containers. Each has its own packet filter and a small disk.
 
-Everything that it creates has the label `raftq.chaos`, and is removed by `close`.
+All containers and networks that it creates have the label `raftq.chaos`, and are removed by `close`.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from raftq.chaos.clusters.cluster import (
 from raftq.chaos.clusters.loopback_disk import LoopbackDisk, run_command
 from raftq.free_ports import free_port
 
-#: User id in the image.
+#: Id of the user that runs raftq in the Docker image.
 _USER: Final = 7700
 _PEER_PORT: Final = 8701
 _STOP_SECONDS: Final = 20
 _CPU_PERIOD: Final = 100_000
 _MEMORY_BYTES: Final = 2 << 30
-#: Memory that a node may still allocate when it is out of memory.
+#: Headroom above a container's current memory use, for when the kernel refuses a lower limit.
 _PAGES_BYTES: Final = 256 << 10
 _LABELS: Final = {"raftq.chaos": ""}
 
@@ -53,7 +53,7 @@ class _Node:
         self.joins = False
         self.up = False
         self.earlier_logs = b""
-        #: Held while the node starts or ends, so that no call starts a node that is being killed.
+        #: Held while the node starts or stops, so that no call starts a node that is being killed.
         self.lock = asyncio.Lock()
 
 
@@ -61,7 +61,7 @@ class DockerCluster(Cluster):
     kind = "docker"
 
     def __init__(self, folder: Path, size: int, *, with_clocks: bool = False, older: str | None = None) -> None:
-        """older: image that the nodes start with. Raises Unable without a Docker engine or image."""
+        """older: image that the nodes start with. Raises Unsupported if there is no Docker engine or no image."""
         self._image = os.environ.get("RAFTQ_IMAGE", "raftq")
         try:
             self._engine = docker.from_env()
@@ -153,7 +153,7 @@ class DockerCluster(Cluster):
         return await self._terminate(node, lambda container: container.stop(timeout=_STOP_SECONDS))
 
     async def pause(self, node: str) -> None:
-        with contextlib.suppress(DockerException):  # it is down, or paused
+        with contextlib.suppress(DockerException):  # the container is down, or already paused
             await asyncio.to_thread(self._nodes[node].container.pause)
 
     async def resume(self, node: str) -> None:
@@ -185,13 +185,13 @@ class DockerCluster(Cluster):
         await asyncio.to_thread(self._nodes[node].disk.fill, leave_bytes)
 
     async def free_disk(self, node: str) -> None:
-        await asyncio.to_thread(self._nodes[node].disk.free)  # waits while the disk hangs
+        await asyncio.to_thread(self._nodes[node].disk.free)  # blocks while the disk is frozen
 
     async def hang_disk(self, node: str, *, hangs: bool) -> None:
         await self._nodes[node].disk.hang(hangs)
 
     async def unplug(self, node: str) -> None:
-        with contextlib.suppress(DockerException):  # it is unplugged already
+        with contextlib.suppress(DockerException):  # the container is already disconnected
             await asyncio.to_thread(self._network.disconnect, self._nodes[node].container, force=True)
 
     async def plug_in(self, node: str) -> None:
@@ -201,7 +201,8 @@ class DockerCluster(Cluster):
             await asyncio.to_thread(self._network.connect, state.container)
             await asyncio.to_thread(state.container.reload)
         state.address = state.container.attrs["NetworkSettings"]["Networks"][self._label]["IPAddress"]
-        if self._cuts or self._losses:  # its filter is empty, and others may have its old address in theirs
+        # the node's packet filter is empty, and other nodes' filters may have its old address
+        if self._cuts or self._losses:
             await self._update_filters(self.nodes)
 
     async def limit_resources(self, node: str, *, cpus: float | None = None, memory_bytes: int | None = None) -> None:
@@ -220,7 +221,7 @@ class DockerCluster(Cluster):
         return f"{state.host}:{_PEER_PORT}"
 
     async def _recreate(self, node: _Node) -> None:
-        """Create another container on the same disk."""
+        """Replace the node's container with a new one that uses the same disk."""
         node.earlier_logs += _logs(node.container)
         await asyncio.to_thread(_remove, node)
         await asyncio.to_thread(self._create, node)
@@ -259,7 +260,7 @@ class DockerCluster(Cluster):
             "RAFTQ_JOIN": "true" if node.joins else "false",
             "RAFTQ_API_LISTEN": f"0.0.0.0:{node.port}",
             "RAFTQ_API_URL": f"http://{node.host}:{node.port},http://127.0.0.1:{node.port}",
-            "RAFTQ_INSECURE": "true",  # the network is its own
+            "RAFTQ_INSECURE": "true",  # the cluster has a private Docker network
             "RAFTQ_DISK_RESERVE_BYTES": "16MiB",
             "RAFTQ_LOG_FORMAT": "logfmt",
         }
@@ -270,8 +271,8 @@ class DockerCluster(Cluster):
             if not state.up:
                 return None
             state.up = False
-            await self.resume(node)  # one that is paused could not end
-            with contextlib.suppress(DockerException):  # it has just ended by itself
+            await self.resume(node)  # a paused container cannot exit
+            with contextlib.suppress(DockerException):  # the container has just exited on its own
                 await asyncio.to_thread(terminate, state.container)
             code = (await asyncio.to_thread(state.container.wait))["StatusCode"]
             return NodeExit(node, code, await asyncio.to_thread(_last_line, state))
@@ -289,11 +290,13 @@ class DockerCluster(Cluster):
                         try:
                             await run_command(*enter, "iptables-restore", "--wait", stdin=rules.encode())
                         except OSError:
-                            if _has_network(pid):  # else it has just ended
+                            if _has_network(pid):  # otherwise the error only means that the container has just exited
                                 raise
 
     def _rules(self, node: str) -> list[str]:
-        """Return rules for packets that arrive at the node, and for packets to clients, which have no filter."""
+        """Return the node's iptables rules: for incoming packets, and for outgoing packets to clients, which have no
+        filter of their own.
+        """
         addresses = {state.name: state.address for state in self._nodes.values() if state.address}
         dropped = [f"-A INPUT -s {addresses[source]} -j DROP" for source in addresses if self._cuts[source, node]]
         if self._cuts[CLIENTS, node]:
@@ -313,20 +316,23 @@ def _has_network(pid: int) -> bool:
 
 
 def _limit_memory(container: Any, limit_bytes: int) -> None:
-    """The kernel (cgroups v1) refuses a limit below current use: then use slightly more than that."""
+    """Set the container's memory limit.
+
+    The kernel (cgroups v1) refuses a limit below current use; in that case, set it slightly above current use.
+    """
     while True:
         try:
             container.update(mem_limit=limit_bytes, memswap_limit=limit_bytes)
             return
         except APIError:
             used = container.stats(stream=False, one_shot=True)["memory_stats"].get("usage")
-            if used is None or limit_bytes > used:  # it is down, or that was not the reason
+            if used is None or limit_bytes > used:  # the container is down, or the error had another cause
                 raise
             limit_bytes = used + _PAGES_BYTES
 
 
 def _poll_exit(node: _Node) -> NodeExit | None:
-    """Return None while the container runs or is being ended."""
+    """Return how the container exited, or None while it runs or is being stopped."""
     node.container.reload()
     state = node.container.attrs["State"]
     if state["Status"] != "exited" or not node.up:
@@ -351,6 +357,6 @@ def _remove(node: _Node) -> None:
 
 
 def _chown_to_user(folder: Path) -> None:
-    """Give the user all files, including those that root created."""
+    """Make the container's user the owner of all files, including those that root created."""
     for path in (folder, *folder.rglob("*")):
         os.chown(path, _USER, _USER)

@@ -1,5 +1,7 @@
-"""Set the wall clock of one process with libfaketime (Debian: `apt-get install libfaketime`). The monotonic clock is
-unchanged, as when an administrator sets a machine's clock."""
+"""Sets the wall clock of one process with libfaketime (Debian: `apt-get install libfaketime`).
+
+The monotonic clock is unchanged, as when an administrator sets a machine's clock.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +12,7 @@ _FOLDERS = ("/usr/lib/x86_64-linux-gnu/faketime", "/usr/lib/aarch64-linux-gnu/fa
 
 
 def find_library() -> Path | None:
-    """Return None if libfaketime is not installed."""
+    """Return the path of libfaketime, or None if it is not installed."""
     return next((path for folder in _FOLDERS if (path := Path(folder, _NAME)).exists()), None)
 
 
@@ -19,15 +21,17 @@ def why_unavailable() -> str | None:
 
 
 def environment(clock: Path, *, seen_as: str | None = None, preload: str | None = None) -> dict[str, str]:
-    """Return the environment of a process that reads the file `clock` once a second. In a container, the file and the
-    library have other paths."""
+    """Return the environment variables that make a process read its clock offset from the file `clock` once a second.
+
+    `seen_as` and `preload` are the paths of that file and of the library inside a container.
+    """
     write_clock(clock, 0.0)
     return {
         "LD_PRELOAD": preload or str(find_library()),
         "FAKETIME_TIMESTAMP_FILE": seen_as or str(clock),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        # Otherwise Python's timed waits between threads would take ten times as long.
+        # Without this setting, Python's timed waits between threads would take ten times as long.
         "FAKETIME_FORCE_MONOTONIC_FIX": "0",
     }
 

@@ -1,4 +1,7 @@
-"""A cluster of `raftq node` processes on this machine. Each link is a proxy (`links`)."""
+"""A cluster under test whose nodes are `raftq node` processes on this machine.
+
+All traffic goes through `tcp_proxy.py`.
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,9 @@ class LocalCluster(Cluster):
     kind = "local"
 
     def __init__(self, folder: Path, size: int, *, with_clocks: bool = False, older: str | None = None) -> None:
-        """with_clocks: the nodes' clocks can be set. older: Python interpreter of the installation that the nodes start
-        with. Raises Unable if that installation has no node."""
+        """with_clocks: allow setting the nodes' clocks. older: Python interpreter of the installation that the nodes
+        start with. Raises Unsupported if that installation cannot run a node.
+        """
         if older is not None:
             _check_installation(older)
         self.network = ProxyNetwork()
@@ -168,7 +172,7 @@ class LocalCluster(Cluster):
             return None
         state.terminating_calls += 1
         self._signal(node, number)
-        self._signal(node, signal.SIGCONT)  # one that is paused could not end
+        self._signal(node, signal.SIGCONT)  # a paused process cannot exit
         try:
             await asyncio.to_thread(process.wait, _STOP_SECONDS)
         except subprocess.TimeoutExpired:
@@ -193,7 +197,7 @@ class LocalCluster(Cluster):
 
 
 def _check_installation(python: str) -> None:
-    """Raises Unable."""
+    """Raise Unsupported unless `python` belongs to another installation of raftq that can run a node."""
     try:
         imported = "import lmdb, raftq.node; print(raftq.__file__)"
         found = subprocess.run([python, "-P", "-c", imported], capture_output=True, check=True, text=True)

@@ -1,4 +1,4 @@
-"""A small disk for one node, which can be full and can hang: a file system in a file. Needs root."""
+"""A small loop-mounted ext4 file system for one node, which can be filled or frozen. Needs root."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-#: The file is sparse: it uses only the space that is written.
+#: Size of the disk image. The file is sparse: it uses only the space that is written.
 SIZE_BYTES = 1 << 30
 
 
 class LoopbackDisk:
     def __init__(self, image: Path, mount_point: Path) -> None:
-        """image: the file. point: where it is mounted."""
+        """image: the file that contains the file system. mount_point: where it is mounted."""
         self.mount_point = mount_point
         self._image, self._ballast = image, mount_point / "ballast"
         self._hangs = False
@@ -35,7 +35,7 @@ class LoopbackDisk:
 
     def fill(self, leave_bytes: int) -> None:
         size = shutil.disk_usage(self.mount_point).free - leave_bytes
-        # The node also writes. If space runs out here, the disk is full, as intended.
+        # The node writes at the same time. If space runs out here, the disk is full, as intended.
         with self._ballast.open("wb") as file, suppress(OSError):
             os.posix_fallocate(file.fileno(), 0, max(size, 1))
 
@@ -43,14 +43,14 @@ class LoopbackDisk:
         self._ballast.unlink(missing_ok=True)
 
     async def hang(self, hangs: bool) -> None:
-        """Let writes wait, or continue."""
+        """Freeze the file system so that writes block, or unfreeze it."""
         if hangs != self._hangs:
             self._hangs = hangs
             await run_command("fsfreeze", "--freeze" if hangs else "--unfreeze", str(self.mount_point))
 
 
 async def run_command(*words: str, stdin: bytes = b"") -> None:
-    """Raises OSError with the command's output."""
+    """Run a command. Raises OSError with the command's output if it fails."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(*words, stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.STDOUT)
     output, _ = await process.communicate(stdin)

@@ -1,4 +1,4 @@
-"""A cluster that runs on other machines. Commands of the user cause each fault there, and end it."""
+"""A cluster under test that runs on other machines. Shell commands supplied by the user inject and undo each fault."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.request_retries import Patience
 from raftq.node_process import last_line
 
-#: Kind of a fault -> the options whose commands cause and end it.
+#: Capability -> the command-line options whose commands inject and undo that fault.
 _COMMAND_OPTIONS: Final[dict[Capability, tuple[str, str]]] = {
     "kill": ("kill", "start"),
     "stop": ("stop", "start"),
@@ -30,18 +30,21 @@ _PATIENCE: Final = Patience(timeout_seconds=5.0)
 
 
 class RemoteCluster(Cluster):
-    """No fault is caused twice at the same place. It ends with the first nemesis that ends it."""
+    """A fault that is already active on a node or link is not injected again.
+
+    The first nemesis that undoes it removes it.
+    """
 
     kind = "remote"
 
     def __init__(self, folder: Path, urls: Mapping[str, str], commands: Mapping[str, str]) -> None:
-        """urls: node -> URL. commands: name of the option -> command."""
+        """urls: node -> URL. commands: option name, such as `kill` -> shell command."""
         self.nodes, self.old_version_nodes = list(urls), set()
         self.access = environment.access()
         self._folder, self._urls, self._commands = folder, urls, commands
-        #: Faults that are there: (command that ends it, node, the other node of a link).
+        #: Active faults: (option that undoes the fault, node, the other node if it is a link fault).
         self._faults: set[tuple[str, str, str]] = set()
-        #: Held while a command changes the node.
+        #: Node -> lock that is held while a command for that node runs.
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing = False
 
@@ -55,7 +58,7 @@ class RemoteCluster(Cluster):
         return self._urls[node]
 
     def log(self, node: str) -> Path:
-        """Return the output of the commands for this node."""
+        """Return the file that collects the output of the fault commands for this node."""
         path = self._folder / f"{node}.log"
         path.touch()
         return path
@@ -67,7 +70,7 @@ class RemoteCluster(Cluster):
         return []
 
     async def set_up(self) -> None:
-        """Check that the cluster consists of these nodes. Raises Unable."""
+        """Check that the cluster's members are exactly the configured nodes. Raises Unsupported."""
         _, token, ca_file = self.access
         for node, url in self._urls.items():
             async with AsyncClient(url, patience=_PATIENCE, token=token, ca_file=ca_file) as client:
@@ -79,7 +82,10 @@ class RemoteCluster(Cluster):
                 raise Unsupported(f"the cluster has the nodes {', '.join(members)}: give the URL of each with --node")
 
     async def close(self) -> None:
-        """End all faults, and leave the cluster running. Raises Unable, but only after trying all."""
+        """Undo all faults, and leave the cluster running.
+
+        Raises Unsupported if a command fails, but only after trying all.
+        """
         self._closing = True
         ends = [self._undo(*fault) for fault in list(self._faults)]
         for error in filter(None, await asyncio.gather(*ends, return_exceptions=True)):
@@ -124,7 +130,8 @@ class RemoteCluster(Cluster):
                 if end == "start":
                     self._faults.discard(("resume", node, ""))
 
-        await asyncio.shield(cause())  # a command that has begun may take effect: `close` waits for it
+        # a command that has started may take effect, so it is never cancelled; `close` waits for it
+        await asyncio.shield(cause())
 
     async def _undo(self, command: str, node: str, source: str = "") -> None:
         async def end() -> None:
@@ -136,7 +143,7 @@ class RemoteCluster(Cluster):
         await asyncio.shield(end())
 
     async def _run(self, name: str, node: str, source: str) -> None:
-        """Raises Unable if the command fails."""
+        """Run the shell command of the option `name` for this node. Raises Unsupported if it fails."""
         command = self._commands[name].replace("{node}", node).replace("{host}", self._host(node))
         if source:
             command = command.replace("{from}", self._host(source))

@@ -1,8 +1,9 @@
-"""Links between nodes and from clients to nodes, as TCP proxies in this process. They need no root.
+"""TCP proxies that inject network faults between nodes, and between clients and nodes, without needing root.
 
-Each node is reached through one port for peers and one for clients. The first frame of a peer names its node. Each
-direction between two nodes can be cut, delayed and throttled. Data of a cut link waits until the link is restored or a
-side closes the connection. A lost packet arrives late, as with real TCP.
+The proxies run in this process. Each node is reached through one port for peers and one for clients. The first frame of
+a peer connection identifies the sending node. Each direction between two nodes can be cut, delayed and throttled. Data
+on a cut link is held until the link is restored or a side closes the connection. A lost packet arrives late, as with
+real TCP.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ from raftq.chaos.clusters.cluster import CLIENTS, LinkDegradation
 from raftq.free_ports import free_port
 
 _CHUNK_BYTES = 64 << 10
-#: Time until TCP resends a lost packet.
+#: Time until TCP retransmits a lost packet.
 _RETRANSMIT_SECONDS = 0.2
 _HELLO_SECONDS = 5.0
 
 
 class _Hello(msgspec.Struct):
-    """The part of a node's first frame that is needed here."""
+    """The field of a peer's first frame that identifies the sending node."""
 
     node_id: str
 
 
 class DirectedLink:
-    """One direction of a link."""
+    """One direction of a network link, with its current faults."""
 
     def __init__(self) -> None:
         self.degradation = LinkDegradation()
@@ -54,7 +55,7 @@ class DirectedLink:
         self._open.set()
 
     async def transmit(self, size: int) -> None:
-        """Return when a piece of `size` bytes arrives."""
+        """Wait as long as a chunk of `size` bytes takes to cross this link, and while the link is cut."""
         degradation = self.degradation
         seconds = degradation.delay_seconds * random.uniform(0.5, 1.5)
         while degradation.loss and random.random() < degradation.loss:
@@ -67,7 +68,10 @@ class DirectedLink:
 
 
 class PortProxy:
-    """The proxy of one port of a node. While it is closed, connections are refused, as on a machine without a node."""
+    """The proxy in front of one port of a node.
+
+    While it is closed, connections are refused, as if no node were running.
+    """
 
     def __init__(self, network: ProxyNetwork, node: str, target: int, *, peers: bool) -> None:
         self.port = free_port()
@@ -84,7 +88,8 @@ class PortProxy:
             loop = asyncio.get_running_loop()
             for listening in server.sockets:
                 loop.remove_reader(listening.fileno())
-            loop.call_soon(server.close)  # after whom it has accepted is let in: asyncio forgets that one otherwise
+            # Close only after already accepted connections are set up; otherwise asyncio loses track of them.
+            loop.call_soon(server.close)
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
@@ -95,14 +100,14 @@ class PortProxy:
                 first_frame, source = await _read_hello(reader) if self._peers else (b"", CLIENTS)
                 await self._network.forward(source, self._node, self._target, first_frame, reader, writer)
         except* (OSError, EOFError, asyncio.CancelledError):
-            pass  # a connection that broke, or was broken off
+            pass  # the connection broke, or was cancelled
         finally:
             self._network.connections.discard(task)
 
 
 class ProxyNetwork:
     def __init__(self) -> None:
-        #: (source, target) -> direction.
+        #: (source, target) -> the link in that direction.
         self.links: defaultdict[tuple[str, str], DirectedLink] = defaultdict(DirectedLink)
         self.connections: set[asyncio.Task[None]] = set()
 
@@ -115,7 +120,7 @@ class ProxyNetwork:
         for connection in connections:
             connection.cancel()
         await asyncio.gather(*connections, return_exceptions=True)
-        await asyncio.sleep(0)  # only then sockets are closed
+        await asyncio.sleep(0)  # the sockets are closed only in the next iteration of the loop
 
     async def forward(
         self,
@@ -126,7 +131,9 @@ class ProxyNetwork:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
-        """Forward data between `source` and `port` of the node, beginning with `said`, until both sides have ended."""
+        """Forward data in both directions between `source` and `port` of the node, starting with `first_frame`, until
+        both sides have closed.
+        """
         outbound, inbound = self.links[source, node], self.links[node, source]
         await outbound.transmit(0)
         target_reader, target_writer = await asyncio.open_connection("127.0.0.1", port)
@@ -138,7 +145,7 @@ class ProxyNetwork:
 
 @asynccontextmanager
 async def _closing(writer: asyncio.StreamWriter) -> AsyncIterator[None]:
-    """Send remaining data before closing, unless the block failed."""
+    """Close `writer` after the `with` block. Flush its remaining data first, unless the block raised."""
     try:
         yield
     except BaseException:
@@ -148,7 +155,10 @@ async def _closing(writer: asyncio.StreamWriter) -> AsyncIterator[None]:
 
 
 async def _read_hello(reader: asyncio.StreamReader) -> tuple[bytes, str]:
-    """Return the first frame of a peer and its node. Raises EOFError for anything else."""
+    """Read a peer's first frame.
+
+    Return its bytes and the id of the sending node. Raises EOFError if it is not a hello frame.
+    """
     async with asyncio.timeout(_HELLO_SECONDS):
         length = await reader.readexactly(4)
         frame = await reader.readexactly(int.from_bytes(length, "big"))
@@ -159,7 +169,7 @@ async def _read_hello(reader: asyncio.StreamReader) -> tuple[bytes, str]:
 
 
 async def _pump(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, link: DirectedLink) -> None:
-    """Forward data until the reader ends. Raises OSError when a connection breaks."""
+    """Forward data until `reader` reaches EOF. Raises OSError when a connection breaks."""
     while chunk := await reader.read(_CHUNK_BYTES):
         await link.transmit(len(chunk))
         writer.write(chunk)

@@ -1,4 +1,8 @@
-"""All faults of chaos runs, by name."""
+"""The nemeses, which inject the faults of chaos runs. `NEMESES` lists them by name.
+
+Start with `nemesis.py`, which defines the interface. `machines.py` has process, clock and disk faults, `network.py` has
+partitions and slow links, and `data_loss.py` has damaged data folders and membership changes.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +57,10 @@ _SINGLE: Final = tuple(NEMESES.values())
 
 
 def choose_mix(possible: list[Nemesis], rng: random.Random) -> list[Nemesis]:
-    """Choose at most one fault that replaces a node: two would wait for each other forever."""
+    """Choose two or three nemeses to run together.
+
+    At most one of them replaces a node, because two would wait for each other forever.
+    """
     chosen = rng.sample(possible, rng.choice((2, 3)))
     replacing = [nemesis for nemesis in chosen if "data" in nemesis.needs]
     return [nemesis for nemesis in chosen if nemesis not in replacing[1:]]
@@ -73,7 +80,7 @@ async def _mixed(context: NemesisContext) -> AsyncIterator[None]:
     ]
     chosen = choose_mix(possible, context.rng)
     async with AsyncExitStack() as stack:
-        # A fault that replaces a node needs the other nodes. It begins first, so that it ends after the others.
+        # Replacing a node needs the other nodes to be healthy. So that nemesis starts first, and therefore ends last.
         for candidate in sorted(chosen, key=lambda candidate: "data" not in candidate.needs):
             await stack.enter_async_context(candidate.strike(context))
         yield
@@ -83,7 +90,7 @@ NEMESES["mixed"] = _mixed
 
 
 def parse_nemesis(text: str) -> tuple[str, Nemesis, Target | None]:
-    """Parse `kill` or `kill:leader`. Raises ValueError."""
+    """Parse `kill` or `kill:leader` into name, nemesis and target. Raises ValueError."""
     name, _, word = text.partition(":")
     if name not in NEMESES:
         raise ValueError(f"there is no nemesis {name}: choose from none, {', '.join(NEMESES)}")

@@ -1,6 +1,7 @@
-"""Nodes that lose their data or leave the cluster, and return with an empty folder, like with `raftq cluster replace`.
+"""Nemeses that damage a node's data or remove the node, and then add it again with an empty data folder.
 
-Only one node at a time: Raft promises nothing when a majority has lost data. A node must refuse a damaged folder.
+The node returns as with `raftq cluster replace`. Only one node is affected at a time, because Raft guarantees nothing
+once a majority has lost data. A node must refuse to run on a damaged folder.
 """
 
 from __future__ import annotations
@@ -22,19 +23,22 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import NotApplied, OutcomeUnknown
 from raftq.client.request_retries import Patience
 
-#: Exit codes of a node with a damaged folder, and of one that may not take part.
+#: Exit codes of a node whose data folder is damaged (13), and of a node that the cluster refuses as a member (21).
 EXIT_CODES: Final = (13, 21)
 _PAGE_BYTES: Final = 4096
-#: Longest time until a node notices that it may not take part.
+#: Timeout for a node to detect that it must not use its data folder, and to exit.
 _DETECTION_SECONDS: Final = 20.0
-#: Longest time for a change of the members, and for a new node to catch up.
+#: Timeout for a membership change, and for a new node to catch up.
 _CHANGE_SECONDS: Final = 60.0
 _PATIENCE: Final = Patience(timeout_seconds=5.0, attempt_seconds=2.0, look_seconds=0.5)
 
 
 @asynccontextmanager
 async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[str, str, asyncio.Future[NodeExit]]]:
-    """Yield a description of a node, its name, and how it ends by itself. Replace it after the block."""
+    """Reserve one node, and replace it with an empty node after the `with` block.
+
+    Yield its description, its name, and a future that resolves if it exits on its own.
+    """
     async with context.one_at_a_time:
         target_name, [node] = await context.choose_targets("one", "leader")
         with context.restarter.reserve(node) as exited:
@@ -44,7 +48,7 @@ async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[s
 
 
 async def _replace(context: NemesisContext, node: str) -> None:
-    """Start a dead node with an empty folder, and return when it votes. Raises TimeoutError."""
+    """Start a dead node with an empty data folder, and wait until it is a voter. Raises TimeoutError."""
     address = await context.cluster.start_empty(node)
 
     async def ask(client: AsyncClient) -> bool:
@@ -64,8 +68,11 @@ async def _members(client: AsyncClient) -> list[str]:
 
 
 async def _retry_until(what: str, client: AsyncClient, done: Callable[[AsyncClient], Awaitable[bool]]) -> None:
-    """Repeat until `done`. A change may be refused during another change or an election. Raises TimeoutError with the
-    last refusal."""
+    """Call `done` until it returns True.
+
+    The cluster may refuse a membership change during another change or an election. Raises TimeoutError with the last
+    refusal.
+    """
     refusal: object = "nothing was refused"
     try:
         async with asyncio.timeout(_CHANGE_SECONDS):
@@ -81,14 +88,14 @@ async def _retry_until(what: str, client: AsyncClient, done: Callable[[AsyncClie
 
 
 def _client(context: NemesisContext, node: str) -> AsyncClient:
-    """Return a client that uses the other nodes."""
+    """Return a client that connects to all nodes except `node`."""
     urls = [context.cluster.direct_url(other) for other in context.cluster.nodes if other != node]
     return AsyncClient(urls, patience=_PATIENCE)
 
 
 @nemesis("a node removed, and added again with an empty folder", needs=("data",), exits=EXIT_CODES)
 async def change_members(context: NemesisContext) -> AsyncIterator[None]:
-    """Remove a node, possibly the leader, and add it again as a new one."""
+    """Remove a node, possibly the leader, from the cluster, and add it again as a new member."""
     async with _reserve_and_replace(context) as (target_name, node, _):
         context.tell(f"{target_name} is removed, and comes back empty", [node])
 
@@ -106,7 +113,10 @@ async def change_members(context: NemesisContext) -> AsyncIterator[None]:
 def damage_nemesis(
     summary: str, what: str, damage: Callable[[Path, random.Random], None], *, refused: bool = True
 ) -> Nemesis:
-    """refused: the node must end by itself. Otherwise it may run until it reads damaged data."""
+    """Return a nemesis that applies `damage` to the data folder of a stopped node.
+
+    refused: the restarted node must exit on its own. If False, it may run until it reads the damaged data.
+    """
 
     @nemesis(summary, needs=("data",), exits=EXIT_CODES)
     async def fault(context: NemesisContext) -> AsyncIterator[None]:
@@ -123,8 +133,11 @@ def damage_nemesis(
 
 
 async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Future[NodeExit]) -> None:
-    """Report a node that takes part, or that ends for another reason. A node that was replaced earlier starts with
-    `join`, and may wait to be added."""
+    """Wait for the node to exit because of its data folder.
+
+    Report an error if it becomes ready instead, or exits for another reason. A node that was replaced earlier starts
+    with `join`, and may just wait to be added.
+    """
     try:
         async with asyncio.timeout(_DETECTION_SECONDS):
             code = (await asyncio.shield(exited)).code
@@ -137,7 +150,7 @@ async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Fu
 
 
 def flip_bits(folder: Path, rng: random.Random) -> None:
-    """Flip a bit in every eighth page."""
+    """Flip one bit in every eighth page of the LMDB file."""
     path = folder / "data.mdb"
     with path.open("r+b") as file:
         for page in range(2, _used_pages(path), 8):
@@ -158,7 +171,7 @@ def delete_folder(folder: Path, _rng: random.Random) -> None:
 
 
 def _used_pages(path: Path) -> int:
-    """Return the number of pages that belong to the data. A commit that was cut off may have left more."""
+    """Return the number of pages that LMDB uses. The file may be longer after an interrupted commit."""
     with lmdb.open(str(path.parent), readonly=True, lock=False) as data:
         pages: int = data.info()["last_pgno"] + 1
     return pages
@@ -166,16 +179,19 @@ def _used_pages(path: Path) -> int:
 
 @nemesis("the folder of a stopped node replaced by an old copy", needs=("data",), exits=EXIT_CODES)
 async def restore_old(context: NemesisContext) -> AsyncIterator[None]:
-    """Replace the folder with a copy that is some seconds old. First wait until the other nodes have all committed
-    entries: otherwise an entry that only this node and a dead one had would be lost, as Raft allows."""
+    """Replace a node's data folder with a copy that is a few seconds old.
+
+    First wait until the other nodes have all committed entries: otherwise an entry that only this node and a dead one
+    had would be lost, as Raft allows.
+    """
     async with _reserve_and_replace(context) as (target_name, node, exited):
         await context.cluster.kill(node)
         folder = context.cluster.data(node)
         copy = folder.with_name(f"{folder.name}.old")
-        await asyncio.to_thread(shutil.rmtree, copy, ignore_errors=True)  # of a strike that broke off
+        await asyncio.to_thread(shutil.rmtree, copy, ignore_errors=True)  # left over from an interrupted fault
         await asyncio.to_thread(shutil.copytree, folder, copy)
         await context.cluster.start(node)
-        await context.probes.wait_ready(node)  # what it acknowledges from here on is not in the copy
+        await context.probes.wait_ready(node)  # entries that the node acknowledges from now on are not in the copy
         await asyncio.sleep(context.rng.uniform(1, 3))
         context.tell(f"the folder of {target_name} restored from an old copy", [node])
         await context.cluster.kill(node)

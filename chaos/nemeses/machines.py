@@ -1,4 +1,4 @@
-"""Faults of machines: nodes are killed, paused, restarted or limited, and their clocks and disks fail."""
+"""Nemeses for machine faults: they kill, pause, restart or starve nodes, and disturb their clocks and disks."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from raftq.chaos.nemeses.nemesis import NemesisContext, flapping, nemesis
 
-#: Exit codes of a node whose disk refuses a commit.
+#: Exit codes of a node that cannot commit to its disk.
 DISK_EXIT_CODES: Final = (12, 18)
 #: Exit code of a node that the kernel killed for lack of memory.
 OUT_OF_MEMORY: Final = 137
-#: Longest wait for a restarted node to find a leader.
+#: How long to wait for a restarted node to find a leader.
 RESTART_WAIT_SECONDS: Final = 5.0
 
 
@@ -41,8 +41,11 @@ async def pause(context: NemesisContext) -> AsyncIterator[None]:
 
 @nemesis("SIGTERM and a start, one node after the other", seconds=(0.0, 0.1), needs=("stop",))
 async def rolling_restart(context: NemesisContext) -> AsyncIterator[None]:
-    """Restart one node after the other, when the last one has found a leader or ROLL_SECONDS have passed. A node that
-    another fault cut off may never find one before this fault ends."""
+    """Restart the nodes one at a time.
+
+    Continue when the restarted node has found a leader, or after RESTART_WAIT_SECONDS: a node that another fault has
+    cut off may find no leader before this fault ends.
+    """
     nodes = context.unreserved_nodes()
     context.tell("a rolling restart", nodes)
     for node in context.rng.sample(nodes, len(nodes)):
@@ -52,7 +55,7 @@ async def rolling_restart(context: NemesisContext) -> AsyncIterator[None]:
 
 @nemesis("SIGTERM of a node of an older version, and a start in this one", seconds=(3.0, 12.0), needs=("older",))
 async def upgrade(context: NemesisContext) -> AsyncIterator[None]:
-    """Upgrade one node each time. When no older node is left, restart all nodes one after the other."""
+    """Upgrade one node each time. When no node with the older version is left, do a rolling restart instead."""
     older = [node for node in context.unreserved_nodes() if node in context.cluster.old_version_nodes]
     if not older:
         async with rolling_restart.strike(context):
@@ -60,14 +63,18 @@ async def upgrade(context: NemesisContext) -> AsyncIterator[None]:
         return
     node = context.rng.choice(older)
     context.tell(f"{node} upgraded", [node])
-    context.cluster.old_version_nodes.remove(node)  # first: another nemesis may start it as soon as it is down
+    # before the stop: another nemesis may start the node as soon as it is down
+    context.cluster.old_version_nodes.remove(node)
     await _restart(context, node)
     yield
 
 
 async def _restart(context: NemesisContext, node: str) -> None:
-    """Restart the node unless another fault reserved it meanwhile. A node that answers must stop with exit code 0;
-    before that, SIGTERM ends it like any process."""
+    """Restart the node, unless another fault has reserved it meanwhile.
+
+    A node that responds to requests must exit with code 0; one that is still starting is killed by SIGTERM like any
+    process.
+    """
     responds = await context.probes.get(node, "/healthz") is not None
     if context.restarter.is_reserved(node):
         return
@@ -91,7 +98,10 @@ async def squeeze(context: NemesisContext) -> AsyncIterator[None]:
     "as little memory as a node has in use, or less: the kernel may end it", needs=("squeeze",), exits=(OUT_OF_MEMORY,)
 )
 async def squeeze_memory(context: NemesisContext) -> AsyncIterator[None]:
-    """Limit memory to what an idle node uses, or less. The kernel then drops pages of its file, or kills it."""
+    """Limit memory to what an idle node uses, or less.
+
+    The kernel then evicts pages of the node's data file, or kills the node.
+    """
     target_name, nodes = await context.choose_targets("one", "leader", "all")
     memory_mib = context.rng.choice((24, 48, 80))
     async with _limited(
@@ -144,7 +154,7 @@ async def _clock(context: NemesisContext, nodes: list[str], ahead_seconds: float
 
 @nemesis("a disk that is full, or nearly", needs=("disks",), exits=DISK_EXIT_CODES)
 async def fill_disk(context: NemesisContext) -> AsyncIterator[None]:
-    """Fill the disk to below the reserve, so that the node refuses enqueues, or completely, so that it ends."""
+    """Fill the disk beyond the node's reserve, so that it refuses enqueues, or completely, so that it exits."""
     target_name, nodes = await context.choose_targets("one", "leader", "majority")
     leave_bytes = context.rng.choice((0, 4 << 20))
     context.tell(f"the disk of {target_name} has {leave_bytes >> 20} MiB left", nodes)
@@ -157,7 +167,7 @@ async def fill_disk(context: NemesisContext) -> AsyncIterator[None]:
 
 @nemesis("a disk that hangs", needs=("disks",), exits=DISK_EXIT_CODES)
 async def hang_disk(context: NemesisContext) -> AsyncIterator[None]:
-    """Let the disk hang repeatedly, for moments or for seconds."""
+    """Freeze and unfreeze the disk repeatedly, for milliseconds or for seconds at a time."""
     target_name, nodes = await context.choose_targets("one", "leader", "majority")
     longest = context.rng.choice((0.05, 0.3, 3.0))
     context.tell(f"the disk of {target_name} hangs, up to {longest:g} s at a time", nodes)

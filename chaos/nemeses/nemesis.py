@@ -1,4 +1,4 @@
-"""The interface of a fault (nemesis): what it can use, and which nodes it strikes."""
+"""The interface of a nemesis, which injects one kind of fault: its context, and how it chooses target nodes."""
 
 from __future__ import annotations
 
@@ -15,23 +15,26 @@ from raftq.chaos.probes import Probes
 
 Target = Literal["one", "leader", "minority", "majority", "all"]
 TARGETS: Final[tuple[Target, ...]] = ("one", "leader", "minority", "majority", "all")
-#: Time until a node is started again.
+#: Delay before a node that exited is restarted.
 RESTART_SECONDS: Final = 1.0
 
 
 class Restarter:
-    """Restarts nodes that ended by themselves, like a service manager, except nodes that a fault has reserved."""
+    """Restarts nodes that exited on their own, like a service manager, except nodes that a nemesis has reserved."""
 
     def __init__(self, cluster: Cluster, on_exit: Callable[[NodeExit], None]) -> None:
-        """on_end: called for each unreserved node that ended, and for each node that stopped with an exit code other
-        than 0."""
+        """on_exit: called for each unreserved node that exited on its own, and for each node that was stopped and
+        exited with a code other than 0.
+        """
         self._cluster, self.on_exit = cluster, on_exit
         self._reserved: dict[str, asyncio.Future[NodeExit]] = {}
 
     @contextmanager
     def reserve(self, node: str) -> Iterator[asyncio.Future[NodeExit]]:
-        """Reserve the node until the end of the block: no other fault strikes it, and it is not restarted. Yield a
-        future for how it ends by itself."""
+        """Reserve the node until the `with` block exits: no other nemesis targets it, and it is not restarted.
+
+        Yield a future that resolves if the node exits on its own.
+        """
         assert node not in self._reserved, f"{node} is reserved already"
         self._reserved[node] = asyncio.get_running_loop().create_future()
         try:
@@ -48,7 +51,7 @@ class Restarter:
             await self._cluster.start(node)
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Poll for nodes that exited and restart them, until cancelled."""
         while True:
             for node_exit in await self._cluster.poll_exits():
                 reserved = self._reserved.get(node_exit.node)
@@ -66,26 +69,29 @@ class NemesisContext(msgspec.Struct):
     probes: Probes
     restarter: Restarter
     rng: random.Random
-    #: Called just before a fault begins, with a description and the nodes that it strikes.
+    #: Records a fault in the history. Call it just before the fault begins, with a description and the affected nodes.
     tell: Callable[[str, list[str]], None]
-    #: Reports an error of a node.
+    #: Reports that a node misbehaved, which fails the run.
     blame: Callable[[str], None]
-    #: None: chosen again for each strike.
+    #: Which nodes to target. None: choose at random for each fault.
     target: Target | None
-    #: Held by faults that cost a node its data or change the members.
+    #: Lock held by nemeses that destroy a node's data or change the membership.
     one_at_a_time: asyncio.Lock
 
     async def leader(self) -> str:
-        """Return the leader, or any free node if there is no free leader."""
+        """Return the leader, or a random unreserved node if there is no leader or it is reserved."""
         leader = await self.probes.leader()
         return leader if leader and not self.restarter.is_reserved(leader) else self.rng.choice(self.unreserved_nodes())
 
     def unreserved_nodes(self) -> list[str]:
-        """Return the nodes that no other fault has reserved."""
+        """Return the nodes that no nemesis has reserved."""
         return [node for node in self.cluster.nodes if not self.restarter.is_reserved(node)]
 
     async def choose_targets(self, *choices: Target) -> tuple[str, list[str]]:
-        """Return a description of the target and its nodes. It is chosen from `words`."""
+        """Return a description of the target, and its nodes.
+
+        Unless the plan sets a target, it is picked at random from `choices`.
+        """
         word: str = self.target or self.rng.choice(choices or TARGETS)
         free, count = self.unreserved_nodes(), len(self.cluster.nodes)
         nodes = self.rng.sample(free, len(free))
@@ -99,8 +105,10 @@ class NemesisContext(msgspec.Struct):
 
 @asynccontextmanager
 async def flapping(toggle: Callable[[bool], Awaitable[None]], seconds: Callable[[], float]) -> AsyncIterator[None]:
-    """Turn a fault on and off until the end of the block. A turn is never cancelled: otherwise it could take effect
-    after everything else was repaired."""
+    """Toggle a fault on and off until the `with` block exits.
+
+    A call of `toggle` is never cancelled, because it could otherwise take effect after all faults were healed.
+    """
     over = asyncio.Event()
 
     async def go_on() -> None:
@@ -119,24 +127,26 @@ async def flapping(toggle: Callable[[bool], Awaitable[None]], seconds: Callable[
         await task
 
 
-#: A context manager: the fault begins when it is entered, and ends when it is left.
+#: Returns a context manager that injects a fault on entry and undoes it on exit.
 InjectFault = Callable[[NemesisContext], AbstractAsyncContextManager[None]]
 
 
 class Nemesis(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
     strike: InjectFault
-    #: Shortest and longest duration.
+    #: Shortest and longest duration of one fault.
     seconds: tuple[float, float] = (1.0, 5.0)
     needs: tuple[Capability, ...] = ()
-    #: Abilities that it uses if the cluster has them.
+    #: Capabilities that the nemesis uses if the cluster has them, but does not require.
     uses: tuple[Capability, ...] = ()
-    #: Smallest number of nodes.
+    #: Minimum size of the cluster.
     nodes: int = 1
-    #: Exit codes with which nodes may end by themselves.
+    #: Exit codes with which nodes are expected to exit during this fault.
     exits: tuple[int, ...] = ()
 
 
 def nemesis(summary: str, **options: Any) -> Callable[[Callable[[NemesisContext], AsyncIterator[None]]], Nemesis]:
-    """Make a fault of a generator, which begins it before its `yield` and ends it afterwards. more: see `Nemesis`."""
+    """Decorator that makes a `Nemesis` from an async generator, which injects the fault before its `yield` and undoes
+    it afterwards. options: further fields of `Nemesis`.
+    """
     return lambda generator: Nemesis(summary=summary, strike=asynccontextmanager(generator), **options)

@@ -1,4 +1,7 @@
-"""Faults of links. Each kind of cut is a list of (source, target) pairs."""
+"""Nemeses for network faults: partitions, packet loss, delay and limited bandwidth.
+
+Each kind of partition is a list of (source, target) links to cut.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from raftq.chaos.clusters.cluster import CLIENTS, Capability, LinkDegradation
 from raftq.chaos.nemeses.nemesis import Nemesis, NemesisContext, flapping, nemesis
 
 DirectedLinks = list[tuple[str, str]]
-#: Returns a description and the pairs to cut.
+#: A kind of network partition: returns a description, and the links to cut.
 PartitionKind = Callable[[NemesisContext], Awaitable[tuple[str, DirectedLinks]]]
 
 _FLAP_SECONDS = (0.1, 1.0)
@@ -36,14 +39,14 @@ async def isolate(context: NemesisContext) -> tuple[str, DirectedLinks]:
 
 
 async def bridge(context: NemesisContext) -> tuple[str, DirectedLinks]:
-    """Make two sides which only one node can both reach."""
+    """Split the cluster into two sides, with one node that can reach both."""
     middle, *others = context.rng.sample(context.cluster.nodes, len(context.cluster.nodes))
     half = len(others) // 2
     return f"{middle} alone sees both sides", links_between(others[:half], others[half:])
 
 
 async def ring(context: NemesisContext) -> tuple[str, DirectedLinks]:
-    """Let each node reach a different majority."""
+    """Arrange the nodes in a ring, so that each reaches a different majority."""
     nodes = context.rng.sample(context.cluster.nodes, len(context.cluster.nodes))
     size = len(nodes)
     cut = [
@@ -55,7 +58,7 @@ async def ring(context: NemesisContext) -> tuple[str, DirectedLinks]:
 
 
 async def one_way(context: NemesisContext) -> tuple[str, DirectedLinks]:
-    """Cut one direction between a node, mostly the leader, and all others."""
+    """Cut one direction between a node, usually the leader, and all other nodes."""
     node = await context.leader() if context.rng.random() < 0.7 else context.rng.choice(context.cluster.nodes)
     others = [other for other in context.cluster.nodes if other != node]
     if context.rng.random() < 0.5:
@@ -69,14 +72,14 @@ async def from_clients(context: NemesisContext) -> tuple[str, DirectedLinks]:
     return f"clients cut off from {target_name}", links_between([CLIENTS], nodes)
 
 
-#: Cuts for three nodes and more.
+#: Kinds of partition that work with three or more nodes.
 PARTITIONS: Final[tuple[PartitionKind, ...]] = (halves, isolate, bridge, one_way)
 
 
 def partition_nemesis(
     summary: str, *kinds: PartitionKind, needs: tuple[Capability, ...] = ("links",), nodes: int = 1
 ) -> Nemesis:
-    """Return a fault that applies one of the kinds, chosen again each time."""
+    """Return a nemesis that applies one of the `kinds` of partition, chosen at random each time."""
 
     @nemesis(summary, needs=needs, nodes=nodes)
     async def fault(context: NemesisContext) -> AsyncIterator[None]:

@@ -1,7 +1,7 @@
 """raftq: a Raft-replicated message queue for work you cannot lose.
 
-It provides the client's public names (`client/public.py`). They are imported at their first use, since nodes do not
-need them.
+This package exports the client's public names (`client/public.py`). They are imported lazily, since nodes do not need
+them. The modules next to this file are helpers that the client, the nodes and the command line share.
 """
 
 from __future__ import annotations

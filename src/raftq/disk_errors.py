@@ -1,4 +1,4 @@
-"""Explains why a file cannot be written, and what to do."""
+"""Builds error messages that explain why a file cannot be written, and what to do."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _REASONS: Final = {
 
 
 def explain_errno(code: int | None, folder: Path) -> str | None:
-    """Return why a write in `folder` failed with this errno, or None if the text of the system is good enough."""
+    """Return why a write in `folder` failed with this errno, or None if the system's own message is clear enough."""
     text = _REASONS.get(code or 0)
     return text and text.format(folder=folder)
 
 
 def format_write_error(file: Path, error: OSError) -> str:
-    """Return the error as one line."""
+    """Return a one-line message for a failed write of `file`."""
     return f"cannot write {file}: {explain_errno(error.errno, file.absolute().parent) or error.strerror or error}"

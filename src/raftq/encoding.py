@@ -1,6 +1,7 @@
-"""Encodes values that may be large as msgpack or JSON. Raises MemoryError when the system gives no memory for them.
+"""Encodes possibly large values as msgpack or JSON, raising MemoryError instead of crashing when memory runs out.
 
-`encode` of msgspec 0.23 ends the process with SIGSEGV then. Its `encode_into` does not."""
+In that case `encode` of msgspec 0.23 kills the process with SIGSEGV. Its `encode_into`, which is used here, does not.
+"""
 
 from __future__ import annotations
 

@@ -9,14 +9,14 @@ from collections import deque
 from contextlib import ExitStack
 
 _HOST = "127.0.0.1"
-#: Even the peer ports, which are up to 1,000 higher, are below the ports that the system uses for outgoing connections.
-#: So no other program takes the port of a node that restarts.
+#: Candidate ports. Even the peer ports, which are up to 1,000 higher, lie below the system's ephemeral range. So no
+#: outgoing connection takes the port of a node while it restarts.
 _RANGE = range(10_000, 31_000)
 _TRIES = 10_000
-#: Not `random` itself: Hypothesis sets its seed, which is the same in every process.
+#: The global `random` would not do: Hypothesis gives it the same seed in every process.
 _random = random.SystemRandom()
-#: UDP sockets with the numbers of the last ports that were returned. They keep other processes from choosing a port
-#: whose node has not started yet, or is down.
+#: UDP sockets bound to the most recently returned port numbers. They act as locks that stop other processes from
+#: choosing a port whose node has not started yet, or is down.
 _reserved: deque[ExitStack] = deque(maxlen=60)
 
 
@@ -25,8 +25,10 @@ def free_port() -> int:
 
 
 def free_port_range(size: int, peer_offset: int) -> int:
-    """Return the first of `size` free API ports in a row. The ports that are `peer_ports` higher are free, too. Raises
-    OSError if there are none."""
+    """Return the first of `size` consecutive free API ports.
+
+    The ports that are `peer_offset` higher are free too. Raises OSError if there is no such range.
+    """
     last_error = None
     for _ in range(_TRIES):
         first = _random.choice(_RANGE)

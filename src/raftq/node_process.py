@@ -10,13 +10,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-#: Command line of this installation.
+#: Command that runs the `raftq` program of this installation.
 RAFTQ = (sys.executable, "-P", "-m", "raftq.cli")
 _TAIL_BYTES = 64 << 10
 
 
 class NotStarted(RuntimeError):
-    """A node ended at its start with `code`, for the reason in the message."""
+    """A node exited during startup with `code`, for the reason in the message."""
 
     def __init__(self, code: int, reason: str) -> None:
         super().__init__(f"the node did not start: {reason}")
@@ -26,10 +26,11 @@ class NotStarted(RuntimeError):
 def spawn_node(
     flags: Sequence[str], log: Path, *, raftq: Sequence[str] = RAFTQ, **options: Any
 ) -> subprocess.Popen[bytes]:
-    """Start a node in a process group of its own, so that Ctrl-C reaches only the parent. Append its output to `log`.
+    """Start a node in its own process group, so that Ctrl-C reaches only the parent. Append its output to `log`.
 
-    The node stops when its standard input closes, which also happens whenever the parent ends.
-    raftq: command line of another installation. options: those of Popen.
+    The node stops when its standard input closes, which also happens whenever the parent exits.
+
+    raftq: the command of another installation. options: passed to Popen.
     """
     with log.open("ab") as output:
         return subprocess.Popen(  # noqa: S603 - our own program
@@ -43,9 +44,9 @@ def spawn_node(
 
 
 def wait_until_ready(process: subprocess.Popen[bytes], log: Path, seconds: float = 60.0) -> str:
-    """Return the URL of the node's API once it has a leader. `log` has only its output, in JSON.
+    """Return the URL of the node's API once it has a leader. `log` must contain only this process's output, in JSON.
 
-    Raises NotStarted if the node ends, or another RuntimeError if it is not ready in time.
+    Raises NotStarted if the node exits, or another RuntimeError if it is not ready in time.
     """
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -60,7 +61,10 @@ def wait_until_ready(process: subprocess.Popen[bytes], log: Path, seconds: float
 
 
 def last_event(log: Path) -> str:
-    """Return the text of the last line of a log in JSON. An error before the log begins is a plain line."""
+    """Return the `event` text of the last line of a JSON log.
+
+    An error from before logging was set up is plain text, and is returned as it is.
+    """
     line = last_line(log)
     try:
         return str(json.loads(line)["event"])

@@ -1,8 +1,8 @@
-"""Requests that nodes decode and the client makes, with each field declared once.
+"""The request bodies that the client builds and the nodes decode, so that each field is declared only once.
 
-Nodes refuse other fields, so that no field is silently ignored. The client's own types subclass these structs. The
-limits in `extra_json_schema` are only for the OpenAPI document: a node checks them later. This module imports only
-msgspec, because the client needs no other package of a node.
+Nodes refuse unknown fields, so that no field is silently ignored. The client's own types subclass these structs. The
+limits in `extra_json_schema` are only for the OpenAPI document: a node checks them after decoding. This module imports
+only msgspec, because the client must not depend on the other packages that a node needs.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ M = TypeVar("M")
 
 DAY_SECONDS = 86_400
 DELAY_SECONDS_MAX = 366 * DAY_SECONDS
-#: Maximum of dedup windows, and of the time that results and the first answer to a request id are kept.
+#: Upper limit for dedup windows, and for how long job results and the cached reply to a request id are kept.
 PERIOD_SECONDS_MAX = 30 * DAY_SECONDS
 LEASE_SECONDS_MAX = DAY_SECONDS // 2
 RETENTION_SECONDS_MAX = 3650 * DAY_SECONDS
@@ -29,9 +29,9 @@ REASON_BYTES_MAX = 1024
 #: Maximum size of the result of a message, and of its progress, as JSON text.
 RESULT_BYTES_MAX = 64 * 1024
 PROGRESS_BYTES_MAX = 1024
-#: Begins every value that the codec of a client has encoded.
+#: Prefix of every value that a client's codec has encoded.
 CODEC_MARK = "raftq-codec:"
-#: Attributes of a message that carry its trace, named after the headers of the W3C.
+#: Message attributes that carry the trace context, named after the W3C headers.
 TRACE_FIELDS = ("traceparent", "tracestate", "baggage")
 #: Pattern of the name of a queue, topic or schedule.
 NAME_PATTERN = rf"^(?!\.\.?$)[A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}$"
@@ -40,7 +40,7 @@ RECEIPT_PATTERN = r"^(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0
 Delay = Annotated[float, Meta(ge=0, le=DELAY_SECONDS_MAX)]
 Period = Annotated[float, Meta(ge=0, le=PERIOD_SECONDS_MAX)]
 Priority = Annotated[int, Meta(ge=0, le=9)]
-#: At least 1 ms, so that it is never rounded to 0.
+#: Duration of a lease. It is at least 1 ms, so that it is never rounded to 0.
 LeaseSeconds = Annotated[float, Meta(ge=0.001, le=LEASE_SECONDS_MAX)]
 DedupUntil = Literal["done", "leased"]
 #: The outcome of a message or a batch after which a message of its `then` is sent.
@@ -48,7 +48,7 @@ When = Literal["succeeded", "failed", "always"]
 ExpirySeconds = Annotated[float, Meta(ge=0.001, le=RETENTION_SECONDS_MAX)]
 BackoffSeconds = Annotated[float, Meta(ge=0.001, le=DELAY_SECONDS_MAX)]
 Name = Annotated[str, Meta(extra_json_schema={"pattern": NAME_PATTERN})]
-#: The lengths are in bytes.
+#: A request id, dedup id, replace key or group key. The lengths are in bytes.
 Id = Annotated[str, Meta(extra_json_schema={"minLength": 1, "maxLength": ID_BYTES_MAX})]
 Reason = Annotated[str, Meta(extra_json_schema={"maxLength": REASON_BYTES_MAX})]
 Receipts = Annotated[
@@ -67,18 +67,23 @@ class BackoffFields(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
 
 
 class MessageFields(msgspec.Struct, kw_only=True):
-    """The fields of a new message, except its body, its attributes, and what only one side knows."""
+    """The fields of a new message that client and node share.
+
+    Subclasses add the body, the attributes, and fields that only one side has.
+    """
 
     #: The group key, for queues with `max_leased_per_group`.
     group: Id | None = None
     priority: Priority = 0
     delay_seconds: Delay | None = None
     dedup_id: Id | None = None
-    #: Replaces the queue's earlier message with the same key. If that one is leased, it is not delivered again.
+    #: Replaces the queue's earlier message with the same key. If the earlier message is leased, it is not delivered
+    #: again.
     replace_key: Id | None = None
-    #: The `dedup_id` counts until the message is done, or until it is leased, and not for the queue's dedup window.
+    #: Keeps the `dedup_id` until the message is done, or until it is leased, instead of for the queue's dedup window.
     dedup_until: DedupUntil | None = None
-    #: If it is ready after this time, it is dead-lettered or discarded, as after the queue's `retention_seconds`.
+    #: If the message is ready after this time, it is dead-lettered or discarded, as after the queue's
+    #: `retention_seconds`.
     expires_seconds: ExpirySeconds | None = None
 
 
@@ -96,14 +101,14 @@ class GenericSchedule(
     interval_seconds: Annotated[float, Meta(ge=0.1, le=RETENTION_SECONDS_MAX)] | None = None
     queue: Name | None = None
     topic: Name | None = None
-    #: Ticks that are more than a minute late are skipped, or one tick stands for all of them.
+    #: What happens to ticks that are more than a minute late: they are skipped, or one tick replaces all of them.
     missed: Literal["skip", "one"] = "one"
     paused: bool = False
-    #: The schedule ends after this number of ticks. The same number in another definition does not begin again.
+    #: The schedule ends after this number of ticks. Defining it again with the same number does not restart the count.
     repeat: Annotated[int, Meta(ge=1, le=1_000_000_000)] | None = None
 
 
-# Requests and operations of streams.
+# Bodies of HTTP requests, which are also operations on WebSocket streams.
 
 
 class ReceiptsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -116,7 +121,7 @@ class ReceiptsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 class NackRequest(ReceiptsRequest):
     delay_seconds: Delay | None = None
-    #: Why the work failed. The message shows it until it fails again. Its length is in bytes.
+    #: Why the work failed. The message shows this reason until it fails again. Its length is in bytes.
     reason: Reason | None = None
 
 
@@ -126,7 +131,7 @@ class ReleaseRequest(ReceiptsRequest):
 
 
 class RejectRequest(ReceiptsRequest):
-    #: Shown with the dead letter. Its length is in bytes.
+    #: Why the message is rejected; shown with the dead letter. Its length is in bytes.
     reason: Reason | None = None
 
 

@@ -1,4 +1,4 @@
-"""When a node can be restarted: without it, a majority must answer and be nearly as far as the leader.
+"""Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority.
 
 The leader applies this rule. The command line applies it for leaders older than 0.4.0, which do not know it.
 """
@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-#: A node that is behind by less catches up in a moment.
+#: A voter that lags by at most this many log entries counts as caught up, since it catches up almost at once.
 _LAG_ENTRIES_MAX = 1_000
 
 
 def why_needed(node: str, lags: Mapping[str, int | None]) -> str:
-    """Return why the cluster needs this node now, or "" if it does not.
+    """Return why the cluster needs this node now, or "" if it can be restarted.
 
-    behind: for each voter, how many entries it is behind the leader. None: it does not answer."""
+    lags: voter -> how many log entries it is behind the leader, or None if it does not respond.
+    """
     missing = {
         voter: "does not answer" if entries is None else f"is {entries:,} entries behind"
         for voter, entries in lags.items()

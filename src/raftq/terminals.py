@@ -1,4 +1,4 @@
-"""Decides for the whole program what a terminal gets: colors, and codes that move the cursor."""
+"""Decides whether output may use colors and cursor movement, for all commands and logs."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from typing import TextIO
 
 
 def colors() -> bool | None:
-    """Return whether the user wants colors, or None if terminals get them and files and pipes do not.
+    """Return True or False if environment variables force colors on or off. None means: use colors only on a terminal.
 
-    The variables are those of no-color.org, force-color.org and bixense.com/clicolors, in the order of Python's own."""
+    The variables are those of no-color.org, force-color.org and bixense.com/clicolors, with the same precedence as in
+    Python.
+    """
     if os.environ.get("NO_COLOR"):
         return False
     if any(os.environ.get(name, "0") not in ("", "0") for name in ("FORCE_COLOR", "CLICOLOR_FORCE")):
@@ -23,7 +25,7 @@ def is_colored(stream: TextIO) -> bool:
 
 
 def can_redraw(stream: TextIO) -> bool:
-    """Return whether the stream is a terminal that knows codes which move the cursor."""
+    """Return whether the stream is a terminal that supports escape codes for moving the cursor."""
     return stream.isatty() and not _is_dumb()
 
 

@@ -1,4 +1,4 @@
-"""Reads text files with any line ends and byte-order marks, and paths that begin with `~`."""
+"""Reads users' text files with any line endings and byte-order marks, and expands paths that begin with `~`."""
 
 from __future__ import annotations
 
@@ -26,8 +26,10 @@ def read(file: Path) -> str:
 
 
 def decode(data: bytes) -> str:
-    """Decode UTF-8, or UTF-16 with a byte-order mark. The mark is removed, and line ends are not changed. Raises
-    ValueError, which names the line."""
+    """Decode UTF-8, or UTF-16 with a byte-order mark.
+
+    The mark is removed, and line endings are not changed. Raises ValueError, which names the invalid line.
+    """
     try:
         text = data.decode("utf-16" if data.startswith(_UTF16) else "utf-8-sig")
     except UnicodeDecodeError as error:

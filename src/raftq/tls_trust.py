@@ -1,7 +1,7 @@
-"""Makes the TLS contexts that verify the certificates of others, and explains failed handshakes.
+"""Creates the TLS contexts that verify the other side's certificate, and explains failed handshakes.
 
-Invariants: OpenSSL always verifies the chain and its dates. With a file, the system's certificates are never trusted,
-whatever the file contains.
+Invariants: OpenSSL always verifies the chain and its dates. If a CA file is given, the system's certificates are never
+trusted, whatever the file contains.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftq import text_files
 
 _log = logging.getLogger("raftq.client")
 
-#: Part of an error of OpenSSL -> the extension that a certificate needs.
+#: Substring of an OpenSSL error -> hint about the X.509 extension that the certificate lacks.
 _EXTENSION_HINTS: Final = {
     "certificate purpose": (
         "its extendedKeyUsage needs serverAuth, and between nodes clientAuth too; its keyUsage needs digitalSignature"
@@ -27,10 +27,11 @@ _EXTENSION_HINTS: Final = {
 
 
 class TrustStore:
-    """The context for the next connection. It follows changes of the CA file.
+    """Provides the TLS context for new connections, and reloads it when the CA file changes.
 
-    ca_file: as in `trusting`. Raises ValueError for an unusable file. Later, an unusable file changes nothing, and is
-    reported."""
+    ca_file: as in `create_context`. Raises ValueError for an unusable file. If the file becomes unusable later, the
+    previous context stays in use, and a warning is logged.
+    """
 
     def __init__(self, ca_file: str | Path | None) -> None:
         self._file = None if ca_file is None else Path(ca_file).absolute()
@@ -51,7 +52,10 @@ class TrustStore:
 
 
 def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
-    """Return a context that trusts only the CA certificates in the file; None: the system's. Raises ValueError."""
+    """Return a context that trusts only the CA certificates in the file, or the system's if it is None.
+
+    Raises ValueError.
+    """
     if ca_file is None:
         context = normalize_verify_flags(ssl.create_default_context())
         context.set_alpn_protocols(["http/1.1"])  # like the default context of aiohttp
@@ -59,7 +63,7 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
     try:
         data = Path(ca_file).read_bytes()
         if data.startswith(text_files.BYTE_ORDER_MARKS):  # OpenSSL does not find a certificate after a byte-order mark
-            # An empty `cadata` would mean the certificates of the system.
+            # The newline keeps `cadata` from being empty, which would load the system's certificates.
             context = ssl.create_default_context(cadata=f"{text_files.decode(data)}\n")
         else:
             context = ssl.create_default_context(cafile=ca_file)
@@ -67,7 +71,7 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
         raise _no_certificate_error(ca_file) from error
     except OSError as error:
         raise ValueError(f"cannot read the CA file {ca_file}: {error.strerror}") from error
-    if not context.cert_store_stats()["x509"]:  # only revoked ones
+    if not context.cert_store_stats()["x509"]:  # the file has only revocation lists
         raise _no_certificate_error(ca_file)
     return normalize_verify_flags(context)
 
@@ -75,8 +79,9 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
 def normalize_verify_flags(context: ssl.SSLContext) -> ssl.SSLContext:
     """Make the context accept the same certificates with every version of Python, and return it.
 
-    Since 3.13, Python refuses certificates without extensions that no check needs, and which many authorities leave
-    out. It also trusts an intermediate CA without its root, if it is in the file."""
+    Since 3.13, Python by default refuses certificates that lack extensions which no check needs and many authorities
+    leave out. It also trusts an intermediate CA in the CA file without its root.
+    """
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
 
@@ -88,13 +93,13 @@ def handshake_failure_reason(error: ssl.SSLError) -> str:
 
 
 def extension_hint(error: ssl.SSLError) -> str | None:
-    """Return which extension a certificate needs, if a handshake failed because of one."""
+    """Return a hint about the missing certificate extension, if that is why a handshake failed."""
     why = handshake_failure_reason(error).lower()
     return next((extension for part, extension in _EXTENSION_HINTS.items() if part in why), None)
 
 
 def file_stamp(path: Path) -> tuple[int, ...] | None:
-    """Return data that changes with the file, or None if there is no file.
+    """Return file metadata that changes whenever the file does, or None if there is no file.
 
     It follows symbolic links, which Kubernetes replaces to renew mounted files.
     """

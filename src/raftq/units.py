@@ -1,7 +1,7 @@
-"""Parses durations, sizes, numbers, switches and variables. Settings, flags and the client share this syntax.
+"""Parses durations, sizes, numbers and booleans, with the same syntax for settings, flags and the client.
 
-Each function also accepts the number or truth value that a file or a program may contain instead of text. Errors name
-the value and the accepted forms. A text that people read in two ways is refused, not guessed.
+Each function also accepts the number or boolean that a file or a program may supply instead of text. Errors name the
+value and the accepted forms. Ambiguous text is refused, not guessed.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
-#: Milliseconds of each unit, which may also be a plural. `M` is missing on purpose: it means months to systemd.
+#: Unit -> its length in milliseconds. Plurals are accepted too. `M` is missing on purpose: it means months to systemd.
 _MILLISECONDS: Final = {
     **dict.fromkeys(("ms", "millisecond"), 1),
     **dict.fromkeys(("s", "sec", "second"), 1000),
@@ -32,25 +32,25 @@ _SWITCHES: Final = {
 
 _PART: Final = r"(\d[\d_]*(?:\.\d+)?) *([A-Za-z]+) *"
 _PARTS: Final = re.compile(f"(?:{_PART})+")
-#: The unit of `16M`. It counts in 1024s, as for Docker, systemd and GNU programs.
+#: Matches a one-letter size unit, as in `16M`. It means a power of 1024, as for Docker, systemd and GNU programs.
 _SINGLE_LETTER_UNIT: Final = re.compile(r"(?<![A-Za-z])[KMGT](?![A-Za-z])", re.IGNORECASE)
-#: The end of `1h30` and `5m30`.
+#: Matches the end of a duration whose last number has no unit, as in `1h30` and `5m30`.
 _UNITLESS_TAIL: Final = re.compile(r"(?<=\d)([hm]) ?([0-5]\d)$", re.IGNORECASE)
-#: Some countries write a point or a comma between thousands, others before decimals.
+#: Matches a number such as `1.000`, which is ambiguous: some countries use the point or comma between thousands, others
+#: before decimals.
 _THOUSANDS: Final = re.compile(r"(?<![\d.,_])([1-9]\d{0,2})[.,](\d{3})(?![\d.,_e])", re.IGNORECASE)
 _SEPARATED: Final = re.compile(r"[1-9]\d{0,2}([ .,'’]\d{3})+(?!\d).*|\d+,\d+.*")  # noqa: RUF001
-#: Decimals above this have no exact remainder.
+#: Upper limit for all values. Above it, Decimal cannot compute an exact remainder.
 _LIMIT: Final = Decimal(10) ** 24
 _CLOCK: Final = re.compile(r"(\d+):(\d\d)")
 
 
 class Ambiguous(ValueError):
-    """People read the text in two ways."""
+    """The text has two plausible meanings, such as `1.000` or `1:30`."""
 
 
 def seconds(value: str | float, unit: str = "s") -> float:
-    """Return the seconds in `30s`, `1h30m`, `1h30` or `7d`. A number without a unit counts in `unit`. Raises
-    ValueError."""
+    """Return the seconds in `30s`, `1h30m`, `1h30` or `7d`. A number without a unit is in `unit`. Raises ValueError."""
     text = _text(value, has_decimals=True)
     if clock := _CLOCK.fullmatch(text):
         raise Ambiguous(f"{value!r} is ambiguous: write {clock[1]}h{clock[2]}m or {clock[1]}m{clock[2]}s")
@@ -105,14 +105,17 @@ def switch(value: str | bool | int) -> bool:
 
 
 def strip_quotes(value: str) -> str:
-    """Return the value of a variable without the quotes, blanks and line ends that an .env file may leave around it."""
+    """Return an environment variable's value without the quotes, spaces and line endings that an .env file may leave
+    around it.
+    """
     return value.strip("'\" \t\r\n\ufeff")
 
 
 def _text(value: str | float, *, has_decimals: bool = False) -> str:
-    """Return the text without surrounding blanks and with plain blanks inside. Raises Ambiguous.
+    """Return the value as text with normalized whitespace. Raises Ambiguous.
 
-    has_decimals: a point is read as the decimal point, since programs write durations as `1.500`."""
+    has_decimals: always read a point as the decimal point, since programs write durations as `1.500`.
+    """
     if isinstance(value, str) and not (has_decimals and "," not in value):
         check_separators(value.strip())
     return " ".join(str(value).split())

@@ -1,7 +1,7 @@
-"""Parses URLs of nodes from settings, flags, variables and programs.
+"""Parses and normalizes the URLs of nodes, from settings, flags, environment variables and programs.
 
-It accepts blanks, line ends and quotes around a URL, commas between several URLs, and URLs without a scheme. A URL may
-have the path below which a proxy serves the nodes, or end with a path of the API.
+It accepts whitespace and quotes around a URL, commas between several URLs, and URLs without a scheme. A URL may have
+the path prefix under which a proxy serves the nodes, or end with a path of the API.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from urllib.parse import urlsplit
 
 from raftq import units
 
-#: First node of `raftq up`.
+#: URL of the first node that `raftq up` starts.
 DEFAULT_URL = "http://127.0.0.1:7701"
 
 #: Characters that host and port cannot contain. A browser would treat a backslash as a slash.
 _INVALID = re.compile(r"[\s\"'<>\\^`{|}]")
-#: A scheme without its colon or a slash, which would be read as the name of a host; or a port alone.
+#: Matches a scheme that lacks its colon or a slash, or a port alone. Either would be misread as a host name.
 _INCOMPLETE = re.compile(r"https?(:/|//|;)|\d+/?$", re.IGNORECASE)
-#: Beginning of the API's paths.
+#: Matches the prefix of the API's paths.
 _API = re.compile(r"/v1(?=/|$)")
 
 
@@ -62,7 +62,7 @@ def node_urls(value: str | Iterable[str], *, secure: bool = False, exact: bool =
 
 
 def _strip_quotes(text: str) -> str:
-    """Raises ValueError for anything but text."""
+    """Remove quotes and whitespace around a URL. Raises ValueError if it is not a string."""
     if not isinstance(text, str):
         raise ValueError(f"a URL must be a string like {DEFAULT_URL!r}, not {text!r}")
     return units.strip_quotes(text)

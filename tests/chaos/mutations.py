@@ -38,7 +38,7 @@ class Break(NamedTuple):
 
 BREAKS: Final = (
     Break(
-        "answer before commit",
+        "respond before commit",
         "The leader answers when its own disk has it, not a majority.",
         "queue",
         "isolate",

@@ -106,7 +106,7 @@ def main(name: str | None, page: Path | None) -> None:
         bad += one.seed is None or control.outcome != "valid"
         rows.append(one.row)
     if page is not None and not bad:
-        head = ["| error | workload, fault, seed | found by |", "|---|---|---|"]
+        head = ["| bug | workload, nemesis, seed | found by |", "|---|---|---|"]
         write_table(page, [*head, *rows], BEGIN, END)
     sys.exit(min(bad, 1))
 

@@ -1,7 +1,9 @@
-"""Tasks of Django in queues of raftq: `TASKS = {"default": {"BACKEND": "raftq.django.RaftqBackend"}}`.
+"""A backend for Django's tasks: `TASKS = {"default": {"BACKEND": "raftq.django.RaftqBackend"}}`.
 
-`raftq worker raftq.django:worker` runs them. With "raftq.django" in INSTALLED_APPS, `manage.py raftq_worker` does so,
-too, and a task that is enqueued in a transaction of the database is sent if that commits.
+`raftq worker raftq.django:worker` runs the tasks. With "raftq.django" in INSTALLED_APPS, `manage.py raftq_worker` does
+so too, and a task enqueued in a database transaction is sent only if that transaction commits.
+
+Start with `backend.py`, which enqueues tasks, and `task_worker.py`, which runs them.
 """
 
 from __future__ import annotations
@@ -18,15 +20,16 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> Any:
-        """Return `worker` for all backends of raftq, or `worker_ALIAS,ALIAS` for those with these names. The project is
-        that of DJANGO_SETTINGS_MODULE. The processes of a worker find it by the same name."""
+        """Create a worker on first access: `worker` serves all raftq backends, and `worker_ALIAS,ALIAS` only the named
+        ones. DJANGO_SETTINGS_MODULE selects the project. The worker's child processes import it by the same name.
+        """
         first, _, aliases = name.partition("_")
         if first != "worker":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         import django
         from django.apps import apps
 
-        if not apps.ready:  # else it would set up the log again, and disable the loggers of the project
+        if not apps.ready:  # a second setup would reconfigure logging, and disable the project's loggers
             django.setup()
         from raftq.django.task_worker import TaskWorker
 

@@ -22,34 +22,36 @@ from raftq.django.tasks_api import BaseTaskBackend, Task, TaskResult, TaskResult
 from raftq.outbox.task_rows import Destination, RelayInstructions
 from raftq.requests import DELAY_SECONDS_MAX
 
-#: A web server ends a request after 30 s or earlier. Before that, the client must say why the cluster does not answer.
+#: Web servers abort a request after 30 s or less. The client must time out before that, so that it can report why the
+#: cluster does not respond.
 CLIENT_TIMEOUTS = Patience(timeout_seconds=10, attempt_seconds=3)
 
-#: How long the row of a sent task is kept in addition to the time for results: the task may wait in its queue.
+#: How long the outbox row of a sent task is kept in addition to `result_seconds`, since the task may wait in its queue.
 SENT_SECONDS = 86_400.0
 
 DELAY_MAX = timedelta(seconds=DELAY_SECONDS_MAX)
 
 
 class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """`OPTIONS` of the backend."""
+    """The `OPTIONS` of the backend in Django's `TASKS` setting."""
 
     #: Arguments of the client. The defaults are in RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE.
     urls: str | list[str] | None = None
     token: str | None = None
     ca_file: Any = None
     namespace: str | None = None
-    #: Arguments of `Worker.handler`. With these defaults, a task is tried for about 12 minutes.
+    #: Arguments of `Worker.handler`. With these defaults, a failing task is retried for about 12 minutes.
     retries: int = 10
     backoff_seconds: float | None = None
     timeout_seconds: float | None = None
-    #: How long a result can be read after the task has ended. None: results are not kept.
+    #: How long a result can be read after the task has finished. None: results are not stored.
     result_seconds: float | None = 86_400.0
-    #: Whether its workers also send the rows of `outbox.enqueue`. Only the backend `default`, else the first, does.
+    #: Whether this backend's workers also relay the rows of `outbox.enqueue`. It applies only to the backend `default`,
+    #: or to the first backend if there is no default.
     relay_messages: bool = True
 
     def access(self) -> dict[str, Any]:
-        """Return the arguments of the client."""
+        """Return the keyword arguments for `Client`: these options, with defaults from the environment."""
         urls = self.urls or environment.urls()
         overrides = {name: getattr(self, name) for name in environment.Access._fields if getattr(self, name)}
         return {
@@ -60,7 +62,7 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
     @property
     def keep_seconds(self) -> float:
-        """How long the row of a sent task is kept. It has the id of the result, which leads to the message."""
+        """How long the outbox row of a sent task is kept. The row maps the result id to the message id."""
         return 0.0 if self.result_seconds is None else SENT_SECONDS + self.result_seconds
 
     def instructions(self) -> RelayInstructions:
@@ -89,7 +91,10 @@ class RaftqBackend(BaseTaskBackend):
 
     @property
     def client(self) -> Client:
-        """The client of this process. Django creates a backend for each thread."""
+        """The client shared by the whole process.
+
+        It is not stored on the backend, since Django creates a backend for each thread.
+        """
         return _client(os.getpid(), tuple(self.settings.access().items()))
 
     def enqueue(self, task: Task, args: Any, kwargs: Any) -> TaskResult:
@@ -107,12 +112,12 @@ class RaftqBackend(BaseTaskBackend):
         )
         result_id = None
         if apps.is_installed("raftq.django"):
-            from raftq.django import outbox  # its model exists only in an installed application
+            from raftq.django import outbox  # its model can be imported only if the app is installed
 
             result_id = outbox.put(self.alias, self.settings.instructions(), task.queue_name, job)
         if result_id is None:
             message = job.message()
-            # Tasks that several threads enqueue at once share a request.
+            # The client combines tasks that several threads enqueue concurrently into one request.
             sent = self.client.queue(task.queue_name).enqueue(job, priority=message.priority, eta=message.eta)
             result_id = f"{task.queue_name}:{sent.id}"
         update_result(result, id=result_id)
@@ -120,7 +125,7 @@ class RaftqBackend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Raises TaskResultDoesNotExist, also when the result has expired, and RaftqError."""
+        """Return a task's result. Raises TaskResultDoesNotExist, also when the result has expired, and RaftqError."""
         if not self.supports_get_result:
             return super().get_result(result_id)
         queue, _, message_id = result_id.rpartition(":")

@@ -1,6 +1,6 @@
-"""`Job`: the body of a message that calls a task, and its state as Django's `TaskResult`.
+"""Converts between Django tasks and raftq messages: `Job` is the message body, and its state becomes a `TaskResult`.
 
-A name in a message is called only if it is a `Task`.
+A function named in a message is called only if it is a `Task`.
 """
 
 from __future__ import annotations
@@ -28,29 +28,31 @@ from raftq.outbox import task_rows
 from raftq.requests import RESULT_BYTES_MAX
 
 _RAFTQ = f"{Path(raftq.__file__).parent}{os.sep}"
-#: Stands for the worker of an earlier attempt.
+#: Placeholder for the worker id of an earlier attempt, which is not recorded.
 UNKNOWN_WORKER = "unknown"
 
 
 class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
-    #: Module and name of the task: `shop.tasks.charge`.
+    #: Import path of the task, such as `shop.tasks.charge`.
     task: str
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
-    #: Priority of Django, from -100 to 100.
+    #: Django's priority, from -100 to 100.
     priority: int = 0
     run_after: datetime | None = None
-    #: Id of the result, if the job came through the outbox. Otherwise the message has it.
+    #: Id of the result, if the job came through the outbox. Otherwise the id is derived from the message id.
     result_id: str | None = None
 
     def message(self, **options: Any) -> NewMessage:
         """Return a message that calls the task."""
-        # A time without a time zone is in that of the process.
+        # A naive datetime is in the time zone of the process.
         priority, eta = task_rows.priority(self.priority), self.run_after and self.run_after.astimezone()
         return NewMessage(body=self, priority=priority, eta=eta, **options)
 
     def find_task(self, *, queue: str, backend: str) -> Task:
-        """Raises ImportError if the module or the name does not exist, and Rejected if it is not a task."""
+        """Import the task. Raises ImportError if the module or the name does not exist, and Rejected if it is not a
+        task.
+        """
         found = import_string(self.task)
         if not isinstance(found, Task):
             raise Rejected(f"{self.task} is not a task: decorate it with @task")
@@ -58,7 +60,10 @@ class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """Result of the message of a task that succeeded. The queue keeps nothing else of it."""
+    """The result stored with the ack of a successful task.
+
+    The queue keeps nothing else of the message, so this includes the job.
+    """
 
     job: Job
     value: Any
@@ -68,22 +73,23 @@ class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 def new_result(task: Task, args: Any, kwargs: Any, **fields: Any) -> TaskResult:
-    """Return a result with these fields. Raises TypeError for arguments that are not JSON."""
+    """Return a `TaskResult` with these fields. Raises TypeError for arguments that are not JSON."""
     missing = {"id": "", "status": TaskResultStatus.READY, "errors": [], "worker_ids": []}
     missing |= dict.fromkeys(["enqueued_at", "started_at", "last_attempted_at", "finished_at"])
     return TaskResult(task=task, backend=task.backend, args=args, kwargs=kwargs, **(missing | fields))
 
 
 def update_result(result: TaskResult, **fields: Any) -> None:
-    """Set fields of a result. It is frozen, and Django's own backends do the same."""
+    """Set fields of a frozen `TaskResult`, as Django's own backends do."""
     for name, value in fields.items():
         object.__setattr__(result, name, value)
 
 
 def result_from_message(state: models.Job, *, result_id: str, queue: str, backend: str) -> TaskResult:
-    """Return the result of a task from the state of its message.
+    """Build the `TaskResult` of a task from the state of its message.
 
-    Raises TaskResultDoesNotExist if nothing says which task it was, because its dead letter was deleted."""
+    Raises TaskResultDoesNotExist if the task can no longer be identified, because its dead letter was deleted.
+    """
     try:
         if state.state == "acked":
             job, fields = _succeeded_fields(msgspec.convert(state.result, Done))
@@ -134,8 +140,10 @@ def _pending_fields(state: models.Job) -> dict[str, Any]:
 
 
 def build_done(job: Job, value: Any, result: TaskResult) -> Done:
-    """Return what the queue keeps of a task that has returned `value`, without its arguments if they do not fit. Raises
-    ValueError if the value does not fit."""
+    """Build the result to store for a task that returned `value`.
+
+    Its arguments are left out if they exceed the size limit. Raises ValueError if the value alone is too large.
+    """
     complete = Done(
         job=job,
         value=value,
@@ -153,7 +161,7 @@ def build_done(job: Job, value: Any, result: TaskResult) -> Done:
 
 
 def to_datetime(wall_ms: int | None) -> datetime | None:
-    """Return a time of the cluster in the form of Django's `timezone.now()`."""
+    """Convert a cluster timestamp to a datetime that is aware or naive like Django's `timezone.now()`."""
     if wall_ms is None:
         return None
     found = datetime.fromtimestamp(wall_ms / 1000, tz=UTC)
@@ -165,8 +173,10 @@ def task_error(error: BaseException) -> TaskError:
 
 
 def failure_reason(error: BaseException) -> str:
-    """Return the error as the reason of a dead letter: its class, text and place in the program. A task that takes too
-    long gets its TimeoutError from raftq."""
+    """Format the error as the reason of a dead letter: its class, text and source location.
+
+    The location is in the user's code if possible; the TimeoutError of a slow task comes from raftq.
+    """
     text = one_line(error).removeprefix(type(error).__name__)
     frames = traceback.extract_tb(error.__traceback__)
     [last] = [frame for frame in frames if not frame.filename.startswith(_RAFTQ)][-1:] or frames[-1:]
@@ -174,7 +184,10 @@ def failure_reason(error: BaseException) -> str:
 
 
 def _read_error(text: str) -> TaskError:
-    """Return an error whose text is the reason of a failure. Only `reason` names classes with their modules."""
+    """Parse the reason of a failure into a `TaskError`.
+
+    Only reasons from `failure_reason` include the exception's module.
+    """
     name = text.partition(":")[0].partition(" ")[0]
     path = name if "." in name else f"builtins.{name if hasattr(builtins, name) else 'Exception'}"
     return TaskError(exception_class_path=path, traceback=text)

@@ -1,4 +1,4 @@
-"""`OutboxTask`: a task that was enqueued in a transaction of the database."""
+"""The Django model of the outbox: `OutboxTask` is a task that was enqueued in a database transaction."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from django.db import models
 
 
 class OutboxTask(models.Model):
-    """A row without `expires_at` waits for the relay (`raftq.django.relay`)."""
+    """A task in the outbox. A row without `expires_at` is pending: the relay (`raftq.django.relay`) will send it."""
 
-    #: The order in which tasks are sent.
+    #: Tasks are sent in the order of this number.
     number = models.BigAutoField(primary_key=True)
-    #: Also the dedup id of the message: numbers may repeat, for example after a restored backup.
+    #: Also used as the message's dedup id. `number` would not do, since it may repeat, for example after a backup is
+    #: restored.
     result_id = models.UUIDField(unique=True, default=uuid.uuid4, editable=False)
     enqueued_at = models.DateTimeField(auto_now_add=True)
     backend = models.CharField(max_length=128)
     queue = models.CharField(max_length=128)
-    #: Fields of a `Job`, and the trace of the program that enqueued it.
+    #: The fields of a `Job`, and the trace context of the program that enqueued it.
     job = models.JSONField()
     trace = models.JSONField(default=dict)
     message_id = models.CharField(max_length=64, blank=True)

@@ -1,4 +1,4 @@
-"""`task_options`: how often and how long one task is tried."""
+"""The decorator `task_options`, which sets the retries, backoff and timeout of one Django task."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftq.django.tasks_api import Task
 
 F = TypeVar("F", bound=Callable[..., Any] | Task)
 
-#: Attribute of a task's function. The `Task` itself has no room for it.
+#: Attribute of the task's function that stores the options. The `Task` object itself cannot take new attributes.
 _ATTRIBUTE = "raftq_options"
 
 
@@ -37,6 +37,6 @@ def task_options(
 
 
 def get_task_options(task: Task) -> dict[str, Any]:
-    """Return the arguments of its `task_options`."""
+    """Return the arguments of the task's `task_options` decorator, or {} if it has none."""
     found: dict[str, Any] = getattr(task.func, _ATTRIBUTE, {})
     return found

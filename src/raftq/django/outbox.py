@@ -1,6 +1,6 @@
-"""The outbox of Django's tasks, in the table of `OutboxTask`.
+"""Stores Django tasks in the transactional outbox, the table of `OutboxTask`, and looks them up.
 
-`put` stores a task as a row of the transaction. A relay (`raftq.django.relay`) sends it after that has committed.
+`put` inserts a task as a row in the current transaction. A relay (`raftq.django.relay`) sends it after the commit.
 """
 
 from __future__ import annotations
@@ -20,15 +20,17 @@ from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
 from raftq.outbox import task_rows
 
-#: How long a row waits for the transactions of other databases. Those that have rolled back never release it.
+#: How long a row is held back for open transactions in other databases. If one of them rolls back, the row is never
+#: released, and expires.
 HELD_SECONDS = 86_400.0
 
 
 def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:
-    """Store the task and return the id of its result. Return None outside of transactions: it can be sent at once.
+    """Store the task and return the id of its result. Outside a transaction, return None: the caller can send the task
+    directly.
 
-    The row belongs to the transaction of its database. If other databases have transactions, it also waits for these.
-    Raises TransactionManagementError if their end cannot be learned.
+    The row is part of the transaction in its own database. If other databases have open transactions, it is also held
+    until they commit. Raises TransactionManagementError if their commit cannot be observed.
     """
     own = connections[router.db_for_write(OutboxTask)]
     others = [each for each in connections.all(initialized_only=True) if each is not own and _has_transaction(each)]
@@ -54,7 +56,10 @@ def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job
 
 
 def _has_transaction(connection: Any) -> bool:
-    """Does not connect: outside of transactions, `enqueue` works without the database."""
+    """Return whether a transaction is open.
+
+    This does not connect, so that `enqueue` outside a transaction works without the database.
+    """
     return connection.in_atomic_block or (connection.connection is not None and not connection.autocommit)
 
 
@@ -65,7 +70,7 @@ def _release_after(databases: set[str], row: OutboxTask) -> None:
     def committed(database: str) -> None:
         waiting.remove(database)
         if not waiting:
-            # If the row was rolled back, SQLite gives its number to another one.
+            # Filter by `result_id`: if the row was rolled back, SQLite reuses its number for another row.
             OutboxTask.objects.using(row._state.db).filter(result_id=row.result_id).update(expires_at=None)
 
     for database in databases:
@@ -73,9 +78,9 @@ def _release_after(databases: set[str], row: OutboxTask) -> None:
 
 
 def find(result_id: str) -> OutboxTask:
-    """Raises TaskResultDoesNotExist."""
+    """Return the outbox row with this result id. Raises TaskResultDoesNotExist."""
     try:
-        # A replica may not have the row yet, or not know that it was sent.
+        # Read from the primary: a replica may not have the row yet, or may not show that it was sent.
         row: OutboxTask = OutboxTask.objects.using(router.db_for_write(OutboxTask)).get(result_id=result_id)
         return row
     except (OutboxTask.DoesNotExist, ValidationError) as error:
@@ -87,7 +92,7 @@ def unpack_job(row: OutboxTask) -> Job:
 
 
 def result(row: OutboxTask) -> TaskResult:
-    """Return the result of a task that was not sent."""
+    """Return the `TaskResult` of a task that is still in the outbox, either pending or refused."""
     job, backend = unpack_job(row), row.backend.removesuffix(task_rows.ESCAPED)
     fields: dict[str, Any] = {"id": str(row.result_id), "enqueued_at": row.enqueued_at}
     if row.refusal:

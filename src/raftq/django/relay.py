@@ -1,4 +1,4 @@
-"""The outbox of a Django project, for the relay of its workers: tasks, and the messages of `outbox.enqueue`."""
+"""Gives the relay of a Django worker access to the project's outbox tables: tasks, and messages of `outbox.enqueue`."""
 
 from __future__ import annotations
 
@@ -24,29 +24,33 @@ from raftq.outbox.table_discovery import other_schema_warning, read_catalog
 from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination
 from raftq.outbox.task_table import TaskTable
 
-#: How long messages are left to a dedicated relay after it has disconnected, so that it can restart. It may have a
-#: codec or a namespace that this worker does not know.
+#: How long this worker waits after a dedicated relay has disconnected before it takes over its messages, so that the
+#: relay can restart. That relay may have a codec or a namespace that this worker does not know.
 TAKEOVER_SECONDS = 60.0
-#: How long messages wait for a queue that does not exist. Its worker may be starting, and must define a setting such as
-#: `max_leased_per_group` while the queue is empty.
+#: How long messages wait for a missing queue to be defined. The queue's worker may be starting, and must define a
+#: setting such as `max_leased_per_group` while the queue is empty.
 DEFINITION_SECONDS = 30.0
 
 _log = Log("raftq.worker")
 
 
 class WorkerScope(NamedTuple):
-    """What the relays of a worker send together."""
+    """The outbox rows that all relays of one worker send: the tasks of `backends`, and optionally those of
+    `outbox.enqueue`.
+    """
 
     backends: frozenset[str]
     has_messages: bool
 
 
 class ProjectOutbox(Outbox):
-    """The tasks of one backend.
+    """The outbox of one task backend, accessed through Django's database connections.
 
     keep_seconds: how long the row of a sent task is kept.
-    sends_messages: also serve the rows of `outbox.enqueue`, in the database of the tasks and in the default one.
-    surveyed: report the rows outside of this scope. One relay of a worker does.
+
+    sends_messages: also serve the rows of `outbox.enqueue`, in the database of the tasks and in the default database.
+
+    surveyed: warn about pending rows outside this scope. It is set for only one relay of a worker.
     """
 
     def __init__(
@@ -59,7 +63,7 @@ class ProjectOutbox(Outbox):
         self._message_aliases = sorted({self._connection.alias, DEFAULT_DB_ALIAS})
         self._messages: list[Table] = []
         self._next_listing = 0.0
-        #: Alias -> when this worker takes over from a dedicated relay.
+        #: Database alias -> monotonic time at which this worker takes over from a dedicated relay.
         self._takeovers: dict[str, float] = {}
         self._has_checked_settings = surveyed is None
 
@@ -151,10 +155,10 @@ class ProjectOutbox(Outbox):
         return found
 
     def handle_error(self, _error: Exception) -> str | None:
-        """Return what helps if the table is missing."""
+        """Disconnect after an error. If the table is missing, return advice on how to create it."""
         self.close()
         alias = self._connection.alias
-        with suppress(Exception):  # the database does not answer
+        with suppress(Exception):  # the database is unreachable
             if TASK_TABLE not in connections[alias].introspection.table_names():
                 option = "" if alias == DEFAULT_DB_ALIAS else f" --database {alias}"
                 return f"the table {TASK_TABLE} is missing: run `python manage.py migrate{option}`"
@@ -183,13 +187,19 @@ class _DjangoConnection(Connection):
             self._wrapper.set_autocommit(True)
 
     def may_have_outbox(self) -> bool:
-        """Return False for a replica, whose rows are those of its primary. Creates no SQLite file."""
+        """Return whether this database can have an outbox.
+
+        A replica does not count, since its rows are its primary's. This never creates an SQLite file.
+        """
         if self.dialect == "sqlite":
             return Path(self._wrapper.settings_dict["NAME"]).is_file()
         return self.dialect == "postgresql" and not self.execute("SELECT pg_is_in_recovery()")[0][0]
 
     def warn_about_settings(self) -> None:
-        """In WAL mode, the relay cannot tell that a transaction of the project has read and is about to write."""
+        """Warn about SQLite in WAL mode with deferred transactions.
+
+        There the relay cannot detect that a transaction of the project has read and is about to write.
+        """
         mode = self._wrapper.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
         if (
             self.dialect == "sqlite"
@@ -264,8 +274,11 @@ class _Tasks(Table):
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
-        """Other relays wait for the locked rows, so the order stays. SQLite has no row locks, so two relays may send
-        the same row: the queue knows its dedup id."""
+        """Lock and yield the oldest pending rows.
+
+        Other relays wait for the locks, which preserves the order. SQLite has no row locks, so two relays may send the
+        same row; the queue drops the duplicate by its dedup id.
+        """
         waiting = self._rows.filter(expires_at=None, queue=queue)
         with self._connection.send_transaction():
             if self._connection.dialect == "postgresql":

@@ -1,4 +1,4 @@
-"""`TaskHandler`: calls the tasks of one queue, and tries each as its `task_options` say."""
+"""Runs the Django tasks of one queue in a worker, with the retries and timeout from each task's `task_options`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from raftq.django.tasks_api import Task, TaskContext, TaskResultStatus, normaliz
 class TaskHandler(Handler):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        #: Keyed by the name of the task.
+        #: Cache: name of a task -> its retry policy and timeout.
         self._options: dict[str, tuple[Retries, WorkSpec]] = {}
 
     async def options(self, delivery: Delivery, context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
@@ -47,7 +47,7 @@ class TaskHandler(Handler):
         if name not in self._options:
             try:
                 task = await context.threads.call(import_string, name)  # the first import may take long
-            except Exception:  # the call of the task will raise it again
+            except Exception:  # running the task will raise the error again
                 task = None
             if not isinstance(task, Task):
                 return self.retries, self.work
@@ -64,10 +64,12 @@ class TaskHandler(Handler):
 
 
 def run_task_once(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job: Job) -> Done | None:
-    """Call the task, and return what the queue keeps of it. If it fails in its last attempt, raise Rejected with the
-    `reason`."""
+    """Run one attempt of the task, and return the result to store with the ack.
+
+    If the last attempt fails, raise Rejected with the text of `failure_reason`.
+    """
     task = job.find_task(queue=queue, backend=backend.alias)
-    now = to_datetime(time.time_ns() // 1_000_000)  # like the time of its end, which the cluster counts in milliseconds
+    now = to_datetime(time.time_ns() // 1_000_000)  # whole milliseconds, like the finish time that the cluster records
     result = new_result(
         task,
         job.args,
@@ -86,7 +88,8 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job
         try:
             value = normalize_json(value)
             stored = build_done(job, value, result) if backend.supports_get_result else None
-        except (TypeError, ValueError) as invalid:  # another attempt would do the work again, and return the same
+        # do not retry: that would repeat the work, and return the same value
+        except (TypeError, ValueError) as invalid:
             raise Rejected(
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
             ) from invalid

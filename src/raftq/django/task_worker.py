@@ -1,4 +1,4 @@
-"""`TaskWorker`: a raftq worker that runs the tasks of a Django project, and sends those of its outbox."""
+"""`TaskWorker`: a raftq worker that runs the tasks of a Django project, and relays the tasks in its outbox."""
 
 from __future__ import annotations
 
@@ -27,22 +27,24 @@ _log = Log("raftq.worker")
 
 
 class TaskWorker(Worker):
-    """aliases: names of backends in TASKS; none: all of raftq. Raises ImproperlyConfigured."""
+    """aliases: names of the backends in TASKS to serve; by default, all raftq backends. Raises ImproperlyConfigured."""
 
     _handler_type = TaskHandler
 
     def __init__(self, *aliases: str) -> None:
         super().__init__()
         self._backends = _backends(aliases)
-        #: Keyed by queue, if the backends have several clusters, namespaces or tokens.
+        #: Queue -> client. Used only if the backends differ in cluster, namespace or token.
         self._clients: dict[str, AsyncClient] = {}
         self._handled: set[str] = set()
 
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
     ) -> None:
-        """queues: run only their tasks, instead of those of all QUEUES. Raises ValueError if there are none, or if
-        several backends have the same one."""
+        """queues: serve only these queues, instead of all in the backends' QUEUES.
+
+        Raises ValueError if there are no queues, or if several backends have the same queue.
+        """
         if not queues and (unnamed := [each.alias for each in self._backends if not each.queues]):
             raise ValueError(
                 f"QUEUES of the backend {unnamed[0]} is empty, so any name is valid: name the queues of this worker"
@@ -68,7 +70,10 @@ class TaskWorker(Worker):
             await super().run(signals=signals, until_empty=until_empty, queues=chosen, processes=processes)
 
     def child_program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
-        """Return the handlers, which this worker otherwise creates when it runs."""
+        """Return the handlers for a child process.
+
+        They are registered here first, since this worker otherwise does that only in `run`.
+        """
         self._register_handlers([queue for queue, _ in keys])
         return super().child_program(keys)
 
@@ -110,7 +115,7 @@ class TaskWorker(Worker):
 
 
 def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
-    """Raises ImproperlyConfigured."""
+    """Return the raftq backends with these aliases, or all if there are no aliases. Raises ImproperlyConfigured."""
     all_backends = {name: task_backends[name] for name in task_backends.settings}
     ours = {name: backend for name, backend in all_backends.items() if isinstance(backend, RaftqBackend)}
     if not ours:
@@ -124,11 +129,13 @@ def _backends(aliases: Sequence[str]) -> list[RaftqBackend]:
 async def _running_relay(
     backend: RaftqBackend, served: Sequence[RaftqBackend], until_empty: bool
 ) -> AsyncIterator[None]:
-    """Send the rows of the outbox, if the project has one. served: all backends of this worker."""
+    """Run the relay for this backend's outbox until the `with` block exits, if the project has an outbox. served: all
+    backends of this worker.
+    """
     if not apps.is_installed("raftq.django"):
         yield
         return
-    from raftq.django.relay import ProjectOutbox, WorkerScope  # its model needs the application
+    from raftq.django.relay import ProjectOutbox, WorkerScope  # its model needs the installed app
 
     options, all_backends = backend.settings, _backends(())
     main = next((each for each in all_backends if each.alias == "default"), all_backends[0])

@@ -1,4 +1,4 @@
-"""The tasks API of Django 6, or the same from the package django-tasks for Django 5.2."""
+"""Re-exports the tasks API: from Django 6, or from the backport package django-tasks on Django 5.2."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A relay's connection to PostgreSQL or SQLite. It connects when it is used first, and again after `close`.
+"""The outbox relay's connection to PostgreSQL or SQLite. It connects on first use, and again after `close`.
 
-Nothing here outlives a transaction in PostgreSQL (no LISTEN, session lock or prepared statement), so a pooler such as
+No state outlives a transaction in PostgreSQL (no LISTEN, session lock or prepared statement), so a pooler such as
 PgBouncer may give each transaction another server connection.
 """
 
@@ -15,7 +15,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import Any
 
-#: Default parameters for PostgreSQL. The connection ends soon after the server's machine has disappeared.
+#: Default connection parameters for PostgreSQL. The keepalives close the connection soon after the server becomes
+#: unreachable.
 POSTGRES_DEFAULTS = {
     "application_name": "raftq outbox",
     "client_encoding": "utf8",  # otherwise, psycopg returns the text of an SQL_ASCII database as bytes
@@ -25,7 +26,7 @@ POSTGRES_DEFAULTS = {
     "keepalives_count": 3,
     "tcp_user_timeout": 20_000,
 }
-#: How long a relay waits for a moment in which nobody uses an SQLite database, and how often it checks.
+#: How long a relay waits for an SQLite database to become idle, and how often it checks.
 SQLITE_IDLE_SECONDS = 10.0
 SQLITE_RETRY_SECONDS = 0.01
 
@@ -33,22 +34,24 @@ SQLITE_RETRY_SECONDS = 0.01
 class Connection(ABC):
     #: `postgresql` or `sqlite`.
     dialect: str
-    #: The database, for the log.
+    #: Description of the database, for log lines.
     name: str
 
     @abstractmethod
     def execute(self, sql: str, *parameters: Any) -> list[Any]:
-        """Return the rows of a statement, whose placeholders are `%s`."""
+        """Execute a statement whose placeholders are `%s`, and return its rows."""
 
     @abstractmethod
     def send_transaction(self) -> AbstractContextManager[object]:
-        """Enclose reading, sending and settling some rows. In PostgreSQL this is a READ COMMITTED transaction, since
-        rows must be read as they are after a lock was taken. In SQLite a transaction would block all writers, so this
-        only raises PermissionError if the file is read-only."""
+        """Return the context in which rows are read, sent, and then deleted or marked.
+
+        In PostgreSQL it is a READ COMMITTED transaction, since a read after taking a lock must see the latest rows. In
+        SQLite a transaction would block all writers, so this only raises PermissionError if the file is read-only.
+        """
 
     @abstractmethod
     def write_transaction(self) -> AbstractContextManager[object]:
-        """Enclose changes of rows, within `sending`."""
+        """Return the context in which rows are changed. Use it inside `send_transaction`."""
 
     @abstractmethod
     def close(self) -> None: ...
@@ -97,7 +100,7 @@ class SqliteConnection(Connection):
 
     def _connect(self) -> sqlite3.Connection:
         if self._connection is None:
-            if not self._file.exists():  # sqlite3 would create an empty one
+            if not self._file.exists():  # sqlite3 would create an empty database
                 raise FileNotFoundError(f"there is no database {self._file.absolute()}")
             self._connection = sqlite3.connect(self._file, timeout=10, isolation_level=None, check_same_thread=False)
         return self._connection
@@ -124,17 +127,19 @@ class SqliteConnection(Connection):
 
 
 def check_writable(file: Path) -> None:
-    """Raises PermissionError if rows could not be deleted from this SQLite database after they were sent."""
+    """Raise PermissionError if the SQLite file is read-only, since rows could then not be deleted after
+    they were sent.
+    """
     if file.exists() and not os.access(file, os.W_OK):
         raise PermissionError(f"the database {file} is read-only: the relay must be allowed to write it")
 
 
 def begin_when_idle(connection: sqlite3.Connection, begin: Callable[[], object]) -> None:
-    """Call `begin`, which starts an exclusive transaction, until no other connection uses the SQLite database.
+    """Retry `begin`, which starts an exclusive transaction, until no other connection uses the SQLite database.
 
-    SQLite's own busy timeout would hold the write lock while it waits for readers. A transaction of the program that
-    has read and then writes would fail at once with "database is locked". So the relay retries without a lock, and
-    falls back to the busy timeout only if the database is never idle.
+    SQLite's own busy timeout would hold the write lock while it waits for readers. An application transaction that has
+    read and then writes would fail at once with "database is locked". So the relay retries without a lock, and falls
+    back to the busy timeout only if the database is never idle.
     """
     [(timeout_ms,)] = connection.execute("PRAGMA busy_timeout")
     connection.execute("PRAGMA busy_timeout = 0")

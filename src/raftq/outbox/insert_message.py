@@ -1,6 +1,7 @@
-"""`enqueue`: stores a message in the outbox, through the connection or the session that has the transaction.
+"""`outbox.enqueue`: inserts a message into the outbox, through the application's own connection or session.
 
-No library of databases is imported here: an object can only be theirs if the program has imported it.
+No database library is imported here: a connection can only belong to a library that the application has already
+imported.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     try:
         queue, message = message_json.build_message(to, body, options)
     except TypeError as error:
-        if getattr(connection, "new", None):  # rows that SQLAlchemy has not sent yet
+        if getattr(connection, "new", None):  # the SQLAlchemy session has objects that are not flushed yet
             raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
         raise
     text = message_json.to_json(message)
@@ -58,12 +59,15 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     return store((f"{uuid4()}{suffix}", queue, text))
 
 
-#: Id, queue and message.
+#: The values of an outbox row: id, queue, and message as JSON.
 Row = tuple[str, str, str]
 
 
 def _find_store_function(connection: Any) -> Callable[[Row], Any]:
-    """Return the function that stores a row. Raises TypeError."""
+    """Return the function that inserts a row through this kind of connection.
+
+    Raises TypeError for an unsupported kind.
+    """
     for module, names, store in _DRIVERS:
         found = sys.modules.get(module)
         if found is not None and isinstance(connection, tuple(getattr(found, name) for name in names)):
@@ -77,7 +81,7 @@ def _find_store_function(connection: Any) -> Callable[[Row], Any]:
 
 @contextmanager
 def _explain_missing_table() -> Iterator[None]:
-    """Raises RuntimeError instead of the driver's error if the table is missing."""
+    """Replace the driver's error with a helpful RuntimeError if the outbox table is missing."""
     try:
         yield
     except Exception as error:
@@ -88,7 +92,8 @@ def _explain_missing_table() -> Iterator[None]:
 
 def _psycopg_insert(connection: Any) -> str:
     psycopg = sys.modules["psycopg"]
-    raw_cursors = tuple(getattr(psycopg, name, ()) for name in ("RawCursor", "AsyncRawCursor"))  # since psycopg 3.2
+    # these classes exist since psycopg 3.2
+    raw_cursors = tuple(getattr(psycopg, name, ()) for name in ("RawCursor", "AsyncRawCursor"))
     placeholders = ("$1", "$2", "$3") if issubclass(connection.cursor_factory, raw_cursors) else ("%s", "%s", "%s")
     return insert_statement("postgresql", *placeholders)
 

@@ -1,4 +1,7 @@
-"""Messages of the outbox as JSON, in the form of the HTTP API. What no node would take is refused where it is made."""
+"""Converts outbox messages to and from JSON, in the format of the HTTP API.
+
+A message that a node would refuse is refused here, when the application enqueues it.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +35,16 @@ class AddressedMessage(NamedTuple):
 
 
 def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessage:
-    """Return a message for a handler or a queue. Raises TypeError and ValueError, as `enqueue` of a handler does."""
+    """Build the message for `to`, a handler or a queue name.
+
+    Raises TypeError and ValueError, as a handler's `enqueue` does.
+    """
     recipient: Any
     if isinstance(to, str):
         recipient = EnqueueTarget("outbox", queue_name(to), None, ())
     else:
         recipient = _recipient(to)
-        if recipient is ValueError:  # it handles several queues, and says so
+        if recipient is ValueError:  # the handler serves several queues; its `enqueue` raises the error
             to.enqueue(body)
         if not isinstance(recipient, EnqueueTarget):
             raise TypeError(f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}")
@@ -52,7 +58,7 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
 
 
 def needs_codec(to: Any) -> bool:
-    """Return whether this is a handler of a worker with a codec."""
+    """Return whether `to` is a handler of a worker with a codec."""
     recipient = _recipient(to)
     return isinstance(recipient, EnqueueTarget) and recipient.has_codec()
 
@@ -62,7 +68,7 @@ def _recipient(handler: Any) -> Any:
 
 
 class _Capture:
-    """Stands for the client that would send the message."""
+    """A fake client that returns the message instead of sending it."""
 
     def queue(self, name: str) -> _Capture:
         self._name = name
@@ -73,28 +79,34 @@ class _Capture:
 
 
 def to_json(message: NewMessage) -> str:
-    """Return the message with the current trace. Raises TypeError and ValueError for one that a node would refuse."""
+    """Return the message as JSON, with the current trace context.
+
+    Raises TypeError and ValueError if a node would refuse it.
+    """
     [message] = prepare_messages([message])
     fields = _to_fields(message)
     _check_priorities(fields, "")
     text = _encode(fields)
-    text.encode()  # raises for half of a surrogate pair
-    # This runs in the program's transaction. A body without options can only be too deep, which takes many brackets.
+    text.encode()  # raises an error for a lone surrogate
+    # Skip the full check where possible, since this runs in the application's transaction. A message without options
+    # can only be invalid by nesting too deep, which takes many brackets.
     if fields.keys() != {"body"} or text.count("[") + text.count("{") > DEPTH_MAX:
         _check(from_json(text, 0.0), "")
     return text
 
 
 def from_json(text: str, age_seconds: float) -> NewMessage:
-    """Return the message as it must be sent now. Raises ValueError.
+    """Parse a stored message, and adjust its times for sending it now. Raises ValueError.
 
-    age_seconds: how long it has waited. Its times count from `enqueue`."""
+    age_seconds: how long the row has waited. Its delay and expiry count from the call of `enqueue`.
+    """
     message = _from_fields(json.loads(text), NewMessage)
     if message.delay_seconds:
         message.delay_seconds = max(message.delay_seconds - age_seconds, 0.0)
     if message.expires_seconds:
         if message.expires_seconds <= age_seconds:
-            # It has expired in the outbox. A delay past its end makes it a dead letter that no worker gets before.
+            # The message expired in the outbox. Delay it past its expiry, so that it becomes a dead letter before any
+            # worker can lease it.
             message.delay_seconds = 0.002
         message.expires_seconds = max(message.expires_seconds - age_seconds, 0.001)
     return message
@@ -130,7 +142,7 @@ def _check_priorities(fields: dict[str, Any], field: str) -> None:
 
 
 def _check(message: NewMessage, field: str) -> None:
-    """Raises ValueError for what the types of the fields do not say."""
+    """Raise ValueError if the message breaks a limit that the types of its fields do not enforce."""
     for name in ("group", "dedup_id", "replace_key"):
         value = getattr(message, name)
         if value is not None and not 1 <= len(value.encode()) <= ID_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""The rows of `outbox.enqueue`, for a relay."""
+"""The relay's access to `raftq_outbox_messages`, the table that `outbox.enqueue` writes."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from raftq.outbox.message_json import from_json
 from raftq.outbox.relay_thread import Outcomes, Row, Table
 from raftq.outbox.schema import CODEC_SUFFIX, SET_IDLE_TIMEOUT, TABLE, qualified_name
 
-#: A request has no more messages after this size. By default, nodes take up to 8 MiB.
+#: No further message is added to an enqueue request once it has this size. By default, nodes accept up to 8 MiB.
 BATCH_BYTES = 4 << 20
 
-#: By dialect: seconds since a row was stored, and about the size of its message.
+#: Dialect -> SQL expressions for the age of a row in seconds, and for the approximate size of its message.
 _AGE_AND_BYTES = {
     "postgresql": ("extract(epoch FROM clock_timestamp() - enqueued_at)", "octet_length(message)"),
     "sqlite": ("(julianday('now') - julianday(enqueued_at)) * 86400", "length(message)"),
 }
 
-#: Finds each queue with one look into the index, however many rows wait.
+#: Query for the queues that have pending rows. It needs one index lookup per queue, however many rows are pending.
 _QUEUES = """
 WITH RECURSIVE found(queue) AS (
     SELECT min(queue) FROM {table} WHERE refusal IS NULL
@@ -34,7 +34,9 @@ _log = Log("raftq.worker")
 
 
 class MessageTable(Table):
-    """plain_only: leave a row that needs a codec to another relay, with all later rows of its queue."""
+    """The message table in one schema. plain_only: leave a row that needs a codec to another relay, together with all
+    later rows of its queue.
+    """
 
     def __init__(self, connection: Connection, schema: str | None, *, plain_only: bool = False) -> None:
         self._plain_only = plain_only
@@ -56,14 +58,17 @@ class MessageTable(Table):
         return {queue: number for queue, number, key in found if key.endswith(CODEC_SUFFIX)}
 
     def first_waiting(self) -> int | None:
-        """Return the number of the oldest row that waits."""
+        """Return the number of the oldest pending row."""
         [(number,)] = self._connection.execute(f"SELECT min(number) FROM {self._table} WHERE refusal IS NULL")
         return None if number is None else int(number)
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
-        """In PostgreSQL, one relay serves a queue at a time, so that the order stays. Relays that skip locked rows
-        would change it. In SQLite, two relays may send the same row: the queue knows its dedup id."""
+        """Claim and yield the oldest pending rows.
+
+        In PostgreSQL, an advisory lock lets one relay serve a queue at a time, which preserves the order; SKIP LOCKED
+        would not. In SQLite, two relays may send the same row; the queue drops the duplicate by its dedup id.
+        """
         with self._connection.send_transaction():
             yield self._read(queue, count) if self._connection.dialect == "sqlite" or self._lock(queue) else None
 
@@ -74,12 +79,13 @@ class MessageTable(Table):
             qualified_name(self._schema, TABLE),
         )
         if is_ours:
-            # Fails in a read-only database and without the privilege. Rows that cannot be deleted must not be sent.
+            # This fails in a read-only database and without the DELETE privilege. Rows that cannot be deleted must not
+            # be sent.
             self._connection.execute(f"DELETE FROM {self._table} WHERE false")
         return bool(is_ours)
 
     def _read(self, queue: str, count: int) -> list[Row]:
-        """Return the rows that can be read. The others count as refused."""
+        """Return the oldest pending rows. Rows that cannot be parsed are marked as refused, and left out."""
         age, size = _AGE_AND_BYTES[self._connection.dialect]
         found = self._connection.execute(
             f"SELECT number, id, message, {age} FROM ("
@@ -95,7 +101,7 @@ class MessageTable(Table):
                 break
             try:
                 message = from_json(text, float(age_seconds))
-            except Exception as error:  # a person or another program has written it
+            except Exception as error:  # the row was written by hand or by another program
                 with self._connection.write_transaction():
                     self._refuse(number, one_line(error))
                 _log.error("the row %s of %s is not a message, and stays there: %s", key, self.name, one_line(error))

@@ -1,9 +1,10 @@
-"""`Relay`: sends the rows of an outbox to their queues, each exactly once and in their order.
+"""The outbox relay: a thread that sends the rows of an outbox to their queues, each exactly once and in order.
 
 It deletes or marks rows only after the cluster has stored their messages. If it is killed in between, they are sent
-again with the same dedup ids. To mark them before would take one more commit for each request. A row that the cluster
-refuses for its content stays with the reason. All other errors hold the rows back. `Outbox` and `Table` are what
-it needs of a database. The relay polls, since a notification would slow down the program's commits.
+again with the same dedup ids. Marking them beforehand would take one more commit per request. A row that the cluster
+refuses for its content stays in the table with the reason. After any other error, the rows stay pending. `Outbox` and
+`Table` are the relay's interface to a database. The relay polls, since a notification would slow down the application's
+commits.
 """
 
 from __future__ import annotations
@@ -25,34 +26,35 @@ from raftq.client.sync import Client, SyncQueue
 
 #: Maximum number of messages in one request.
 MESSAGES_PER_REQUEST = 100
-#: Time after which the relay looks for new queues, while others have messages all the time.
+#: How often the relay lists tables and queues again, even while the known queues always have pending rows.
 LIST_SECONDS = 1.0
-#: Pause between two polls: after one that has sent rows, and otherwise.
+#: Pause between two polls of the database: after a poll that sent rows, and after one that sent none.
 BUSY_PAUSE_SECONDS = 0.04
 IDLE_PAUSE_SECONDS = 0.1
-#: Pause before the relay tries again what has failed.
+#: Pause before the relay retries after a failure.
 RETRY_SECONDS = 1.0
-#: Time after which the relay commits its progress, if rows need many requests. With one more request, it must be well
-#: below the time after which PostgreSQL ends an idle transaction of the relay.
+#: If sending the claimed rows takes many requests, the relay commits its progress after this time. This plus one
+#: request must stay well below PostgreSQL's idle timeout for the relay's transaction.
 COMMIT_SECONDS = 2.0
-#: Time between two searches for rows that the relay does not serve. It doubles from the first value to the second.
+#: Interval between two searches for pending rows that this relay does not serve. It doubles from the first value up to
+#: the second.
 SURVEY_SECONDS = (2.0, 30.0)
-#: How long the relay tries to send messages. Those of other queues wait meanwhile.
+#: Timeout for sending messages. It is short, because the rows of other queues wait meanwhile.
 CLIENT_TIMEOUTS = Patience(timeout_seconds=5)
-#: How long nodes know a request without a dedup id that lasts.
+#: How long nodes remember the request id of a message whose dedup id is short-lived (`dedup_until`).
 REQUEST_SECONDS = 86_400.0
-#: Status of a request that is refused for a message in it: malformed, too large, or invalid.
+#: HTTP statuses which mean that a message in the request is malformed, too large, or invalid.
 CONTENT_ERROR_STATUSES = (400, 413, 422)
 
 _log = Log("raftq.worker")
 
 
 class Row(NamedTuple):
-    """A row with a message that is not sent yet."""
+    """A pending outbox row, with the message to send."""
 
     #: Primary key of the row, which only its `Table` uses.
     key: Any
-    #: Unique, also after the database was restored from a backup.
+    #: Id of the row that stays unique even after the database is restored from a backup.
     id: str
     message: NewMessage
     #: Description of the row for the log.
@@ -67,37 +69,41 @@ class Outcomes(NamedTuple):
 
 
 class Table(ABC):
-    """A table of an outbox. All methods may raise the errors of the database."""
+    """The relay's interface to one outbox table. All methods may raise database errors."""
 
-    #: Unique in its outbox.
+    #: Name of the table, unique within its outbox.
     name: str
-    #: False if the workers of its messages cannot decode them.
+    #: Whether messages are encoded with the client's codec. False if the workers that receive them could not decode
+    #: them.
     uses_codec = True
     #: How long rows wait for their queue to be defined, before the relay creates it by sending them.
     definition_seconds = 0.0
 
     @abstractmethod
     def queues(self) -> list[str]:
-        """Return the queues for which rows wait."""
+        """Return the queues that have pending rows."""
 
     @abstractmethod
     def claim_oldest(self, queue: str, count: int) -> AbstractContextManager[Sequence[Row] | None]:
-        """Provide the oldest rows of the queue, and keep other relays from sending them. None: another relay has
-        them. Raises an error if it can tell that `settle` would fail."""
+        """Return a context that yields the oldest pending rows of the queue, and stops other relays from sending them.
+
+        It yields None if another relay has claimed them. Raises an error if it can tell that `record_outcomes` would
+        fail.
+        """
 
     @abstractmethod
     def record_outcomes(self, outcomes: Outcomes) -> None:
-        """Delete or mark rows, within `oldest`."""
+        """Delete or mark the rows that were sent or refused. Call it inside `claim_oldest`."""
 
 
 class TableMissing(Exception):
-    """The text says what to do."""
+    """The database has no outbox table that the relay serves. The message says what to do."""
 
 
 class Outbox(ABC):
-    """The tables of a database. All methods may raise its errors."""
+    """The relay's interface to the outbox tables of one database. All methods may raise database errors."""
 
-    #: The database, for the log.
+    #: Description of the database, for log lines.
     name: str
 
     @abstractmethod
@@ -106,19 +112,18 @@ class Outbox(ABC):
 
     @abstractmethod
     def unserved(self) -> dict[str, int]:
-        """Return a warning for each place where rows wait that the relay does not send, with the number of the oldest
-        row there."""
+        """Find pending rows that this relay does not send. Return warning text -> number of the oldest such row."""
 
     @abstractmethod
     def handle_error(self, error: Exception) -> str | None:
-        """Disconnect after an error. Return what helps, or None."""
+        """Disconnect after an error. Return advice for the user, or None."""
 
     @abstractmethod
     def close(self) -> None:
-        """Disconnect."""
+        """Close the database connection."""
 
     def clean(self) -> None:  # noqa: B027 - most have nothing to do
-        """Delete what is not needed any more."""
+        """Delete rows that are no longer needed."""
 
 
 class _Failure(NamedTuple):
@@ -126,33 +131,34 @@ class _Failure(NamedTuple):
     text: str
 
 
-#: Names of a table and a queue. An empty name stands for all.
+#: A source of rows: (table name, queue name). An empty name means all tables, or all queues.
 _Source = tuple[str, str]
 _EVERYTHING = ("", "")
-#: What is skipped for the rest of a poll, and why. None: another relay serves it.
+#: Sources that are skipped for the rest of a poll, each with its failure. None: another relay is serving that source.
 _Skipped = dict[_Source, _Failure | None]
 
 
 class Relay(threading.Thread):
-    """Sends rows until it is stopped.
+    """Polls an outbox and sends its rows, until it is stopped.
 
-    plain_client: the same client without its codec, if it has one."""
+    plain_client: a client like `client` but without its codec, if it has one.
+    """
 
     def __init__(self, outbox: Outbox, client: Client, plain_client: Client | None = None) -> None:
         super().__init__(name="raftq-outbox", daemon=True)
         self._outbox, self._client, self._plain_client = outbox, client, plain_client or client
         self._is_stopping = threading.Event()
-        #: Queue that was full -> how many messages to send at once.
+        #: For each source whose queue was full: the reduced number of messages per request.
         self._request_sizes: dict[_Source, int] = {}
-        #: Outcomes of rows that the database has not settled. They are not sent again, however long that fails: the
-        #: queue forgets their dedup ids after a while.
+        #: Outcomes that could not be recorded in the database yet. Their rows are not sent again, however long
+        #: recording fails, because the queue forgets their dedup ids after a while.
         self._unrecorded: dict[_Source, Outcomes] = {}
         self._recorded_rows = 0
-        #: When a queue that was missing may be created. 0: it exists.
+        #: Queue -> monotonic time after which the relay may create it by sending. 0: the queue exists.
         self._create_times: dict[str, float] = {}
-        #: The errors of the last poll. They are logged once.
+        #: The failures of the previous poll, so that each is logged only once.
         self._failures: dict[_Source, _Failure] = {}
-        #: The result of the last survey, and which of its warnings were logged.
+        #: The last result of `Outbox.unserved`, and which of its warnings were already logged.
         self._unserved: dict[str, int] = {}
         self._warned: set[str] = set()
 
@@ -171,7 +177,8 @@ class Relay(threading.Thread):
                 pause = RETRY_SECONDS
             elif self._recorded_rows > recorded_before:
                 pause = BUSY_PAUSE_SECONDS if now < began + LIST_SECONDS else 0.0
-            else:  # polls of very many tables must not keep the database busy
+            # pause at least as long as the poll took, so that polling many tables does not keep the database busy
+            else:
                 pause = min(max(IDLE_PAUSE_SECONDS, now - began), RETRY_SECONDS)
             if now >= next_survey:
                 self.survey()
@@ -185,7 +192,7 @@ class Relay(threading.Thread):
             self.join()
 
     def send_waiting(self, seconds: float = math.inf) -> None:
-        """Send the rows that wait, for this time at most. Log errors: the next call tries again."""
+        """Send the pending rows, for at most `seconds`. Errors are only logged; the next call retries."""
         deadline, is_retry = time.monotonic() + seconds, True
         while not self._is_stopping.is_set() and time.monotonic() < deadline:
             recorded_before = self._recorded_rows
@@ -195,10 +202,12 @@ class Relay(threading.Thread):
             is_retry = False
 
     def survey(self) -> None:
-        """Warn once about rows that this relay does not serve, if no other has sent them since the last call."""
+        """Warn once about pending rows that this relay does not serve, if no other relay has sent them since the last
+        call.
+        """
         try:
             found = self._outbox.unserved()
-        except Exception as error:  # the next poll logs it, if it concerns the served tables
+        except Exception as error:  # if the error affects the served tables, the next poll logs it
             self._outbox.handle_error(error)
             return
         self._warned &= found.keys()
@@ -209,7 +218,9 @@ class Relay(threading.Thread):
         self._unserved = found
 
     def _poll(self, deadline: float, *, is_retry: bool) -> None:
-        """Let the queues that have rows take turns. is_retry: include those that have failed."""
+        """Serve the queues with pending rows round robin, until `deadline`. is_retry: include the sources that failed
+        before.
+        """
         skipped: _Skipped = {} if is_retry else {key: why for key, why in self._failures.items() if key != _EVERYTHING}
         try:
             if is_retry:
@@ -219,7 +230,7 @@ class Relay(threading.Thread):
                 waiting = [(table, queue) for table, queue in waiting if self._serve_queue(table, queue, skipped)]
                 if time.monotonic() >= deadline:
                     break
-        except Exception as error:  # the relay must not end before its worker
+        except Exception as error:  # the relay must keep running as long as its worker
             skipped[_EVERYTHING] = self._failure(error)
         self._report({source: failure for source, failure in skipped.items() if failure})
 
@@ -228,7 +239,7 @@ class Relay(threading.Thread):
         return _Failure(type(error), str(error) if isinstance(error, TableMissing) else advice or one_line(error))
 
     def _report(self, failures: dict[_Source, _Failure]) -> None:
-        # Only the kinds are compared: texts may have counts, which change all the time.
+        # Compare only the exception types: the texts may contain counts that change all the time.
         before, now = ({source: each.kind for source, each in one.items()} for one in (self._failures, failures))
         if now and now != before:
             text = "; ".join(dict.fromkeys(failure.text for failure in failures.values()))
@@ -238,7 +249,10 @@ class Relay(threading.Thread):
         self._failures = failures
 
     def _skip_table(self, table: Table, error: Exception, skipped: _Skipped) -> None:
-        """Let the other tables continue after an error of the database. Raises an error if it is unreachable."""
+        """Skip this table after a database error, so that the other tables continue.
+
+        Raises an error if the database is unreachable.
+        """
         failure = self._failure(error)
         self._outbox.tables()
         skipped[table.name, ""] = failure
@@ -253,8 +267,11 @@ class Relay(threading.Thread):
             return []
 
     def _serve_queue(self, table: Table, queue: str, skipped: _Skipped) -> bool:
-        """Return whether the queue may have more rows. Raises OutcomeUnknown and Unavailable if no node answers: other
-        queues need not wait for that, too."""
+        """Send the oldest rows of one queue, and return whether it may have more.
+
+        Raises OutcomeUnknown and Unavailable if no node responds, so that the other queues do not each wait for a
+        timeout too.
+        """
         if (table.name, "") in skipped or (table.name, queue) in skipped or self._is_stopping.is_set():
             return False
         try:
@@ -280,7 +297,7 @@ class Relay(threading.Thread):
         except NotFound:
             self._create_times.setdefault(queue, time.monotonic() + seconds)
             return True
-        except Refused:  # sending reports what is wrong
+        except Refused:  # the attempt to send will report the error
             return False
         self._create_times[queue] = 0.0
         return False
@@ -308,7 +325,7 @@ class Relay(threading.Thread):
         if failed is None:
             self._request_sizes.pop(source, None)
             return len(rows) == count or recorded < len(rows)
-        if isinstance(failed, Busy):  # perhaps fewer messages have room
+        if isinstance(failed, Busy):  # the queue is full, but a smaller request may fit
             self._request_sizes[source] = max(len(rows) // 2, 1)
         elif isinstance(failed, OutcomeUnknown | Unavailable):
             raise failed
@@ -317,7 +334,7 @@ class Relay(threading.Thread):
 
 
 def _known_outcomes(rows: Sequence[Row], earlier: Outcomes | None) -> Outcomes:
-    """Return those of the earlier outcomes that belong to these rows."""
+    """Return the outcomes in `earlier` that belong to these rows."""
     current = {(row.key, row.id) for row in rows}
     sent, refused = (
         [(row, text) for row, text in some if (row.key, row.id) in current] for some in earlier or ((), ())
@@ -326,9 +343,13 @@ def _known_outcomes(rows: Sequence[Row], earlier: Outcomes | None) -> Outcomes:
 
 
 def _send(queue: SyncQueue, rows: Sequence[Row], outcomes: Outcomes) -> None:
-    """Enqueue the first messages, as many as COMMIT_SECONDS allow, and add to the outcomes. Raises RaftqError."""
+    """Enqueue the rows in order, as many as COMMIT_SECONDS allows, and append the results to `outcomes`.
+
+    Raises RaftqError.
+    """
     deadline = time.monotonic() + COMMIT_SECONDS
-    # The dedup id of some messages lasts only until their work begins or ends. They get a request of their own.
+    # With `dedup_until`, a dedup id lasts only until the message is leased or done. Such a message gets its own
+    # request, which a request id makes idempotent.
     for alone, some in groupby(rows, lambda row: row.id if row.message.dedup_until else None):
         options: Any = {} if alone is None else {"request_id": alone, "request_seconds": REQUEST_SECONDS}
         _send_part(queue, list(some), options, outcomes, deadline)

@@ -1,7 +1,7 @@
-"""The table `raftq_outbox_messages`, for PostgreSQL and SQLite.
+"""Defines the outbox table `raftq_outbox_messages`, for PostgreSQL and SQLite.
 
-A row waits until it is sent and deleted, or until the cluster refuses it. `message` is JSON, as in the HTTP API, so
-that people can read it.
+A row is pending until it is sent and deleted, or until the cluster refuses it. `message` is JSON, as in the HTTP API,
+so that people can read it.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ from weakref import WeakSet
 if TYPE_CHECKING:
     from sqlalchemy import MetaData, Table
 
-#: Django's outbox has an index `raftq_outbox`, and PostgreSQL has one space for both names.
+#: The name `raftq_outbox` is taken by an index of Django's outbox, and tables and indexes share a namespace in
+#: PostgreSQL.
 TABLE = "raftq_outbox_messages"
 INDEX = f"{TABLE}_waiting"
-#: Ends the id of a row for a handler whose worker has a codec. To relays of 0.4.0, it is an id like any other.
+#: Suffix of a row's id if its handler's worker has a codec. Relays of version 0.4.0 treat it as part of the id.
 CODEC_SUFFIX = "-codec"
-#: Lets PostgreSQL end the transaction of a relay whose machine has disappeared, with its locks.
+#: SQL expression that makes PostgreSQL abort an idle transaction, which releases the locks of a relay whose machine has
+#: died.
 SET_IDLE_TIMEOUT = "set_config('idle_in_transaction_session_timeout', '30s', true)"
 TABLE_MISSING_TEXT = f"the table {TABLE} is missing: create it with a migration. `raftq outbox sql` prints the SQL"
 
@@ -39,7 +41,7 @@ CREATE TABLE IF NOT EXISTS {TABLE} (
 )"""
 _CREATE_INDEX = f"CREATE INDEX IF NOT EXISTS {INDEX} ON {TABLE} (queue, number) WHERE refusal IS NULL"
 
-#: The current time, by dialect.
+#: Dialect -> SQL expression for the current time.
 _NOW = {"postgresql": "clock_timestamp()", "sqlite": "strftime('%Y-%m-%d %H:%M:%f', 'now')"}
 
 #: The tables that `add_table` has defined.
@@ -75,21 +77,26 @@ def add_table(metadata: MetaData) -> None:
 
 @lru_cache
 def insert_statement(dialect: str, *placeholders: str, table: str = TABLE) -> str:
-    """Return the SQL that stores an id, a queue and a message, with these places for them.
+    """Return the INSERT statement for a row. `placeholders` are the driver's parameter markers for id, queue and
+    message.
 
     It does not wake the relay, which polls. A transaction with NOTIFY holds a server-wide lock until it is durable, so
-    commits would wait for each other, and it cannot be prepared for a two-phase commit."""
+    commits would wait for each other, and it cannot be prepared for a two-phase commit.
+    """
     _check(dialect)
     return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(placeholders)}, {_NOW[dialect]})"
 
 
 def qualified_name(schema: str | None, table: str) -> str:
-    """Return the name of a table for SQL."""
+    """Return the table's name for SQL, prefixed with the quoted schema if there is one."""
     return table if schema is None else '"{}".{}'.format(schema.replace('"', '""'), table)
 
 
 def is_table_missing(error: BaseException) -> bool:
-    """Return whether the table is missing. The error is that of any driver, perhaps within one of SQLAlchemy."""
+    """Return whether the error means that the outbox table is missing.
+
+    It may come from any driver, also wrapped by SQLAlchemy.
+    """
     causes = [error, getattr(error, "orig", None), error.__cause__]
     if any("42P01" in (getattr(each, "sqlstate", None), getattr(each, "pgcode", None)) for each in causes):
         return TABLE in str(error)

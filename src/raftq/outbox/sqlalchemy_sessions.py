@@ -1,7 +1,7 @@
-"""Chooses the connection of a SQLAlchemy session, and the table, that get a row of the outbox.
+"""Chooses the connection and the table into which a SQLAlchemy session inserts an outbox row.
 
 A session commits its databases one after the other, unless it has `twophase=True`. A message is atomic only with the
-rows of its own database, so a transaction that also writes to another one is refused.
+rows of its own database, so a transaction that also writes to another database is refused.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _ADVICE = (
     'session.connection(bind_arguments={"mapper": Order}), and run a relay for that database'
 )
 
-#: Outermost transaction of a session -> the engine that has its messages.
+#: Outermost transaction of a session -> the engine in which it stored outbox messages.
 _engines: WeakKeyDictionary[Any, Any] = WeakKeyDictionary()
 
 
@@ -54,12 +54,17 @@ def _bind(session: Any) -> Any:
 
 
 def _connections(session: Any) -> set[Any]:
-    """SQLAlchemy has no public way to list the connections of a transaction that has already begun."""
+    """Return the connections of the session's transaction.
+
+    This reads a private attribute, since SQLAlchemy has no public way to list them.
+    """
     return {entry[0] for entry in getattr(session.get_transaction(), "_connections", {}).values()}
 
 
 def _has_written(connection: Any) -> bool | None:
-    """None: this database cannot tell."""
+    """Return whether the connection's transaction has written anything, or None if this kind of database
+    cannot tell.
+    """
     if connection.dialect.name == "postgresql":
         return bool(connection.exec_driver_sql("SELECT txid_current_if_assigned() IS NOT NULL").scalar())
     if connection.dialect.name == "sqlite":
@@ -73,7 +78,7 @@ def _check_atomic(session: Any, engine: Any) -> None:
         if other.engine is engine:
             continue
         has_written = _has_written(other)
-        if has_written is None:  # the message belongs to its rows, unless the database of the outbox has changes
+        if has_written is None:  # unknown: assume that it has written, unless the outbox's database has changes
             has_written = not any(_has_written(each) for each in connections if each.engine is engine)
         if has_written:
             raise ValueError(
@@ -89,8 +94,9 @@ def _check_again(session: Any, *_: object) -> None:
 
 
 def outbox_table_name(connection: Any) -> str:
-    """Return the name of the table for SQL: the one that `search_path` finds, else the one that `add_table` has defined
-    in a schema. Raises ValueError if there are several of these."""
+    """Return the name of the outbox table for SQL: the table that `search_path` finds, or else the one that `add_table`
+    has defined in a schema. Raises ValueError if several such schemas have the table.
+    """
     translated = connection.get_execution_options().get("schema_translate_map") or {}
     schemas = {translated.get(schema, schema) for schema in {each.schema for each in added_tables} or {None}}
     names = tuple(sorted(qualified_name(schema, TABLE) for schema in schemas if schema))
@@ -103,7 +109,7 @@ def outbox_table_name(connection: Any) -> str:
         if len(existing) > 1:
             raise ValueError(f"the outbox could be {' or '.join(existing)}: choose one with search_path")
         if not existing:
-            return TABLE  # the INSERT reports that it is missing
+            return TABLE  # the INSERT will report that the table is missing
         cache[names] = existing[0]
     return cache[names]
 

@@ -1,4 +1,4 @@
-"""Finds the tables of the outbox in a database, and decides which of them a relay serves."""
+"""Finds the outbox tables in a database, and decides which of them a relay serves."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class CatalogEntry(NamedTuple):
 
 
 def read_catalog(connection: Connection) -> list[CatalogEntry]:
-    """Return the tables of the outbox in all schemas."""
+    """Return the outbox tables in all schemas."""
     return [CatalogEntry(*row) for row in connection.execute(_CATALOG[connection.dialect], TABLE, TASK_TABLE)]
 
 
@@ -50,11 +50,13 @@ def open_outbox(url: Any) -> SqlOutbox:
 
 
 class SqlOutbox(Outbox):
-    """schemas: as in `PostgresUrl`."""
+    """The outbox of a database that is accessed with plain SQL. schemas: which schemas to serve, as in
+    `PostgresUrl`.
+    """
 
     def __init__(self, connection: Connection, schemas: Sequence[str]) -> None:
         self.name = connection.name
-        #: Where the relay sends. Tasks that belong elsewhere are not served.
+        #: The cluster and namespace to which the relay sends. Django tasks for another destination are not served.
         self.destination = Destination.from_access({"urls": environment.urls(), **environment.access()._asdict()})
         self._connection, self._schemas = connection, schemas
         self._tables: dict[CatalogEntry, MessageTable | TaskTable] = {}
@@ -80,7 +82,8 @@ class SqlOutbox(Outbox):
         return TaskTable(self._connection, entry.schema, self.destination)
 
     def _serves(self, entry: CatalogEntry) -> bool:
-        if entry.name == TASK_TABLE and not entry.is_readable:  # the user of the relay may be limited to messages
+        # the relay's database user may have access only to the message table
+        if entry.name == TASK_TABLE and not entry.is_readable:
             return False
         return "*" in self._schemas or entry.schema in self._schemas if self._schemas else entry.is_visible
 

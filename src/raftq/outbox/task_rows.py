@@ -1,6 +1,7 @@
-"""The format of Django's tasks in the table `raftq_outboxtask`, for programs and relays with or without Django.
+"""The row format of Django tasks in the table `raftq_outboxtask`, shared by code that runs with and without Django.
 
-The column `job` has the body of the message. Its key `relay` has the `RelayInstructions`, which older relays ignore.
+The column `job` holds the body of the message. Its key `relay` holds the `RelayInstructions`, which older relays
+ignore.
 """
 
 from __future__ import annotations
@@ -16,23 +17,24 @@ import msgspec
 TASK_TABLE = "raftq_outboxtask"
 #: How long the row of a refused task is kept.
 REFUSED_SECONDS = 30 * 86_400.0
-#: Ends the column `backend` if only the instructions have the arguments. Older relays do not find such a row, which
-#: they would send without arguments.
+#: Suffix of the column `backend` if the task's arguments are stored only in `RelayInstructions.arguments`. It hides the
+#: row from older relays, which would send it without arguments.
 ESCAPED = ":escaped"
 
 
 class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Where a backend's tasks belong, or where a relay sends."""
+    """A cluster and namespace: the one that a backend's tasks are for, or the one to which a relay sends."""
 
     namespace: str | None = None
-    #: Empty: the cluster of the environment, whose address may differ from machine to machine.
+    #: URLs of the cluster. Empty: the cluster named by the environment, whose address may differ from machine to
+    #: machine.
     urls: tuple[str, ...] = ()
-    #: Identifies the token, if that decides about the namespace.
+    #: Short hash of the token, if no namespace is set and the token therefore determines it.
     token_hash: str | None = None
 
     @classmethod
     def from_access(cls, access: Mapping[str, Any]) -> Destination:
-        """access: arguments of a client."""
+        """Build a destination from the keyword arguments of a client."""
         urls, namespace, token = access.get("urls") or (), access.get("namespace"), access.get("token")
         return cls(
             namespace,
@@ -49,12 +51,12 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RelayInstructions(msgspec.Struct, omit_defaults=True):
-    """What a relay cannot learn from the job or without the project's settings."""
+    """What a relay needs to know about a task, but cannot learn from the job or without the project's settings."""
 
     destination: Destination
-    #: How long the row is kept after the task is due: it leads from the id of the result to the message.
+    #: How long the row is kept after the task is due. The row maps the result id to the message id.
     keep_seconds: float
-    #: `run_after` with a time zone.
+    #: The task's `run_after`, with a time zone.
     eta: datetime | None = None
     #: `[args, kwargs]` as JSON text, if a JSON column might change them. PostgreSQL's jsonb sorts keys, rewrites
     #: numbers and refuses NUL.
@@ -62,12 +64,12 @@ class RelayInstructions(msgspec.Struct, omit_defaults=True):
 
 
 def priority(task_priority: int) -> int:
-    """Django has 201 priorities, and raftq has 10."""
+    """Map Django's 201 priorities (-100 to 100) to raftq's 10 (0 to 9)."""
     return (task_priority + 100) * 10 // 201
 
 
 def pack(backend: str, job: dict[str, Any], instructions: RelayInstructions) -> tuple[str, dict[str, Any]]:
-    """Return the columns `backend` and `job`. Raises ValueError for arguments that are not JSON."""
+    """Return the values of the columns `backend` and `job`. Raises ValueError for arguments that are not JSON."""
     args, kwargs = job.get("args", []), job.get("kwargs", {})
     text = json.dumps([args, kwargs], allow_nan=False)
     has_nul = r"\u0000" in text.replace(r"\\", "")
@@ -79,7 +81,10 @@ def pack(backend: str, job: dict[str, Any], instructions: RelayInstructions) -> 
 
 
 def unpack(column: Mapping[str, Any]) -> tuple[dict[str, Any], RelayInstructions | None]:
-    """Return the job as it was enqueued. Rows of raftq 0.4.0 and older have no instructions."""
+    """Parse the column `job` into the original job and its instructions.
+
+    Rows of raftq 0.4.0 and older have no instructions.
+    """
     job = dict(column)
     if "relay" not in job:
         return job, None

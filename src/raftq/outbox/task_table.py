@@ -1,5 +1,8 @@
-"""The rows of Django's tasks, for a relay that runs without Django. `raftq.django.relay` has the same with the ORM,
-which also works with other databases; both lock and mark rows in the same way."""
+"""Access to the outbox table of Django's tasks, for a relay that runs without Django.
+
+`raftq.django.relay` does the same with the ORM, which also works with other databases. Both lock and mark rows in the
+same way.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destina
 
 
 class TaskTable(Table):
-    """Serves the backends whose newest waiting task belongs to the destination of the relay."""
+    """The task table in one schema. A backend is served if its newest pending task is for the relay's destination."""
 
     uses_codec = False
 
@@ -53,7 +56,7 @@ class TaskTable(Table):
         return backend in self._keep_seconds
 
     def first_waiting(self) -> int | None:
-        """Return the number of the oldest row that waits."""
+        """Return the number of the oldest pending row."""
         return min(self.first_waiting_by_backend().values(), default=None)
 
     def first_waiting_by_backend(self) -> dict[str, int]:
@@ -64,7 +67,11 @@ class TaskTable(Table):
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
-        """In PostgreSQL, other relays wait for the locked rows. The lock also fails if they could not be marked."""
+        """Yield the oldest pending rows.
+
+        In PostgreSQL they are locked, so other relays wait for them. Taking the lock also fails if the rows could not
+        be updated afterwards.
+        """
         backends = [backend + suffix for backend in self._keep_seconds for suffix in ("", ESCAPED)]
         has_row_locks = self._connection.dialect == "postgresql"
         with self._connection.send_transaction():
@@ -94,7 +101,8 @@ class TaskTable(Table):
         self._connection.execute(
             f"UPDATE {self._table} SET {column} = %s, expires_at = %s WHERE number = %s",
             value,
-            str(expires_at.astimezone(UTC).replace(tzinfo=None)) if is_sqlite else expires_at,  # as Django stores it
+            # Django stores naive UTC text in SQLite
+            str(expires_at.astimezone(UTC).replace(tzinfo=None)) if is_sqlite else expires_at,
             row.key[0],
         )
 

@@ -8,11 +8,11 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote, unquote_plus
 
 _SCHEME = re.compile(r"(postgres|postgresql|postgis|sqlite)(\+\w+)?://", re.IGNORECASE)
-#: libpq's other form: `host=db dbname=shop`.
+#: Matches libpq's keyword form of a connection string: `host=db dbname=shop`.
 _KEYWORDS = re.compile(r"\s*[a-z_]+\s*=")
 #: Parameters of other drivers -> their names in libpq.
 _ALIASES = {"ssl": "sslmode", "database": "dbname", "timeout": "connect_timeout"}
-#: Parameters that configure only the program's own driver or pool.
+#: URL parameters that are ignored, because they configure only the application's own driver or pool.
 _IGNORED = {
     "async_fallback",
     "command_timeout",
@@ -65,7 +65,8 @@ def _sqlite(rest: str) -> Path:
 def _postgres(rest: str) -> PostgresUrl:
     """rest: the URL without its scheme."""
     location, _, query = rest.partition("?")
-    # A password with such a character would be taken for a host or a port, and be in the driver's errors.
+    # An unescaped character in a password would make part of it be parsed as a host or port, and appear in the driver's
+    # errors.
     if "@" in location.partition("/")[2] or location.count("@") > 1 or "@" in query or "#" in location:
         raise ValueError("the URL of the outbox has a character that must be escaped: write %40 for @, %2F for /")
     if ":***@" in location:
@@ -77,13 +78,13 @@ def _postgres(rest: str) -> PostgresUrl:
         name, has_value, encoded = pair.partition("=")
         if not has_value:
             raise ValueError(_INVALID)
-        # SQLAlchemy writes a space as +. For libpq it is a plus, which a password or a path may contain.
+        # SQLAlchemy encodes a space as +. For libpq, + is a literal plus, which a password or a path may contain.
         name, value = _ALIASES.get(name, name), unquote_plus(encoded) if name == "options" else unquote(encoded)
         if name == "host":
             hosts.append(value)
         elif name == "schema":
             schemas += filter(None, value.split(","))
-        elif name == "unix_sock":  # of pg8000: /run/postgresql/.s.PGSQL.5432
+        elif name == "unix_sock":  # pg8000's parameter, such as /run/postgresql/.s.PGSQL.5432
             parameters["host"], _, parameters["port"] = value.rpartition("/.s.PGSQL.")
         elif name == "sslmode":
             parameters[name] = {"true": "require", "false": "disable"}.get(value.lower(), value)
@@ -124,5 +125,5 @@ def _libpq(text: str) -> dict[str, Any]:
         raise ImportError("to send from PostgreSQL, install psycopg: pip install 'raftq[postgresql]'") from error
     try:
         return conninfo_to_dict(text)
-    except psycopg.Error:  # its text may have the password
+    except psycopg.Error:  # the error's text may contain the password
         raise ValueError(_INVALID) from None

@@ -1,4 +1,4 @@
-"""`relay`: lets a worker send the rows of an outbox while it runs."""
+"""`outbox.relay`: attaches an outbox relay to a worker, so that it starts and stops with the worker."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 
 def relay(worker: Worker, url: str | URL) -> None:
-    """Let the worker send the rows of a database beside its work, as `raftq worker --outbox URL` does.
+    """Make the worker also send the outbox rows of a database, as `raftq worker --outbox URL` does.
 
     url: such as `postgresql://user:password@host/name` or `sqlite:///file.db`, or `engine.url` of SQLAlchemy. Raises
-    ValueError for an invalid one, and ImportError if its driver is missing.
+    ValueError for an invalid URL, and ImportError if its driver is missing.
     """
     outbox, running = table_discovery.open_outbox(url), ExitStack()
 
@@ -37,7 +37,7 @@ def relay(worker: Worker, url: str | URL) -> None:
             running.callback(plain_client.close)
         started = Relay(outbox, client, plain_client)
         running.callback(started.stop)
-        # A worker that runs until its queues are empty must find these messages.
+        # Send pending rows before the worker starts, so that a worker with `until_empty` finds their messages.
         await asyncio.to_thread(started.send_waiting, LIST_SECONDS)
         started.start()
 

@@ -1,0 +1,1 @@
+"""Django's management commands of raftq. They are in `commands/`."""

@@ -8,7 +8,7 @@ from raftq.outbox.schema import DIALECTS, TABLE, statements
 
 
 def create(_apps: Any, editor: Any) -> None:
-    """Create the table of `raftq.outbox.enqueue`, in databases that can have it."""
+    """Create the table of `raftq.outbox.enqueue`, if the outbox supports this kind of database."""
     for statement in statements(editor.connection.vendor) if editor.connection.vendor in DIALECTS else ():
         editor.execute(statement)
 
