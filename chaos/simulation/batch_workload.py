@@ -1,4 +1,6 @@
-"""Batches in the workload of the simulator, and the check that what follows each of them came exactly once."""
+"""Generates batch workflows for the simulated clients, and checks that each batch's follow-up message was sent exactly
+once.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +25,17 @@ from raftq.queues.commands import (
 )
 from raftq.queues.views.view import View
 
-#: Gets a message from each batch. No client leases it.
+#: Queue that receives the follow-up message of each batch. No client leases from it.
 FOLLOW_UP_QUEUE: Final = "default/after"
-#: No run has more batches, or messages in that queue.
+#: Page size for the final check. No run has more batches than this, or more messages in FOLLOW_UP_QUEUE.
 _READ_LIMIT: Final = 10_000
 
 
 def batch_commands(rng: Random, name: str, enqueues: list[Enqueue]) -> list[Command]:
-    """Return commands that make these messages the parts of a new batch. Others follow some parts, and may be parts."""
+    """Return the commands that create a batch, enqueue these messages as its parts, and close it.
+
+    Some parts get a chained follow-up message, which may itself be a part of the batch.
+    """
     sequence: list[Command] = [
         CreateBatch(
             f"default/{name}", [_follow_up(FOLLOW_UP_QUEUE)], rng.choice((3_000, 60_000)), 5_000, rng.random() < 0.5
@@ -54,9 +59,10 @@ def _encode_option(option: InBatch) -> msgspec.Raw:
 
 
 def check(view: View) -> None:
-    """Raise Violation unless each batch that is done has sent its message once, and no other batch has.
+    """Raise Violation unless each completed batch has sent its follow-up message once, and no other batch has sent one.
 
-    The audit of the tables finds a batch that was done too early: it has parts that live."""
+    A batch that completed too early is found by the table audit instead, because some of its parts are still live.
+    """
     sent: Counter[Any] = Counter()
     if view.queue(FOLLOW_UP_QUEUE) is not None:
         for message in view.peek(FOLLOW_UP_QUEUE, "ready", _READ_LIMIT)[0]:

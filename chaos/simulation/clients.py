@@ -1,9 +1,9 @@
-"""Clients of the simulated cluster, with a seeded workload.
+"""Simulated clients, which run a seeded random workload against the simulated cluster.
 
-A client runs several sessions at once: it enqueues, publishes or transacts; leases messages and settles them; queries;
-or changes queues. It follows redirects, tries other nodes, repeats what is safe to repeat, times out and gives up. Each
-attempt is an `Op`. Its outcome is `no` only if the node said that the command was not applied; otherwise a failure is
-`unknown`.
+A client runs several sessions concurrently. A session enqueues, publishes or runs a transaction; leases and settles
+messages; reads; or reconfigures queues. Clients follow redirects, try other nodes, retry idempotent commands, time out
+and give up. Each attempt is an `Op`. Its outcome is `no` only if the node said that the command was not applied; any
+other failure is `unknown`.
 
 Clients depend only on the protocol `Cluster`.
 """
@@ -78,8 +78,8 @@ from raftq.queues.replies import Leased
 from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
-#: Leases of the hot queue expire during work. Dead letters of jobs go to the dead queue and are redriven. The scratch
-#: queue is purged, and its messages are replaced and discarded. The temporary queue is deleted and created again.
+#: The queues of the workload. Leases of HOT expire during work. Dead letters of JOBS go to DEAD and are redriven.
+#: SCRATCH is purged, and its messages are replaced and discarded. TEMPORARY is deleted and created again.
 HOT: Final = "default/hot"
 JOBS: Final = "default/jobs"
 IDS: Final = "default/ids"
@@ -90,7 +90,7 @@ FAIR: Final = "default/fair"
 PARTITIONED: Final = "default/parted"
 TEMPORARY: Final = "other/temporary"
 QUEUES: Final = (HOT, HOT, JOBS, JOBS, JOBS, IDS, IDS, TEMPORARY, SCRATCH, GROUPED, FAIR, PARTITIONED)
-#: Partitions of PARTED.
+#: Keys of the partitions of the queue PARTITIONED.
 PARTITIONS: Final = tuple(f"{PARTITIONED}.{index}" for index in range(3))
 LARGE: Final = "default/large"
 TOPIC: Final = "default/news"
@@ -120,21 +120,21 @@ _GROUPS: Final = ("g1", "g2", "g3", "g4", "g5")
 _RED: Final = b'{"color":["red"]}'
 _SUBSCRIBED: Final = {JOBS: _RED, SCRATCH: b"{}"}
 _BODY_BYTES: Final = (0, 1, 20, 20, 60, 200, 1_000, 5_000)
-#: Size of a large body, and the longest time before one client enqueues and leases eight of them. A run keeps each body
-#: in its history and on every node, so it needs 2 GiB.
+#: Size of a large body, and the longest wait before one client enqueues and leases eight such messages. A run holds
+#: each body in its history and on every node, so it needs 2 GiB of memory.
 _LARGE_BYTES: Final = 17_500_000
 _LARGE_DELAY_SECONDS_MAX: Final = 10.0
 #: Average number of operations in a session.
 _OPS_PER_SESSION: Final = 1.6
-#: Highest number of simultaneous sessions of a client.
+#: Maximum number of concurrent sessions of one client.
 _SESSIONS_MAX: Final = 12
 
 
 class Cluster(Protocol):
-    """The cluster as clients see it. A future may raise a `ReplicaError`, or never end."""
+    """The cluster as simulated clients see it. A returned future may raise a `ReplicaError`, or never complete."""
 
     def rng_for(self, name: str) -> Random:
-        """Return the random numbers of one client, which follow from the seed."""
+        """Return the random number generator for the client `name`, derived from the run's seed."""
         ...
 
     def nodes(self) -> Sequence[str]:
@@ -144,7 +144,10 @@ class Cluster(Protocol):
     def now(self) -> float: ...
     def submit(self, node: str, command: Command) -> asyncio.Future[Committed]: ...
     def read(self, node: str, reader: Callable[[View], Any]) -> asyncio.Future[ReadResult]:
-        """Call `look` on the node. The applied index in the result is the one that `look` saw."""
+        """Call `reader` with the node's view.
+
+        The result contains its return value and the applied index that it saw.
+        """
         ...
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> None: ...
@@ -156,15 +159,18 @@ class Listener(Protocol):
 
 
 class Clients:
-    """`rate` is the number of operations per second of all clients, without retries. With `large`, some bodies have
-    many megabytes."""
+    """All simulated clients of a run.
+
+    `rate` is the number of operations per second over all clients, without retries. With `large`, some message bodies
+    have many megabytes.
+    """
 
     def __init__(
         self, cluster: Cluster, listener: Listener, *, rate: float, clients: int = 6, large: bool = False
     ) -> None:
         self.cluster, self.listener, self._large = cluster, listener, large
         self.ids = count(1)
-        #: Operations by kind, without retries, and attempts by outcome.
+        #: Statistics: the number of operations by kind (without retries), and of attempts by outcome.
         self.operations: Counter[str] = Counter()
         self.outcomes: Counter[Outcome] = Counter()
         self.stopped = False
@@ -177,15 +183,15 @@ class Clients:
     def start(self) -> None:
         for client in self._clients:
             self.cluster.spawn(client.run())
-        if self._large:  # a client of its own, since the sessions of a client go to the same node
+        if self._large:  # Large messages get their own client, since all sessions of a client go to the same node.
             self.start_session(_Client(self, "c99", self.cluster.rng_for("c99"), 0.0).send_large_messages())
 
     def stop(self) -> None:
-        """Begin nothing new, and do not retry."""
+        """Make the clients stop starting sessions and stop retrying."""
         self.stopped = True
 
     def probe(self) -> None:
-        """Repeat one more write until it succeeds."""
+        """Start one more write, which is retried until it succeeds, to detect that the cluster has recovered."""
         self.start_session(self._clients[0].probe())
 
     def read_for(self, seconds: float) -> None:
@@ -193,7 +199,10 @@ class Clients:
             self.start_session(client.read_for(seconds))
 
     def write_for(self, seconds: float, sessions: int, body_bytes: int, pause: float) -> None:
-        """Let each client enqueue in `sessions` sessions, also after `stop`. `pause` is the longest one."""
+        """Let each client enqueue in `sessions` concurrent sessions, also after `stop`.
+
+        `pause` is the longest sleep between two writes.
+        """
         for client in self._clients * sessions:
             self.start_session(client.write_for(seconds, body_bytes, pause))
 
@@ -290,7 +299,7 @@ class _Client:
         else:
             await self._admin_operation()
 
-    # Commands and queries
+    # Random commands and queries
 
     def _maybe_request_key(self, probability: float) -> RequestKey | None:
         if self._rng.random() >= probability:
@@ -298,7 +307,7 @@ class _Client:
         return RequestKey(f"{self.name}-{next(self._serial)}", self._rng.choice((2_000, 20_000, 60_000)))
 
     def _enqueue(self, queue: str) -> Enqueue:
-        """Return a command with one or two parts. Each body begins with a unique name."""
+        """Return a random enqueue command with one or two parts. Each message body begins with a unique name."""
         rng = self._rng
         counts = [rng.choice((1, 1, 1, 2, 5)) for _ in range(rng.choice((1, 1, 1, 2)))]
         positions = rng.sample(range(sum(counts)), sum(counts))
@@ -327,7 +336,10 @@ class _Client:
         return Enqueue(queue, parts, self._maybe_request_key(0.5), auto_create=queue != FAIR)
 
     def _lease(self, queue: str) -> Lease:
-        """Return a lease command. `max_bytes` is larger than any lease, and makes the command unique."""
+        """Return a random lease command.
+
+        `max_bytes` is too large to limit any lease, and only makes the command unique.
+        """
         rng = self._rng
         kind = LeaseGroups if queue in (GROUPED, PARTITIONED) and rng.random() < 0.3 else Lease
         return kind(
@@ -367,10 +379,10 @@ class _Client:
         )
         return rng.choice((QueueInfoQuery(queue), peek, peek, find, rng.choice(rare)))
 
-    # Sessions
+    # Kinds of client sessions
 
     async def _work(self, queue: str) -> None:
-        """Work like a worker: lease messages, wait, and settle each of them, or forget them."""
+        """Act like a worker: lease messages, wait, and then settle them or let their leases expire."""
         op = await self._write(self._lease(queue))
         if op is None or not isinstance(op.reply, Leased) or not op.reply.ranges:
             return
@@ -387,8 +399,9 @@ class _Client:
             slots = slots[number:]
 
     async def send_large_messages(self) -> None:
-        """Enqueue large messages, and lease them all at once through the first node. Their replies do not fit one
-        frame."""
+        """Enqueue large messages, then lease them all at once through the first node, so that the replies exceed one
+        network frame.
+        """
         await asyncio.sleep(_LARGE_DELAY_SECONDS_MAX * self._rng.random())
         for _ in range(8):
             name = b"%s-%d:" % (self.name.encode(), next(self._serial))
@@ -416,12 +429,13 @@ class _Client:
         elif roll < 0.26:
             command = Reject(queue, lease.queue_number, leases, rng.choice(("", "no")), self._maybe_request_key(0.3))
         await self._write(command)
-        if rng.random() < 0.08:  # a late or a doubtful one does it again
+        # Sometimes send another ack afterwards, like a slow worker or one that is unsure whether its request arrived.
+        if rng.random() < 0.08:
             await asyncio.sleep(rng.random())
             await self._write(Ack(queue, lease.queue_number, leases))
 
     async def _transact(self, queue: str) -> None:
-        """Settle leased messages and enqueue others in one transaction, sometimes too late."""
+        """Settle leased messages and enqueue others in one transaction, sometimes after the lease has expired."""
         rng = self._rng
         namespace = queue.partition("/")[0]
         op = await self._write(self._lease(queue))
@@ -438,7 +452,7 @@ class _Client:
             await self._write(Transact(namespace, operations, self._maybe_request_key(0.6)))
 
     async def _admin_operation(self) -> None:
-        """Do something that operators or programs do rarely."""
+        """Perform one rare administrative operation, such as a purge, a redrive or a change of a subscription."""
         rng = self._rng
         kinds = ("purge", "delete", "delete", "redrive", "redrive", "cancel", "subscribe", "schedule", "token")
         what = rng.choice(kinds)
@@ -448,7 +462,7 @@ class _Client:
             await self._manage_messages(rng.choice((SCRATCH, IDS, JOBS)))
         elif what == "redrive":
             await self._write(self._redrive())
-            if rng.random() < 0.5:  # the first one may still run
+            if rng.random() < 0.5:  # Start a second redrive while the first may still be running.
                 await asyncio.sleep(0.3 * rng.random())
                 await self._write(self._redrive())
         elif what == "cancel":
@@ -465,7 +479,7 @@ class _Client:
             await self._write(Subscribe(TOPIC, queue, _SUBSCRIBED[queue]))
 
     async def _change_token(self) -> None:
-        """Create or revoke one of a few tokens, so that ids are used again."""
+        """Create or revoke one of a few tokens, so that token ids are reused."""
         rng = self._rng
         token = f"{rng.randrange(3):012x}"
         if rng.random() < 0.3:
@@ -476,7 +490,7 @@ class _Client:
         await self._write(CreateToken(token, digest, "worker", "default", grants, expires_ms, rng.random() < 0.3))
 
     async def _manage_messages(self, queue: str) -> None:
-        """Delete, make ready or redrive some messages that were just seen."""
+        """Peek at a queue, then delete, make ready or redrive some of the messages found."""
         info = await self._read(QueueInfoQuery(queue))
         page = await self._read(PeekQuery(queue, self._rng.choice(("ready", "ready", "delayed", "leased")), 5))
         if info is None or page is None or info.value[2] is None:
@@ -496,7 +510,8 @@ class _Client:
         )
 
     async def _define(self, queue: str, settings: QueueSettings) -> None:
-        if queue == FAIR:  # only when it is created: the model does not know in which steps a queue becomes fair
+        # Set `fair` only at creation: the model does not know the steps by which an existing queue becomes fair.
+        if queue == FAIR:
             await self._write(DefineQueueWithOptions(queue, settings, only=[], options={"fair": 1}))
             return
         partitions = len(PARTITIONS) if queue == PARTITIONED else None
@@ -505,7 +520,7 @@ class _Client:
             await self._write(DefineQueueWithMetadata(queue, settings, only=[], metadata={"by": self.name}))
 
     async def _define_schedule(self) -> None:
-        """Define a schedule that has been due since 1970: the ticks missed in the last minute come at once."""
+        """Define a schedule that has been due since 1970, so that the ticks of the last minute all fire at once."""
         rng = self._rng
         part = EnqueuePart(
             rng.choice((0, 4)),
@@ -534,18 +549,20 @@ class _Client:
             await self._write(DefineQueue(queue, changed, create=False, only=rng.choice((None, ["paused"]))))
             await asyncio.sleep(0.5 * rng.random())
 
-    # Attempts
+    # Sending requests, with timeouts and retries
 
     async def _write(self, command: Command) -> Op | None:
-        """Repeat until the command is answered or the client gives up. A command that may have been applied is repeated
-        only if that is safe."""
+        """Send the command, and retry until it is acknowledged or the client gives up.
+
+        After an unknown outcome, the command is retried only if it is idempotent.
+        """
         rng = self._rng
         self._clients.operations[type(command).__name__] += 1
         needs_request_id = isinstance(command, Enqueue | Lease | Publish | Transact | Redrive)
         is_idempotent = getattr(command, "request", None) is not None or not needs_request_id
         until = self._cluster.now() + rng.choice((0.5, 2.0, 8.0))
         timeout = rng.choice((0.1, 0.4, 1.5))
-        encoded = commands.encode(command)  # once: the history keeps it for each attempt
+        encoded = commands.encode(command)  # Encode only once: the history stores the bytes for every attempt.
         while True:
             op = await self._attempt_write(command, encoded, timeout, stop_on_unknown=not is_idempotent)
             if op is not None or self._clients.stopped or self._cluster.now() > until:
@@ -555,7 +572,7 @@ class _Client:
     async def _attempt_write(
         self, command: Command, encoded: bytes, timeout: float, *, stop_on_unknown: bool = False
     ) -> Op | None:
-        """Return None if the command should be tried again."""
+        """Send the command once. Return the operation, or None if the command should be retried."""
         op = self._invoke("write", encoded)
         committed = await self._attempt(op, partial(self._cluster.submit, op.node, command), timeout)
         if isinstance(committed, Committed):
@@ -576,7 +593,7 @@ class _Client:
         return None
 
     def _invoke(self, kind: Any, data: bytes) -> Op:
-        """Make an operation for the node that answered last, or sometimes for any node."""
+        """Create and record an operation for the node that responded last, or sometimes for a random node."""
         node = self._node
         if not node or self._rng.random() < 0.1:
             node = self._rng.choice(self._cluster.nodes())
@@ -585,7 +602,7 @@ class _Client:
         return op
 
     async def _attempt(self, op: Op, call: Callable[[], asyncio.Future[Any]], timeout: float) -> Any:
-        """Return the result or None, and set the outcome of the operation."""
+        """Await `call` and set `op.outcome`. Return the call's result, or None if it failed or timed out."""
         result = None
         try:
             result = await asyncio.wait_for(call(), timeout)
@@ -601,7 +618,9 @@ class _Client:
         return result
 
     def _switch_node(self, op: Op, leader: str | None) -> None:
-        """Choose the next node, unless another session has already found a better one."""
+        """After a failure, switch to `leader` or to another node, unless another session of this client has switched
+        already.
+        """
         if self._node in ("", op.node):
             others = [node for node in self._cluster.nodes() if node != op.node]
             self._node = leader or self._rng.choice(others or [op.node])

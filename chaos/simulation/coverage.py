@@ -1,7 +1,7 @@
-"""Count how often each branch of the engine runs, with counters added to its source at import.
+"""Measures branch coverage of the replication engine in simulated runs, with counters added to its source at import.
 
-A branch is the body of a function, an `if`, an `else`, a loop or an exception handler. It is named `module:line
-condition`.
+A branch is the body of a function, an `if`, an `else`, a loop or an exception handler. It is named
+`module:line condition`.
 """
 
 from __future__ import annotations
@@ -10,14 +10,16 @@ import ast
 from importlib.util import find_spec
 from pathlib import Path
 
-#: Runs of each branch, by its number.
+#: How often each branch was executed, indexed by branch number.
 hits: list[int] = []
-#: Name of each branch, by its number.
+#: Name of each branch, indexed by branch number.
 branches: list[str] = []
 
 
 def modules() -> list[str]:
-    """Return the names of the engine's modules, but for the connections, which the simulator replaces."""
+    """Return the names of the replication engine's modules, except for the network code, which the
+    simulator replaces.
+    """
     engine = find_spec("raftq.replication")
     assert engine is not None
     assert engine.submodule_search_locations is not None
@@ -27,7 +29,7 @@ def modules() -> list[str]:
 
 
 def add_counters(name: str, tree: ast.Module) -> ast.Module:
-    """A `rewriting.TreeTransformer`."""
+    """Add a hit counter to each branch of the module. This is an `import_hook.TreeTransformer`."""
     module = name.rpartition(".")[2]
     _BranchInstrumenter(module).visit(tree)
     after = next(index for index, node in enumerate(tree.body) if not _must_stay_first(node))
@@ -36,7 +38,7 @@ def add_counters(name: str, tree: ast.Module) -> ast.Module:
 
 
 def hit_counts() -> dict[str, int]:
-    """Return the counts since the last `begin`."""
+    """Return branch name -> number of executions since the last `reset`."""
     return dict(zip(branches, hits, strict=True))
 
 

@@ -1,12 +1,15 @@
-"""The disk of a simulated machine: real data folders in memory, whose writes take simulated time and can fail.
+"""Simulates a machine's disk: real data folders in memory, whose writes take simulated time and can fail or be torn.
 
-The threads of the writers go on between the steps of the event loop, and in the middle of them. A transaction is filled
-first and committed a moment later. After a crash in between, LMDB has written some pages or all of them, and some
-segments of the log are deleted or none. A record of the log is written first and synced a moment later. After a crash
-in between it is there or not. After a power cut any of its sectors may be missing, also later, if nothing has synced it
-since. A power cut may also undo the rename that puts a snapshot in place, and then the deletion of the old log. A crash
-after the commit or the sync leaves the data durable although no answer was sent. A failed write ends the node; the data
-is lost, or written after all, as with a real I/O error.
+The writer threads run between the steps of the event loop, and in the middle of them.
+
+- An LMDB transaction is filled first and committed a little later. After a crash in between, LMDB has written some or
+  all of its pages, and some or none of the obsolete log segments are deleted.
+- A log record is written first and synced a little later. After a crash in between, the record may or may not exist.
+  After a power cut, any of its sectors may be missing, even at a later power cut if nothing has synced the record
+  since.
+- A power cut may also undo the rename that installs a snapshot, and then the deletion of the old log.
+- A crash after the commit or the sync leaves the data durable although no response was sent.
+- A failed write makes the node exit. The data is either lost or written after all, as with a real I/O error.
 """
 
 from __future__ import annotations
@@ -40,25 +43,25 @@ FREE_BYTES: Final = 1 << 40
 _PREFIX: Final = "raftq-simulation-"
 _NAME: Final = re.compile(_PREFIX.encode() + rb"\d{8}-.{8}", re.DOTALL)
 
-#: Moments at which a process can crash: before a write, after it and when it is on disk, before a message leaves, and
-#: between the steps of a snapshot's installation.
+#: Points at which a crash can be injected: before a write, after it, and once it is durable; before a message is sent;
+#: and between the steps of installing a snapshot.
 CrashPoint = Literal[
     "log begin", "log written", "log durable", "tables begin", "tables written", "tables durable", "send", "install"
 ]
 
 
 class UnsyncedRange(NamedTuple):
-    """A part of a file that a power cut may undo."""
+    """A byte range of a file that was written but not synced, so a power cut may undo the write."""
 
     path: Path
     inode: int
     offset: int
     end: int
-    #: Previous content. Zeros follow.
+    #: Content of the range before the write. If it is shorter than the range, the rest was zeros.
     before: bytes = b""
 
     def undo(self, keep: Callable[[], bool]) -> None:
-        """Let each sector be as it was, unless `keep` returns True."""
+        """Restore the previous content of each sector, except where `keep` returns True."""
         if self.path.exists() and self.path.stat().st_ino == self.inode:
             with self.path.open("r+b") as file:
                 edges = [self.offset, *range(-(-(self.offset + 1) // SECTOR) * SECTOR, self.end, SECTOR), self.end]
@@ -69,7 +72,10 @@ class UnsyncedRange(NamedTuple):
 
 
 class UnsyncedRename(NamedTuple):
-    """The tables that a snapshot's took the place of. A power cut may undo that until the folder is synced."""
+    """The rename that replaced the LMDB file with a snapshot's.
+
+    A power cut may undo it until the data folder is synced.
+    """
 
     old: Path
     tables: Path
@@ -81,7 +87,10 @@ class UnsyncedRename(NamedTuple):
 
 
 class UnsyncedDeletion(NamedTuple):
-    """A folder that was deleted, and a copy. A power cut may bring back any of its files until its parent is synced."""
+    """A deleted folder, with a backup copy.
+
+    A power cut may bring back any of its files until the parent folder is synced.
+    """
 
     copy: Path
     folder: Path
@@ -94,24 +103,24 @@ class UnsyncedDeletion(NamedTuple):
 
 
 class Disk(msgspec.Struct):
-    """State of a machine's disk. It outlives the machine's processes."""
+    """State of a simulated machine's disk, which survives restarts of the node's process."""
 
-    #: Shortest and, rarely, longest duration of a commit.
+    #: Shortest and longest duration of a commit. Durations near the longest are rare.
     seconds_min: float
     seconds_max: float
     slow: float = 1.0
-    #: Free disk before the log takes its part.
+    #: Free disk space, before the size of the Raft log is subtracted.
     free_bytes: int = FREE_BYTES
-    #: Size of the segments of the log.
+    #: Size of each segment file of the Raft log.
     segment_bytes: int = 16_384
-    #: Result of the next commit, if it fails.
+    #: Makes the next commit report an I/O error, with its data "lost" or "written" anyway. None: the commit succeeds.
     failure: Literal["lost", "written"] | None = None
-    #: Additional seconds of the next commit.
+    #: Extra seconds for which the next commit hangs.
     hang: float = 0.0
     unsynced: list[UnsyncedRange] = []
     replaced: UnsyncedRename | None = None
     deleted: UnsyncedDeletion | None = None
-    #: The commit index in the last record of the log that was synced.
+    #: The commit index in the last log record that was synced.
     synced_commit: int = 0
 
     def commit_seconds(self, rng: Random) -> float:
@@ -124,7 +133,7 @@ class Disk(msgspec.Struct):
         self.mark_synced(os.fstat(file).st_ino)
 
     def mark_synced(self, inode: int) -> None:
-        """The file is on disk as it is."""
+        """Record that the file with this inode was synced, so a power cut no longer undoes its writes."""
         self.unsynced = [unsynced for unsynced in self.unsynced if unsynced.inode != inode]
 
     def cut_power(self, rng: Random) -> None:
@@ -141,26 +150,29 @@ class Disk(msgspec.Struct):
 
 
 class Process:
-    """How the disk and the network inform their process. `reach` raises Crashed where the process is to crash."""
+    """Callbacks from the simulated disk and network to a node's process.
+
+    `reach_crash_point` raises Crashed to inject a crash.
+    """
 
     def reach_crash_point(self, point: CrashPoint) -> None:
         raise NotImplementedError
 
     def sent(self, target: str, message: dict[str, Any]) -> None:
-        """A message leaves."""
+        """Called just before the process sends a message to the peer `target`."""
         raise NotImplementedError
 
     def defer_if_paused(self, retry: Callable[[], None]) -> bool:
-        """Return whether the process is paused. If so, `again` is called when it continues."""
+        """Return whether the process is paused. If it is, `retry` is called when the process resumes."""
         raise NotImplementedError
 
     def run_in_thread(self, seconds: float, call: Callable[[], None]) -> None:
-        """Let another thread than the event loop's `call` in about `seconds`."""
+        """Run `call` in about `seconds`, as if on a thread other than the event loop's."""
         raise NotImplementedError
 
 
 class SimLog(Log):
-    """The real log. The disk is told what was written and what was synced."""
+    """The real log, which also reports written and synced byte ranges to the simulated `Disk`."""
 
     def __init__(self, folder: Path, seed: int, disk: Disk) -> None:
         self._disk = disk
@@ -177,7 +189,7 @@ class SimLog(Log):
         )
 
     def close_on_exit(self) -> None:
-        """Close the file like the kernel when the process is gone."""
+        """Close the log file without syncing it, as the kernel does when the process dies."""
         if self._file is not None:
             os.close(self._file)
             self._file = None
@@ -189,20 +201,22 @@ class SimEnvironment(Environment):
     def __init__(self, folder: Path, disk: Disk, process: Process) -> None:
         self.disk, self.process = disk, process
         super().__init__(folder, map_bytes=MAP_BYTES)
-        self.disk.replaced = self.disk.deleted = None  # opening syncs the folder
+        # Opening syncs the data folder, so earlier renames and deletions are durable now.
+        self.disk.replaced = self.disk.deleted = None
 
     def _new_log(self, folder: Path, seed: int) -> SimLog:
         return SimLog(folder, seed, self.disk)
 
     def meta_pages(self) -> UnsyncedRange:
-        """Return the meta pages as they are."""
+        """Return the current content of LMDB's two meta pages, so that a later write to them can be undone."""
         data, end = self.folder / DATA, 2 * self._page_bytes
         with data.open("rb") as file:
             return UnsyncedRange(data, os.fstat(file.fileno()).st_ino, 0, end, file.read(end))
 
     def commit(self, txn: Transaction) -> None:
-        """Commit as LMDB does: write and sync the pages, then write a meta page and sync that, unless it has flags that
-        prevent it."""
+        """Commit as LMDB does: write and sync the data pages, then write a meta page, and sync it unless LMDB's flags
+        disable that.
+        """
         flags = self._lmdb.flags()
         metas = [] if flags["sync"] and flags["metasync"] else [self.meta_pages()]
         txn.commit()
@@ -214,7 +228,7 @@ class SimEnvironment(Environment):
 
     @property
     def reusable_bytes(self) -> int:
-        """The size of the real file must not decide what a run does."""
+        """Always 0, so that the size of the real LMDB file cannot affect a deterministic run."""
         return 0
 
     def _install_complete(self, incoming: Path, values: dict[str, bytes]) -> None:
@@ -250,19 +264,20 @@ class SimEnvironment(Environment):
 
 
 class _PendingWrite(NamedTuple):
-    """A write that is not on disk yet."""
+    """A write that has started but is not durable yet, with a callback for each way in which it can end."""
 
     finish: Callable[[], None]
-    #: The write fails.
+    #: Called if the write fails with an I/O error and its data is lost.
     undo: Callable[[], None]
-    #: The process ends during the write.
+    #: Called if the process dies during the write.
     stop: Callable[[], None]
 
 
 class SimWriter(Generic[Item]):
-    """A writer whose thread goes on between the steps of the event loop, or in the middle of one.
+    """Simulates a storage writer thread, which runs between the steps of the event loop or in the middle of one.
 
-    `begin` writes a batch, but not durably."""
+    The callback `begin` writes a batch without making it durable.
+    """
 
     def __init__(
         self,
@@ -274,7 +289,7 @@ class SimWriter(Generic[Item]):
         self._environment, self._what, self._begin = environment, what, begin
         self._disk, self._process = environment.disk, environment.process
         self._dice = rng
-        #: The current batch, and what was begun of it.
+        #: The batch being written with its completion callback, and the pending write once it has started.
         self._batch: tuple[Item, Done] | None = None
         self._pending: _PendingWrite | None = None
         self.failure: StorageError | None = None
@@ -287,12 +302,12 @@ class SimWriter(Generic[Item]):
         self._process.run_in_thread(self._dice.random() * 1e-4, self._write)
 
     def close(self) -> None:
-        """Finish the current batch."""
+        """Finish writing the current batch, without a simulated delay."""
         self._write()
         self._finish_write()
 
     def abandon(self) -> None:
-        """The process is gone, and what it had begun is undone or not."""
+        """Called when the process has died. A write in progress may survive fully, in part, or not at all."""
         if self._pending is not None:
             self._pending.stop()
         self._batch = self._pending = None
@@ -345,7 +360,10 @@ def log_writer(environment: SimEnvironment, rng: Random) -> SimWriter[Record]:
         log.write(record)
 
         def undo() -> None:
-            """The process ended before it wrote the record, or after: then that is in the kernel's memory."""
+            """Lose the record in half of the cases, as if the process died before writing it.
+
+            Otherwise it stays unsynced in the page cache.
+            """
             if rng.random() < 0.5:
                 disk.unsynced.pop().undo(lambda: False)
 
@@ -369,7 +387,9 @@ def table_writer(environment: SimEnvironment, rng: Random) -> SimWriter[Checkpoi
             log_format.delete(checkpoint.segments)
 
         def stop() -> None:
-            """The process ended while it wrote the pages, the meta page, or while it deleted segments."""
+            """Simulate a crash during the checkpoint: while writing the data pages or the meta page, or while deleting
+            log segments.
+            """
             before, metas = data.read_bytes(), environment.meta_pages()
             environment.commit(txn)
             match rng.choice(("pages", "meta page", "segments")):
@@ -389,7 +409,10 @@ def table_writer(environment: SimEnvironment, rng: Random) -> SimWriter[Checkpoi
 
 
 def folder_in_memory() -> tempfile.TemporaryDirectory[str]:
-    """Return a folder for the data of one run. Delete folders that killed processes left behind."""
+    """Return a temporary folder for one run's data, in memory if possible.
+
+    Also delete the folders that killed simulators left behind.
+    """
     memory = Path("/dev/shm")  # noqa: S108 - a folder of its own is made in it
     where = memory if memory.is_dir() and os.access(memory, os.W_OK) else Path(tempfile.gettempdir())
     for leftover in where.glob(f"{_PREFIX}*"):
@@ -400,7 +423,10 @@ def folder_in_memory() -> tempfile.TemporaryDirectory[str]:
 
 
 def strip_folder_name(data: bytes) -> bytes:
-    """Return the message without the name of the run's folder, which a warning about the disk contains."""
+    """Remove the random name of the run's temporary folder from a message.
+
+    Warnings about the disk contain that name.
+    """
     return _NAME.sub(b"", data)
 
 

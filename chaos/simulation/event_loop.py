@@ -1,11 +1,11 @@
-"""Simulated time: a queue of events, and an event loop for each simulated process.
+"""Runs asyncio on simulated time: one global event queue, and an event loop for each simulated process.
 
 `Scheduler` owns the time, the order of all events, and the hash of the trace. `NodeLoop` is an asyncio event loop with
-its own clock. It can be paused, its clock can drift, and it ends with its process. It never uses the machine's clock or
-random numbers, never waits, and starts no thread.
+its own clock. It can be paused, its clock can drift, and it is closed when its process dies. It never uses the host's
+clock or random numbers, never sleeps, and starts no thread.
 
-The order of events depends only on the calls made here. Of two events due at the same time, the one scheduled first
-runs first.
+The order of events depends only on the calls made to this module. Of two events due at the same time, the one scheduled
+first runs first.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import struct
-from asyncio.events import _set_running_loop  # typeshed knows it as private; it is how a loop says that it runs
+
+# Private in typeshed, but this is how a custom event loop registers itself as the running loop.
+from asyncio.events import _set_running_loop
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
 from random import Random
@@ -23,26 +25,33 @@ from xxhash import xxh3_64
 
 _STAMP = struct.Struct("<dQ")
 _FOREVER: Final = float("inf")
-#: Share of the steps that take long while a loop is busy.
+#: Share of the event loop's steps that take long under the fault `busy`.
 _BUSY_STEP_SHARE: Final = 0.03
-#: Another thread can go on in the middle of a step if its time comes within these seconds.
+#: Another simulated thread can run in the middle of an event loop step if it is due within this many seconds.
 _STEP_SECONDS: Final = 0.002
-#: Number of moments in a step before one of them is that of another thread.
+#: Another simulated thread runs after skipping a random number of thread switch points, which is below this bound.
 _SWITCH_POINTS_MAX: Final = 6
 
 T = TypeVar("T")
 
 
 class Crashed(BaseException):
-    """Ends the running process immediately. It is not an Exception, so that the process cannot catch it."""
+    """Raised to crash the running simulated process immediately.
+
+    It is not an Exception, so that the process cannot catch it.
+    """
 
 
 class Event(asyncio.TimerHandle):
-    """A callback that runs once. It has the interface of asyncio's handles, since tasks and timeouts cancel it."""
+    """A scheduled callback that runs once.
+
+    It has the interface of asyncio's handles, since tasks and timeouts cancel it.
+    """
 
     __slots__ = ("arguments", "at", "call", "context", "dropped", "loop")
 
-    def __init__(  # asyncio's own takes longer than all else here
+    # Does not call the constructor of asyncio's TimerHandle, which would take longer than everything else here.
+    def __init__(
         self,
         at: float,
         loop: NodeLoop | None,
@@ -72,15 +81,18 @@ class Event(asyncio.TimerHandle):
 
 
 class Scheduler:
-    """All events in order. `seed` decides everything random. Each part gets its own random numbers from `dice_for`, so
-    that leaving out a fault changes little else."""
+    """Runs all events of a simulation in order of time.
+
+    `seed` determines everything random. Each component gets its own generator from `rng_for`, so that leaving out a
+    fault changes little else.
+    """
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
         self.now = 0.0
         self.steps = 0
         self.trace = xxh3_64()
-        #: Set to end `run` after the current step.
+        #: Set to true to make `run` return after the current step.
         self.stopped = False
         self._heap: list[tuple[float, int, Event]] = []
         self._sequence = 0
@@ -89,11 +101,11 @@ class Scheduler:
         return Random(f"{self.seed}/{part}")
 
     def add_to_hash(self, content: bytes) -> None:
-        """Add data to the hash that identifies the run."""
+        """Add data to the trace hash, which shows whether two runs were identical."""
         self.trace.update(content)
 
     def at(self, when: float, call: Callable[..., object], *arguments: Any) -> Event:
-        """Schedule an event of the simulation itself, which needs no process."""
+        """Schedule a callback of the simulation itself, which belongs to no simulated process."""
         return self.push(max(when, self.now), Event(when, None, call, arguments, None))
 
     def after(self, seconds: float, call: Callable[..., object], *arguments: Any) -> Event:
@@ -105,7 +117,7 @@ class Scheduler:
         return event
 
     def run(self, until: float) -> None:
-        """Run all events up to `until`."""
+        """Run all events up to the simulated time `until`."""
         heap, add_to_hash = self._heap, self.trace.update
         while heap and not self.stopped:
             if heap[0][0] > until:
@@ -122,7 +134,7 @@ class Scheduler:
             if loop is None:
                 try:  # noqa: SIM105 - faster than `suppress`
                     event.call(*event.arguments)
-                except Crashed:  # that process has been closed by now
+                except Crashed:  # The crashed process has already been closed, so there is nothing left to do.
                     pass
             else:
                 loop.execute(event)
@@ -131,7 +143,7 @@ class Scheduler:
 
 
 class Clock:
-    """The clocks of one machine. They outlive its processes."""
+    """The monotonic clock and the wall clock of one simulated machine. They survive restarts of its process."""
 
     def __init__(self, scheduler: Scheduler, *, monotonic: float, wall: float) -> None:
         self._scheduler = scheduler
@@ -148,12 +160,12 @@ class Clock:
         return self.monotonic() + self._offset
 
     def drift(self, rate: float) -> None:
-        """From now on this clock counts one second in `rate` seconds."""
+        """From now on, let this clock advance by `rate` seconds per simulated second."""
         self._monotonic, self._since = self.monotonic(), self._scheduler.now
         self.rate = rate
 
     def step(self, seconds: float) -> None:
-        """Let the wall clock jump."""
+        """Let the wall clock jump by `seconds`. The monotonic clock is not affected."""
         self._offset += seconds
 
     def set_wall(self, wall: float) -> None:
@@ -165,29 +177,33 @@ class Clock:
 
 
 class NodeLoop(asyncio.AbstractEventLoop):
-    """The event loop of one process. `on_error` receives exceptions that nothing caught."""
+    """The asyncio event loop of one simulated process. `on_error` receives uncaught exceptions."""
 
     def __init__(
         self, scheduler: Scheduler, clock: Clock, rng: Random, on_error: Callable[[BaseException], None]
     ) -> None:
         self._scheduler, self._clock, self._rng, self._on_error = scheduler, clock, rng, on_error
         self._closed = False
-        #: Events that wait while the process is paused.
+        #: Events that became due while the process is paused. None: the process is not paused.
         self._delayed: list[Event] | None = None
-        #: Longest time of a step that keeps the loop busy, and until when the last one does. Threads go on meanwhile.
+        #: Maximum duration of a slow step, and the time until which the last slow step blocks the loop. Other threads
+        #: keep running meanwhile.
         self.busy_seconds = self._busy_until = 0.0
         self._soon = 0.0
-        #: The next thing that another thread does, and how many moments of steps pass before.
+        #: The next action of another simulated thread, and the number of thread switch points to skip before it runs.
         self._thread_event: Event | None = None
         self._switch_points_left = 0
         self._tasks: list[asyncio.Task[Any]] = []
-        #: Called once after the step in which the process ended.
+        #: Called once after the step in which the process died.
         self.on_closed: Callable[[], None] = lambda: None
 
-    # Interface for the scheduler
+    # Methods that the scheduler calls
 
     def admit(self, event: Event) -> bool:
-        """Return whether `event` runs now."""
+        """Return whether `event` can run now.
+
+        If not, the event is dropped (dead process) or postponed (paused or busy process).
+        """
         if self._closed:
             return False
         if self._delayed is not None:
@@ -216,26 +232,26 @@ class NodeLoop(asyncio.AbstractEventLoop):
         if self._closed:
             self.close_tasks()
 
-    # Other threads of the process
+    # Simulation of the process's other threads
 
     def run_in_thread(self, seconds: float, call: Callable[[], None]) -> None:
-        """Let another thread `call` in `seconds`, or a little earlier in the middle of a step."""
+        """Run `call` as if on another thread: in `seconds`, or a little earlier in the middle of an event loop step."""
         self._thread_event = self._scheduler.after(seconds, call)
         self._switch_points_left = int(_SWITCH_POINTS_MAX * self._rng.random())
 
     def thread_switch_point(self) -> None:
-        """A moment in the middle of a step. Another thread may go on here."""
+        """Mark a point in the middle of an event loop step at which another simulated thread may run."""
         thread, now = self._thread_event, self._scheduler.now
         if thread is None or thread.at > now + _STEP_SECONDS:
             return
         self._switch_points_left -= 1
         if self._switch_points_left < 0:
             self._thread_event = None
-            if thread.at > now:  # else it went on between two steps
+            if thread.at > now:  # Otherwise the thread's event has already run, between two steps.
                 thread.cancel()
                 thread.call()
 
-    # Control of the process
+    # Pausing, resuming and killing the process
 
     def pause(self) -> None:
         if self._delayed is None:
@@ -247,13 +263,13 @@ class NodeLoop(asyncio.AbstractEventLoop):
             self._scheduler.push(self._scheduler.now, event)
 
     def close(self) -> None:
-        """End the process: nothing of it runs again."""
+        """Kill the simulated process: none of its callbacks runs again."""
         self._closed = True
         if asyncio._get_running_loop() is not self:
             self.close_tasks()
 
     def close_tasks(self) -> None:
-        """Close the coroutines of the process, so that none warns when it is deleted."""
+        """Close the coroutines of the dead process, so that none of them warns when it is garbage collected."""
         self._reap_tasks()
         tasks, self._tasks = self._tasks, []
         _set_running_loop(self)
@@ -266,7 +282,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
         on_closed, self.on_closed = self.on_closed, lambda: None
         on_closed()
 
-    # Interface for asyncio and the process
+    # The asyncio event loop interface, and delivery of external events
 
     def time(self) -> float:
         return self._clock.monotonic()
@@ -299,7 +315,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
         return self._scheduler.push(max(self._clock.simulated_time_at(when), self._scheduler.now), event)
 
     def deliver(self, at: float, call: Callable[..., object], *arguments: Any) -> None:
-        """Deliver something from outside at the simulated time `at`."""
+        """Schedule an external event, such as a network message, to run in this process at the simulated time `at`."""
         self._scheduler.push(at, Event(at, self, call, arguments, None))
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -322,7 +338,7 @@ class NodeLoop(asyncio.AbstractEventLoop):
         return task
 
     def _reap_tasks(self) -> None:
-        """Forget ended tasks, and report exceptions that nobody retrieved."""
+        """Drop finished tasks, and report their exceptions that nobody retrieved."""
         for task in self._tasks:
             if task.done() and not task.cancelled() and task._log_traceback:
                 error = task.exception()
@@ -333,7 +349,9 @@ class NodeLoop(asyncio.AbstractEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any
     ) -> asyncio.Future[T]:
-        """Run the function completely at one later moment, like a thread that this process waits for."""
+        """Run the whole function at one later point in simulated time, like an executor thread that this process
+        awaits.
+        """
         assert executor is None
         future: asyncio.Future[T] = self.create_future()
         self.call_later(0.0002 + self._rng.random() * 0.004, self._run_executor_job, future, func, args)
@@ -360,11 +378,13 @@ class NodeLoop(asyncio.AbstractEventLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignore exceptions that nobody retrieved here: when asyncio reports them depends on the garbage collector."""
+        """Ignore asyncio's reports of unretrieved exceptions: their timing depends on the garbage collector, so it is
+        not deterministic.
+        """
 
 
 def _close_coroutine(coroutine: Any) -> None:
-    for _ in range(100):  # one that awaits in its `finally` has to be told again
+    for _ in range(100):  # A coroutine that awaits in its `finally` block has to be closed again.
         try:
             coroutine.close()
         except (Exception, Crashed):  # noqa: S112 - what a dead process still has to say is not heard

@@ -1,12 +1,12 @@
-"""The schedule of faults: plain values that follow from the seed before the run begins.
+"""Generates the fault schedule of a simulated run: plain values that are derived from the seed before the run begins.
 
-Each fault includes its own end, so that any of them can be left out (`minimise`). A node has a name, or is chosen when
-the fault begins (`leader`, `follower`).
+Each fault includes its own repair, so that any fault can be left out (see `minimise`). A fault names its node, or gives
+a role (`leader`, `follower`) that is resolved when the fault begins.
 
-Crashes, pauses and cuts may strike all nodes at once: Raft stays safe, and continues when they end. Faults that destroy
-data must stay within what Raft tolerates: a minority of nodes that forgot votes or acknowledged entries. Such a fault
-therefore comes alone, in a quiet period with all other nodes up and connected. The period is long enough before the
-fault for the peers to know the node, and long enough after it for the node to be fenced and replaced.
+Crashes, pauses and network cuts may hit all nodes at once: Raft stays safe, and continues when they end. Faults that
+destroy data must stay within what Raft tolerates: a minority of nodes that forgot votes or acknowledged entries. Such a
+fault therefore comes alone, in a quiet period in which all other nodes are up and connected. The period is long enough
+before the fault for the peers to know the node, and long enough after it for the node to be fenced and replaced.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from typing import Any, Final
 
 import msgspec
 
-#: Simulated seconds without faults at the beginning and at the end.
+#: Simulated seconds without faults at the beginning and at the end of a run.
 CALM_SECONDS: Final = 1.5
 QUIET_SECONDS: Final = 9.0
-#: Time from the start of a quiet period to its fault.
+#: Time from the start of a quiet period (one without other faults) to its data-loss fault.
 SETTLE_SECONDS: Final = 3.0
 FAULTS_MIN: Final = 20
-#: Longest duration of most faults.
+#: Maximum duration of most faults, in simulated seconds.
 DURATION_SECONDS_MAX: Final = 6.0
-#: Bytes that a leader sends without an answer, when its links are full. That takes one or two seconds.
+#: Bytes that a leader may send unacknowledged under the fault `full_links`. Transmitting them takes one or two seconds.
 SATURATION_BYTES: Final = 80_000
-#: Name of the ordinary schedule, and the share of seeds that have a storm instead.
+#: Name of the default fault profile, and the share of seeds that get a storm from FAULT_PROFILES instead.
 MIXED: Final = "mixed"
 STORM_SHARE: Final = 0.2
 
@@ -42,7 +42,10 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
-    """Return at least FAULTS_MIN faults per minute in order of time. Other faults stay out of quiet periods."""
+    """Return at least FAULTS_MIN faults per minute, sorted by time.
+
+    A quiet period contains only its one data-loss fault.
+    """
     faults: list[Fault] = []
     generator = _FaultGenerator(rng, names)
     quiet = _quiet_periods(rng, seconds)
@@ -59,8 +62,11 @@ def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
 
 
 def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
-    """In a third of the seeds, all clocks are up to an hour ahead at first, and are corrected one after another before
-    the first quiet period. So wall time runs at half speed for most of the run."""
+    """For a third of the seeds, return a fault that starts all clocks up to an hour ahead.
+
+    The clocks are corrected one after another before the first quiet period. Wall time never goes back, so it then runs
+    at half speed for most of the run.
+    """
     if rng.random() > 1 / 3:
         return []
     ahead, apart = round(3600 ** rng.random(), 3), round(rng.random() ** 2 / 2, 3)
@@ -68,7 +74,7 @@ def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
 
 
 def persistent_fault(rng: Random) -> Fault:
-    """Return a fault that stays after all others have ended, while the cluster must make progress."""
+    """Return a fault that persists after all others have ended, and under which the cluster must make progress."""
     if rng.random() < 0.5:
         return Fault(0.0, "full_links", {"bytes_per_second": round(SATURATION_BYTES / (1.0 + rng.random()))})
     seconds = rng.choice((1, -1)) * (2 + 30 * rng.random())
@@ -76,25 +82,27 @@ def persistent_fault(rng: Random) -> Fault:
 
 
 class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
-    """A storm: a few kinds of faults without loss of data, under conditions that make them matter."""
+    """Describes a storm: a run with a few kinds of faults, none of which loses data, and with settings that make them
+    matter.
+    """
 
     weights: dict[str, float]
-    #: Longest duration of most faults.
+    #: Maximum duration of most faults, in simulated seconds.
     lasts: float = DURATION_SECONDS_MAX
-    #: Replaces fields of `Flow` and of `ReplicaConfig` that the seed chose. Snapshots are fast, since many nodes lack
-    #: much data when the faults end.
+    #: Overrides for the fields of `Flow` and of `ReplicaConfig` that the seed chose. The profiles make snapshot
+    #: transfers fast, since many nodes are far behind when the faults end.
     flow: dict[str, int] = {}
     limits: dict[str, Any] = {}
-    #: Highest share of messages that are "lost", "repeated" or "overtaken" during the whole run.
+    #: Maximum share of network messages that are "lost", "repeated" or "overtaken" throughout the run.
     chances: dict[str, float] = {}
-    #: Highest factor by which links are slower during the whole run.
+    #: Maximum factor by which all links are slowed down throughout the run.
     slow: float = 1.0
-    #: The largest possible minority is down when the faults end.
+    #: If true, the largest possible minority of nodes stays down when the faults end.
     dying: bool = False
 
 
 def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) -> list[Fault]:
-    """Return one fault per second without a pause, for the longest time that a run may take."""
+    """Return a storm: one fault per second without quiet periods, for the longest time that a run may take."""
     generator = _FaultGenerator(rng, names, profile.weights, profile.lasts)
     longest = 1.5 * seconds
     count = max(int(longest), FAULTS_MIN)
@@ -109,12 +117,12 @@ def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) 
 
 
 def choose_profile(rng: Random) -> str:
-    """Choose the weather of a seed."""
+    """Return the name of the fault profile for a seed: usually MIXED, sometimes a storm."""
     return rng.choice(sorted(FAULT_PROFILES)) if rng.random() < STORM_SHARE else MIXED
 
 
 def _quiet_periods(rng: Random, seconds: float) -> list[tuple[float, float]]:
-    """Return up to two quiet periods."""
+    """Return up to two (begin, end) periods that are reserved for a single data-loss fault."""
     begins = [seconds * (0.2 + 0.2 * rng.random()), seconds * (0.6 + 0.2 * rng.random())]
     fitting = [(begin, begin + QUIET_SECONDS) for begin in begins if begin + QUIET_SECONDS < seconds - CALM_SECONDS]
     return [period for period in fitting if rng.random() < 0.75]
@@ -126,7 +134,7 @@ def _busy_periods(quiet: list[tuple[float, float]], seconds: float) -> list[tupl
 
 
 class _FaultGenerator:
-    """Chooses faults. Each seed prefers different kinds."""
+    """Generates random faults. The weights of the fault kinds vary from seed to seed."""
 
     def __init__(
         self,
@@ -136,7 +144,7 @@ class _FaultGenerator:
         lasts: float = DURATION_SECONDS_MAX,
     ) -> None:
         self._rng, self._names, self._duration_max = rng, names, lasts
-        #: Seconds until the latest end of the current fault.
+        #: Seconds from the start of the fault being generated to the time by which it must have ended.
         self._seconds_left = lasts
         self._weights = {kind: weight * (0.2 + rng.random() * 2) for kind, weight in (weights or _WEIGHTS).items()}
 
@@ -148,18 +156,18 @@ class _FaultGenerator:
         return Fault(round(at, 3), kind, getattr(self, f"_{kind}")(lasts))
 
     def bad_network(self, begin: float, end: float) -> Fault:
-        """Return a fault that lasts for the whole time with a low rate of errors."""
+        """Return a fault that loses, duplicates and reorders messages at a low rate from `begin` to `end`."""
         chances = {name: round(0.04 * self._rng.random() ** 2, 4) for name in ("lost", "repeated", "overtaken")}
         return Fault(round(begin + 0.01, 3), "lossy", {"lasts": round(end - begin, 3), **chances})
 
     def data_loss(self, at: float) -> Fault:
-        """Return the fault of a quiet period, which loses data."""
+        """Return a fault that destroys one node's data, for the quiet period that begins at `at`."""
         kind = self._rng.choice(["wipe", "old_copy", "exchange"])
         age = {"age": round(SETTLE_SECONDS * self._rng.random(), 3)} if kind == "old_copy" else {}
         return Fault(round(at, 3), kind, {"node": self._pick_node(), **age})
 
     def _pick_node(self) -> str:
-        """Choose a node, often the leader, since its faults matter most."""
+        """Choose a node to hit. The leader is preferred, since its faults matter most."""
         return self._rng.choice(["leader", "leader", "follower", *self._names])
 
     def _pick_nodes(self, least: int = 1) -> list[str]:
@@ -168,7 +176,7 @@ class _FaultGenerator:
     def _down(self) -> float:
         return round(0.02 + self._rng.random() ** 3 * 4, 3)
 
-    # Arguments of each kind of fault
+    # Random arguments for each fault kind. `Nemesis` has a method of the same name that injects the fault
 
     def _crash(self, lasts: float) -> dict[str, Any]:
         return {"node": self._pick_node(), "down": lasts, "power": self._rng.random() < 0.3}
@@ -178,7 +186,8 @@ class _FaultGenerator:
         points = [*writes, "log written", "log durable", "send", "install"]
         point = self._rng.choice(points)
         again = round(0.3 * self._rng.random() ** 3, 4) if self._coin() else 0.0
-        power = point == "log written" if again else self._coin()  # a record may be torn
+        # A power cut after an unsynced log write may tear the record.
+        power = point == "log written" if again else self._coin()
         return {
             "node": self._pick_node(),
             "point": point,
@@ -201,7 +210,7 @@ class _FaultGenerator:
         return {"node": self._pick_node(), "lasts": lasts, "seconds": round(0.01 * 60 ** self._rng.random(), 3)}
 
     def _cut(self, lasts: float) -> dict[str, Any]:
-        """Cut one direction of a link."""
+        """Return the arguments for cutting one direction of a network link."""
         return {
             "source": self._pick_node(),
             "target": self._rng.choice(self._names),
@@ -224,7 +233,11 @@ class _FaultGenerator:
         return {"source": self._pick_node(), "target": self._rng.choice(self._names), "lasts": lasts, "factor": factor}
 
     def _late_answers(self, lasts: float) -> dict[str, Any]:
-        """Delay answers. At least half of the time is for another leader, while earlier answers still arrive."""
+        """Return the arguments for delaying the responses to a node.
+
+        At least half of the fault's duration is left for another leader to take over, while earlier responses still
+        arrive.
+        """
         late = 0.4 + 0.8 * self._rng.random()
         lasts = min(4 * late + lasts, self._seconds_left)
         return {"node": self._pick_node(), "late": round(min(late, lasts / 4), 3), "lasts": round(lasts, 3)}
@@ -244,7 +257,7 @@ class _FaultGenerator:
         return {"node": self._pick_node(), "failure": self._rng.choice(["lost", "written"]), "down": lasts}
 
     def _full_disk(self, lasts: float) -> dict[str, Any]:
-        """Fill the disk to below its reserve."""
+        """Return the arguments for filling a disk until its free space is below the reserve."""
         return {"node": self._pick_node(), "lasts": lasts}
 
     def _fill_disk(self, lasts: float) -> dict[str, Any]:
@@ -285,7 +298,10 @@ class _FaultGenerator:
         return {"count": count, "apart": round(0.03 * self._rng.random(), 3), "silent": silent}
 
     def _crowd(self, lasts: float) -> dict[str, Any]:
-        """Let several operators act at once. In half of the cases the leader is cut off right after."""
+        """Return the arguments for several concurrent operator actions.
+
+        In half of the cases the leader is isolated right afterwards.
+        """
         changes = self._rng.sample(["grow", "shrink", "swap", "transfer"], self._rng.randint(1, 4))
         after = round(0.02 * self._rng.random() ** 2, 4)
         return {"changes": changes, "node": self._pick_node(), "after": after, "lasts": lasts if self._coin() else 0.0}
@@ -325,30 +341,30 @@ _WEIGHTS: Final = {
 }
 
 FAULT_PROFILES: Final = {
-    # Machines crash and lose power between the steps of a write, and again soon after they have started.
+    # Machines crash and lose power between the steps of a write, and again soon after they have restarted.
     "outages": FaultProfile(
         weights={"crash_at": 10.0, "crash": 2.0, "hang_disk": 1.0, "slow_disk": 1.0, "fail_disk": 1.0, "isolate": 1.0},
         lasts=1.0,
     ),
-    # Operators change the members while leaders are cut off: some changes are made on a minority, and undone.
+    # Operators change the membership while leaders are isolated, so some changes reach only a minority and are undone.
     "operators": FaultProfile(
         weights={"crowd": 8.0, "grow": 1.0, "shrink": 1.0, "isolate": 2.0, "partition": 1.0, "crash": 1.0},
         lasts=1.5,
         limits={"chunk_bytes": 20_000},
     ),
-    # Leaders and votes are lost: few elections succeed at first, and a minority is down at the end.
+    # Leaders fail and votes are lost: few elections succeed at the first attempt, and a minority is down at the end.
     "elections": FaultProfile(
         weights={"crash": 3.0, "crash_many": 1.0, "pause": 1.0, "isolate": 6.0, "partition": 2.0, "slow_disk": 2.0},
         limits={"chunk_bytes": 20_000},
         chances={"lost": 0.4, "repeated": 0.6, "overtaken": 0.3},
         dying=True,
     ),
-    # Event loops are busy while commits end, and disks have hardly any room left.
+    # Event loops are busy while disk commits complete, and disks are almost full.
     "overload": FaultProfile(
         weights={"busy": 8.0, "fill_disk": 4.0, "slow_disk": 2.0, "hang_disk": 1.0, "transfer": 1.0, "isolate": 1.0},
         limits={"chunk_bytes": 20_000},
     ),
-    # Answers are so slow that their sender or receiver is in another term when they arrive.
+    # Responses are so slow that their sender or receiver is in a later term when they arrive.
     "stalls": FaultProfile(
         weights={
             "transfer": 6.0,
@@ -364,7 +380,7 @@ FAULT_PROFILES: Final = {
         chances={"repeated": 0.2, "overtaken": 0.4},
         slow=100.0,
     ),
-    # A leader is cut off with entries that others have only in part, and the logs are repaired in small steps.
+    # A leader is isolated with entries that are only partly replicated, and the logs are repaired in small steps.
     "divergence": FaultProfile(
         weights={"isolate": 6.0, "cut": 3.0, "partition": 2.0, "pause": 1.0, "crash": 1.0},
         flow={"append_bytes": 100},

@@ -1,7 +1,7 @@
-"""Types that the simulation passes to the checkers, and the log that the cluster committed.
+"""Defines the types that the simulation passes to the checkers, and collects the log that the cluster committed.
 
 The simulation calls an `Observer`, with nodes as `NodeView`s and client operations as `Op`s. `History` holds the
-committed log, and checks that there is only one.
+committed log, and checks that all nodes agree on it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _SHOWN_BYTES: Final = 120
 
 
 class Violation(Exception):
-    """A rule was broken. `details` name the nodes, indexes and terms."""
+    """A checker found a broken invariant. `details` names the nodes, indexes and terms involved."""
 
     def __init__(self, invariant: str, details: str) -> None:
         super().__init__(f"{invariant}: {details}")
@@ -32,25 +32,25 @@ class Violation(Exception):
 
 
 class Op(msgspec.Struct):
-    """One attempt of a client at one node. A retry is another operation with the same command."""
+    """One attempt of a client at one node. A retry is a new operation with the same command."""
 
     id: int
     client: str
     kind: Literal["write", "read"]
-    #: Write: encoded by `queues.commands`. Read: the query, encoded by `queries`.
+    #: For a write, the command as encoded by `queues.commands`. For a read, the query as encoded by `queries`.
     command: bytes
     node: str
     invoked_at: float
     returned_at: float | None = None
-    #: no: it was certainly not applied. unknown: it may have been applied, or still be. None: in progress.
+    #: "no": certainly not applied. "unknown": may have been applied, or may still be. None: still pending.
     outcome: Outcome | None = None
-    #: Place in the log. Only for an acknowledged write.
+    #: Log index of the command's entry, and the command's position in that entry. Set only for an acknowledged write.
     index: int | None = None
     position: int | None = None
     reply: Any = None
-    #: Only for a lease: `queues.views.Delivery` by slot.
+    #: The leased messages, as one `queues.views.Delivery` per slot. Set only for a lease command.
     messages: Any = None
-    #: Only for an answered read.
+    #: The result of the query. Set only for a successful read.
     view: ReadResult | None = None
 
     @property
@@ -68,18 +68,20 @@ class ReadResult(NamedTuple):
 
 
 class NodeView(Protocol):
-    """A live node, as checkers see it."""
+    """Read-only view of a running node's Raft state and tables, for the checkers."""
 
     @property
     def id(self) -> str: ...
     @property
     def incarnation(self) -> int:
-        """Changes with every start of the process."""
+        """A number that changes with every start of the node's process."""
         ...
 
     @property
     def disk(self) -> int:
-        """Changes when the folder is emptied or exchanged, so that the node forgot something."""
+        """A number that changes when the node's data folder is wiped or replaced, which means that the node may have
+        lost state.
+        """
         ...
 
     @property
@@ -88,7 +90,7 @@ class NodeView(Protocol):
     def term(self) -> int: ...
     @property
     def vote(self) -> str | None:
-        """The vote in the current term."""
+        """The candidate for which the node voted in its current term."""
         ...
 
     @property
@@ -99,22 +101,25 @@ class NodeView(Protocol):
     def last_index(self) -> int: ...
     @property
     def durable_index(self) -> int:
-        """End of the log on disk."""
+        """Index of the last log entry that is synced to disk."""
         ...
 
     @property
     def synced_commit(self) -> int:
-        """The commit index that its log has on disk."""
+        """The commit index that is stored in the node's log on disk."""
         ...
 
     @property
     def received_bytes(self) -> int:
-        """Bytes received of a snapshot."""
+        """Bytes received so far of the snapshot that the node is downloading."""
         ...
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry of the log. Only its term is known: it may stand for a snapshot."""
+        """Index of the first entry of the log.
+
+        Only its term is known, because it may be a placeholder for a snapshot.
+        """
         ...
 
     def term_at(self, index: int) -> int | None: ...
@@ -123,13 +128,15 @@ class NodeView(Protocol):
         ...
 
     def match(self, node: str) -> int:
-        """Return the index up to which this leader knows that `node` has its log, or 0."""
+        """Return this leader's match index for `node`: the index up to which it knows that the node has
+        its log, or 0.
+        """
         ...
 
     def voters(self) -> tuple[str, ...]: ...
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force."""
+        """The node's active cluster configuration."""
         ...
 
     def digest(self) -> tuple[int, str]:
@@ -137,7 +144,7 @@ class NodeView(Protocol):
         ...
 
     def tables(self) -> Tables:
-        """Return the tables, to be read only."""
+        """Return the node's state machine tables. The caller must not modify them."""
         ...
 
 
@@ -145,31 +152,33 @@ class Observer(Protocol):
     """Receives the events of a run. Each method may raise Violation, which ends the run."""
 
     def started(self, node: NodeView) -> None:
-        """A process has opened its folder and done nothing else yet."""
+        """Called when a node's process has opened its data folder, before it does anything else."""
         ...
 
     def stepped(self, node: NodeView) -> None:
-        """A cycle of a node or a commit has ended."""
+        """Called after a node has finished a replication cycle or a disk commit."""
         ...
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
-        """A node applied an entry of any kind. Its replies have not left yet."""
+        """Called when a node has applied an entry of any kind, before the entry's replies are sent."""
         ...
 
     def invoked(self, op: Op) -> None: ...
     def returned(self, op: Op) -> None: ...
     def at_rest(self, nodes: list[NodeView]) -> None:
-        """Faults are over, clients have ended, and all live members agree."""
+        """Called at the end of the run: the faults are over, the clients have finished, and all live members have
+        converged.
+        """
         ...
 
 
 class Entry(msgspec.Struct, gc=False):
-    """A committed entry, and the node that first knew that it is committed."""
+    """A committed log entry, and the first node that knew it to be committed."""
 
     term: int
     command: bytes
     node: str
-    #: Term of that node: the entry was committed in this term or an earlier one.
+    #: Term of `node` when it knew of the commit. The entry was committed in this term or an earlier one.
     known_in: int
 
 
@@ -178,13 +187,13 @@ class History:
 
     def __init__(self) -> None:
         self.log: dict[int, Entry] = {}
-        #: The highest index known to be committed. Every log begins with a no-op.
+        #: The highest index known to be committed. It starts at 1, because every log begins with a no-op.
         self.last = 1
-        #: All entries up to here are known.
+        #: `log` contains every entry up to this index, without gaps.
         self.known = 1
 
     def commit(self, index: int, term: int, command: bytes, node: str, known_in: int) -> None:
-        """Add an entry. Raises Violation if another entry was committed at this index."""
+        """Record a committed entry. Raises Violation if a different entry was committed at this index."""
         existing = self.log.get(index)
         if existing is None:
             self.log[index] = Entry(term, command, node, known_in)
@@ -200,12 +209,12 @@ class History:
 
 
 def decode_entry(command: bytes) -> tuple[Clocks, list[memoryview]] | None:
-    """Return the clocks and commands of an entry, or None for a no-op and a configuration."""
+    """Return the clocks and commands of a log entry, or None for a no-op or a configuration entry."""
     return entries.decode(command, 1) if command[:1] == REGULAR else None
 
 
 def describe_entry(index: int, term: int, command: bytes) -> str:
-    """Describe an entry for people."""
+    """Return a readable description of a log entry, for violation reports."""
     payload = decode_entry(command)
     if payload is None:
         return f"entry {index} of term {term} (kind {command[0]}, {len(command)} bytes)"
@@ -213,7 +222,7 @@ def describe_entry(index: int, term: int, command: bytes) -> str:
 
 
 def describe_command(command: bytes) -> str:
-    """Describe a client's command for people."""
+    """Return a short readable description of an encoded client command, for violation reports."""
     try:
         text = repr(commands.decode(command))
     except UnknownCommand:

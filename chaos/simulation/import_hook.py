@@ -1,7 +1,7 @@
-"""Changes the source of modules when they are imported, with an import hook.
+"""An import hook that rewrites the source of modules as they are imported, for mutation tests and branch coverage.
 
-First functions on the text run (mutations), then functions on the syntax tree (counters of branches). A module that is
-imported already cannot be changed.
+Text transformers (mutations) run first, then syntax tree transformers (branch counters). A module that is already
+imported cannot be changed.
 """
 
 from __future__ import annotations
@@ -13,14 +13,16 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from types import CodeType, ModuleType
 
-#: Changes the source of a module. Raises ValueError if the source does not fit.
+#: Rewrites the source text of a module. Raises ValueError if its edit does not apply to that source.
 SourceTransformer = Callable[[str], str]
-#: Changes the syntax tree of a module, whose name is the first argument.
+#: Rewrites the syntax tree of a module. The first argument is the module's name.
 TreeTransformer = Callable[[str, ast.Module], ast.Module]
 
 
 def install(sources: Mapping[str, SourceTransformer], trees: Mapping[str, TreeTransformer] | None = None) -> None:
-    """Change the source of these modules when this process imports them."""
+    """Install the hook, so that this process applies the transformers, keyed by module name, when it imports those
+    modules.
+    """
     changed = {*sources, *(trees or {})}
     imported = sorted(name for name in changed if name in sys.modules)
     if imported:

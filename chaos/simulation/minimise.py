@@ -1,7 +1,7 @@
-"""Find the fewest faults that still break the same rule, by leaving out many, then fewer (Zeller's delta debugging).
+"""Shrinks the fault schedule of a failed run to the fewest faults that still violate the same invariant.
 
-Each try is a run of the same seed. Clients and network change as little as possible, since each has its own random
-numbers.
+It leaves out large chunks of faults first, then smaller ones (Zeller's delta debugging). Each try is a run of the same
+seed. Clients and network change as little as possible between tries, since each has its own random number generator.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def minimise(result: Result, run: Run, tries: int = 60) -> Result:
 
 
 def _drop_late_faults(result: Result, run: Run) -> Result:
-    """Leave out the faults after the failure, if the run still fails."""
+    """Leave out the faults that are scheduled after the failure, if the run still fails without them."""
     assert result.failure is not None
     late = [index for index in result.kept if result.schedule[index].at > result.failure.at]
     return (late and _rerun_without(result, late, run)) or result

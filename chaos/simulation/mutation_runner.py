@@ -1,9 +1,10 @@
-"""Show that the simulator's checkers find errors: run each mutation of the engine until a seed fails.
+"""Runs the simulator's mutation tests (`make teeth`): for each deliberate bug in `mutations`, it runs seeds until a
+checker finds the bug.
 
-A row is a mutation and a seed known to find it. If that seed finds nothing any more, all seeds from 0 on are tried, up
-to `SEEDS_MAX`. The controls run the seeds that found something on the unchanged engine, and must find nothing: so each
-finding is caused by its mutation. Each row runs in a process of its own, which changes the source before it imports
-the engine.
+A trial is a mutation with a seed known to find it. If that seed no longer finds it, all seeds from 0 up to `SEEDS_MAX`
+are tried. Control trials then run the successful seeds on the unmodified code, and must find nothing, which shows that
+each failure was caused by its mutation. Each trial runs in its own process, which changes the source before importing
+it.
 """
 
 from __future__ import annotations
@@ -29,9 +30,10 @@ SEEDS_MAX: Final = 60
 class Trial(NamedTuple):
     name: str
     options: Options
-    #: The seed tried first.
+    #: The seed to try first, which is known to have found the mutation.
     seed: int = 0
-    #: The seeds of a control, which must find nothing. Empty for a mutation.
+    #: For a control trial, the seeds to run on the unmodified code, where they must find nothing. Empty for a mutation
+    #: trial.
     control: tuple[int, ...] = ()
 
     @property
@@ -50,7 +52,7 @@ class TrialResult(NamedTuple):
 
     @property
     def passed(self) -> bool:
-        """A mutation was found, or a control found nothing."""
+        """Whether the trial had the expected result: its mutation was found, or it is a control that found nothing."""
         failed = self.result is not None and self.result.failure is not None
         return failed != bool(self.trial.control)
 
@@ -73,7 +75,10 @@ def mutation_trials() -> list[Trial]:
 
 
 def control_trials(outcomes: Sequence[TrialResult]) -> list[Trial]:
-    """Return the seeds that found something, to be run on the unchanged engine: one row for equal options."""
+    """Return control trials that rerun the successful seeds on the unmodified code.
+
+    Seeds with equal options share one trial.
+    """
     trials: dict[str, Trial] = {}
     for outcome in outcomes:
         if outcome.result is not None and outcome.passed:
@@ -92,7 +97,7 @@ def _conditions(options: Options) -> str:
 
 
 def run_trial(trial: Trial) -> TrialResult:
-    """Run the seeds of `row` until one fails. Needs a process of its own."""
+    """Run the seeds of `trial` until one fails. Must run in a fresh process, because it rewrites modules at import."""
     seed_runner.prepare(trial.options)
     tried, result = 0, None
     for seed in trial.seeds:
@@ -104,7 +109,10 @@ def run_trial(trial: Trial) -> TrialResult:
 
 
 def run(wanted: Sequence[Trial], jobs: int, report: Callable[[TrialResult], None]) -> list[TrialResult]:
-    """Return the results in the order of `wanted`. `report` is called for each as it ends."""
+    """Run the trials in `jobs` processes, and return the results in the order of `wanted`.
+
+    `report` is called as each trial finishes.
+    """
     context = multiprocessing.get_context("spawn")
     outcomes: dict[str, TrialResult] = {}
     with ProcessPoolExecutor(jobs, context, max_tasks_per_child=1) as pool:

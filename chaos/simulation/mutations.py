@@ -1,10 +1,11 @@
-"""Errors that can be put into the engine and the state machine, one for each invariant. The simulator must find them.
+"""Deliberate bugs for mutation testing of the simulator: one for each invariant of the replication engine and the state
+machine.
 
-A mutation changes functions, or pieces of source that occur exactly once; a test checks both. `rewriting` changes the
-source before the modules are imported, and `teeth` runs all mutations. Each breaks a rule of safety or progress, not
-only speed.
+A mutation replaces functions, or source snippets that occur exactly once; a test checks that both still apply.
+`import_hook` changes the source before the modules are imported, and `mutation_runner` checks that the simulator finds
+every mutation. Each mutation breaks safety or liveness, not only speed.
 
-This module imports nothing of the cluster, because a process decides here which source it runs.
+This module imports none of the cluster's code, because a process uses it to decide which source it runs.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import msgspec
 
 
 class Edit(NamedTuple):
-    """A piece of the source of `raftq.<module>`, and what takes its place."""
+    """Replaces the snippet `old` in the source of `raftq.<module>` with `new`."""
 
     module: str
     old: str
@@ -26,14 +27,17 @@ class Edit(NamedTuple):
 
 
 class Swap(NamedTuple):
-    """A function or method of `raftq.<module>`. `make` gets it, and returns what takes its place."""
+    """Replaces a function or method of `raftq.<module>`.
+
+    `make` receives the original function and returns its replacement.
+    """
 
     module: str
     name: str
     make: Callable[[Any], Any]
 
     def locate(self) -> tuple[Any, str]:
-        """Return the module or class that has the function, and its name there."""
+        """Return the module or class that owns the function, and the function's attribute name."""
         *owners, name = self.name.split(".")
         target: Any = import_module(f"raftq.{self.module}")
         for owner in owners:
@@ -43,17 +47,20 @@ class Swap(NamedTuple):
 
 class Mutation(NamedTuple):
     name: str
-    #: Effect, in one sentence.
+    #: One sentence that describes the bug.
     breaks: str
     changes: tuple[Edit | Swap, ...]
-    #: A seed that found it. If it finds nothing any more, `teeth` searches again.
+    #: A seed known to find the bug. If that seed no longer finds it, `mutation_runner` tries other seeds.
     seed: int
-    #: Kind of faults that it needs (`faults.WEATHERS`). None: the seed decides.
+    #: The fault profile needed to trigger the bug (a key of `faults.FAULT_PROFILES`). None: the seed decides.
     weather: str | None
 
 
 def transformers(name: str) -> dict[str, Callable[[str], str]]:
-    """Return module -> function that changes its source. The functions raise ValueError if a piece does not fit."""
+    """Return module name -> function that applies the mutation's edits to that module's source.
+
+    The functions raise ValueError unless each snippet occurs exactly once.
+    """
     edits = [change for change in MUTATIONS[name].changes if isinstance(change, Edit)]
     return {
         f"raftq.{module}": partial(_apply_edits, [edit for edit in edits if edit.module == module])
@@ -70,7 +77,7 @@ def _apply_edits(edits: list[Edit], source: str) -> str:
 
 
 def apply_swaps(name: str) -> None:
-    """Change the functions of this process. It imports the cluster."""
+    """Replace the functions that the mutation `name` swaps, in this process. This imports the cluster's code."""
     for change in MUTATIONS[name].changes:
         if isinstance(change, Swap):
             owner, function = change.locate()
@@ -82,7 +89,7 @@ def _mutation(name: str, breaks: str, *changes: Edit | Swap, seed: int = 0, weat
 
 
 def _always(value: Any) -> Callable[[Any], Any]:
-    """Make a function that returns this value."""
+    """Return a `Swap.make` whose replacement function always returns `value`."""
     return lambda _old: lambda *_arguments, **_named: value
 
 
@@ -92,7 +99,7 @@ _journal: Final = partial(Edit, "replication.raft.journal")
 _applier: Final = partial(Edit, "replication.applier")
 
 _ALL: Final = (
-    # Durability
+    # Mutations that break durability
     _mutation(
         "skip-the-commit",
         "Answers and votes leave before what they promise is on disk.",
@@ -157,7 +164,7 @@ _ALL: Final = (
         _journal("        self.committed = log.committed\n", "        self.committed = 0\n"),
         weather="outages",
     ),
-    # The log
+    # Mutations of log replication
     _mutation(
         "truncate-always",
         "A follower cuts its log behind every append, whether anything conflicts or not.",
@@ -200,7 +207,7 @@ _ALL: Final = (
         "A leader does not go back to where a follower's log agrees with its own.",
         _leader('min(rejected, message["hint"] + 1)', "rejected + 1"),
     ),
-    # Leaders
+    # Mutations of elections and leadership
     _mutation(
         "count-votes-twice",
         "Each vote counts as two.",
@@ -240,7 +247,7 @@ _ALL: Final = (
         Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.is_fit)"),
         seed=19,
     ),
-    # Reads, and answers to clients
+    # Mutations of reads, and of responses to clients
     _mutation(
         "read-without-a-round",
         "A leader answers reads without asking whether it still leads.",
@@ -276,13 +283,13 @@ _ALL: Final = (
         "A leader takes the commands of a repeated frame again.",
         Edit("replication.forwarding.leader_side", "first < before.next_number", "first < 0"),
     ),
-    # Time
+    # Mutations of the clocks
     _mutation(
         "wall-time-goes-back",
         "Wall time goes back when the median of the clocks does.",
         Swap("replication.raft.cluster_clock", "_half_speed", _always(0)),
     ),
-    # Members and snapshots
+    # Mutations of membership changes and snapshots
     _mutation(
         "two-changes-at-once",
         "A leader changes the members again before the last change is committed.",
@@ -332,7 +339,8 @@ _ALL: Final = (
         seed=11,
         weather="outages",
     ),
-    # The state machine: but for the first one, each node breaks the same promise, so that their tables stay equal
+    # Mutations of the state machine. Except for the first, each has the same effect on every node, so the tables stay
+    # equal
     _mutation(
         "apply-differently-when-asked",
         "The node that a client asked applies the command one millisecond later.",

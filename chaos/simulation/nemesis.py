@@ -1,6 +1,6 @@
-"""Begin and end the faults of a schedule, and act as the operators.
+"""Injects and repairs the faults of a simulated run's schedule, and plays the role of the cluster's operators.
 
-The nemesis knows what is broken at the moment, and how to repair it. Its random numbers only choose the node for
+The nemesis tracks which faults are active, and how to repair each. It uses random numbers only to choose the node for
 `follower`, or for `leader` when there is none. As an operator it adds and removes nodes, and replaces a machine that
 lost its data.
 """
@@ -24,23 +24,23 @@ from raftq.replication.disk_space import min_free_bytes
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import Status
 
-#: An operator's request to the leader.
+#: An operator's request, as a function that is called with the leader's replica.
 Request = Callable[[RaftReplica[Any]], Coroutine[Any, Any, Any]]
 
-#: Pause of an operator between two attempts.
+#: Time that an operator waits before retrying a request.
 _OPERATOR_SECONDS: Final = 0.4
-#: Pause of an operator between two looks whether a node with a forgotten past was turned away.
+#: Interval at which an operator polls whether a node that lost data has been fenced off by the cluster.
 _FENCED_WITHIN_SECONDS: Final = 2.0
-#: Number of these looks.
+#: Maximum number of polls for whether a node was fenced.
 _FENCE_POLLS: Final = 5
 _VOTERS_MIN: Final = 3
-#: Time after which a node knows that its clock is wrong.
+#: Time that a node needs to detect that its wall clock is wrong.
 _CLOCK_KNOWN_SECONDS: Final = 2.0
 _FOREVER: Final = float("inf")
 
 
 class NemesisTarget(Protocol):
-    """The interface that the nemesis uses."""
+    """The interface of the simulation that the nemesis uses."""
 
     scheduler: Scheduler
     network: Network
@@ -49,23 +49,23 @@ class NemesisTarget(Protocol):
     nodes: dict[str, SimNode]
 
     def leader(self) -> SimNode | None:
-        """Return the leader with the highest term."""
+        """Return the running leader with the highest term, or None."""
         ...
 
     def members(self) -> list[str]:
-        """Return the known members."""
+        """Return the names of the members in the newest configuration that a leader has applied."""
         ...
 
     def voters(self) -> list[str]:
-        """Return the voters among the members."""
+        """Return the names of the members that are voters."""
         ...
 
     def is_member(self, name: str, uuid: str) -> bool:
-        """Return whether the node with this folder is a member."""
+        """Return whether the node `name`, with the data folder `uuid`, is a member."""
         ...
 
     def read_for(self, seconds: float) -> None:
-        """Let clients send queries one after another."""
+        """Make the clients send reads continuously for `seconds`."""
         ...
 
 
@@ -76,10 +76,10 @@ class Nemesis:
         self.fault_counts: Counter[str] = Counter()
         self._healed = False
         self._active_losses: list[MessageFaultRates] = []
-        #: Faults in progress, and how to end them.
+        #: Number of each active fault -> the callback that repairs it.
         self._repairs: dict[int, Callable[[], None]] = {}
         self._number = 0
-        #: Tasks that operators repeat until they succeed.
+        #: Descriptions of the pending operator tasks, which are retried until they succeed. Used as an ordered set.
         self._operator_tasks: dict[str, None] = {}
 
     @property
@@ -88,7 +88,7 @@ class Nemesis:
 
     @property
     def leaving(self) -> list[str]:
-        """Return the members that operators are removing."""
+        """Return the members that operators are currently removing."""
         return [task.removeprefix("remove ") for task in self._operator_tasks if task.startswith("remove ")]
 
     def plan(self, faults: list[Fault]) -> None:
@@ -103,13 +103,13 @@ class Nemesis:
         getattr(self, f"_{fault.kind}")(**fault.arguments)
 
     def inject_persistent(self, fault: Fault) -> None:
-        """Begin a fault that stays until the next `heal`."""
+        """Inject a fault that persists until the next call of `heal`."""
         self._healed = False
         self._inject(fault)
         self._healed = True
 
     def heal(self, dead: Sequence[SimNode] = ()) -> None:
-        """End all faults, and start every node except the `dead` ones. No further faults begin."""
+        """Repair all faults, and start every node except those in `dead`. No further scheduled faults are injected."""
         self._healed = True
         self._repair_all(dead)
 
@@ -127,7 +127,7 @@ class Nemesis:
             node.kill(power=True)
 
     def _later(self, seconds: float, call: Callable[..., object], *arguments: Any) -> None:
-        """End a fault after a while, unless all faults have ended by then."""
+        """Run `call` after `seconds`, unless `heal` has ended all faults by then."""
         self._scheduler.after(seconds, lambda: self._healed or call(*arguments))
 
     def _repair_after(self, lasts: float, repair: Callable[[], None]) -> None:
@@ -151,7 +151,7 @@ class Nemesis:
         others = [node for name in self._target.members() if (node := nodes[name]) is not leader]
         return self._rng.choice(others or list(nodes.values()))
 
-    # Processes
+    # Process faults
 
     def _crash(self, node: str, down: float, power: bool) -> None:
         machine = self._resolve_node(node)
@@ -159,7 +159,10 @@ class Nemesis:
         self._repair_after(down, machine.start)
 
     def _crash_at(self, node: str, point: Any, count: int, down: float, power: bool, again: float) -> None:
-        """Let a node crash at a point. `again` seconds after its next start the power goes, if that is not 0."""
+        """Crash a node when it reaches `point` for the `count`th time.
+
+        If `again` is not 0, cut its power that many seconds after it restarts.
+        """
         machine = self._resolve_node(node)
 
         def struck() -> None:
@@ -186,14 +189,14 @@ class Nemesis:
         self._repair_after(lasts, machine.resume)
 
     def _busy(self, node: str, lasts: float, seconds: float) -> None:
-        """Let some steps of the event loop take up to `seconds`, while the disk goes on."""
+        """Let some steps of the node's event loop take up to `seconds`, while its disk writes continue."""
         machine = self._resolve_node(node)
         if machine.up:
             loop = machine.loop
             loop.busy_seconds = seconds
             self._repair_after(lasts, lambda: setattr(loop, "busy_seconds", 0.0))
 
-    # Network
+    # Network faults
 
     def _cut(self, source: str, target: str, lasts: float, keep: bool) -> None:
         self._cut_links([(self._resolve_node(source).address, self._resolve_node(target).address)], lasts, keep)
@@ -237,8 +240,10 @@ class Nemesis:
         self._repair_after(_FOREVER, lambda: setattr(network, "bytes_per_second", before))
 
     def _late_answers(self, node: str, late: float, lasts: float) -> None:
-        """Delay messages to a node, mostly the leader, and then cut off its answers. So it may learn of its election
-        while another node leads."""
+        """Delay the messages to a node, usually the leader, and then cut its outgoing links.
+
+        The node may thus learn that it won an election while another node already leads.
+        """
         machine = self._resolve_node(node)
         links = [
             self._network.link(other.address, machine.address)
@@ -258,7 +263,9 @@ class Nemesis:
         self._update_losses(None)
 
     def _update_losses(self, ended: MessageFaultRates | None) -> None:
-        """Apply the worst of the current losses."""
+        """Remove the `ended` loss rates, and give the network the highest rates among the `lossy` faults that are still
+        active.
+        """
         self._active_losses = [loss for loss in self._active_losses if loss is not ended]
         last = [MessageFaultRates(), *self._active_losses]
         self._network.chances = MessageFaultRates(
@@ -267,7 +274,7 @@ class Nemesis:
             overtaken=max(loss.overtaken for loss in last),
         )
 
-    # Disks and clocks
+    # Disk and clock faults
 
     def _slow_disk(self, node: str, lasts: float, factor: float) -> None:
         device = self._resolve_node(node).device
@@ -278,7 +285,7 @@ class Nemesis:
         self._resolve_node(node).device.hang = seconds
 
     def _fail_disk(self, node: str, failure: Any, down: float) -> None:
-        """Let the next commit fail. The node ends, and starts again when the disk works."""
+        """Make the node's next disk commit fail. The node exits, and restarts when the disk is repaired."""
         machine = self._resolve_node(node)
         machine.device.failure = failure
         self._repair_after(down, lambda: self._repair_disk(machine))
@@ -294,7 +301,7 @@ class Nemesis:
         self._repair_after(lasts, lambda: setattr(device, "free_bytes", FREE_BYTES))
 
     def _fill_disk(self, node: str, lasts: float, room: int) -> None:
-        """Leave room for `room` more bytes of the log above the reserve. Checkpoints make room again."""
+        """Leave space for only `room` more bytes of log above the disk reserve. Checkpoints free space again."""
         machine = self._resolve_node(node)
         if machine.up and machine.replica is not None:
             log_bytes = machine.replica.environment.log.used_bytes
@@ -307,16 +314,16 @@ class Nemesis:
         self._repair_after(lasts, lambda: machine.clock.set_wall(machine.true_wall_time()))
 
     def _wrong_clocks(self, seconds: float) -> None:
-        """Let the clocks of a minority be wrong, and replace the leader when these nodes know it."""
+        """Set the wall clocks of a minority wrong, and replace the leader once those nodes have detected it."""
         voters, leader = self._target.voters(), self._target.leader()
         lacks_spare = self._spare() is None
-        if lacks_spare:  # a follower makes room
+        if lacks_spare:  # Remove a follower, so that its machine becomes the spare that replaces the leader.
             self._shrink("follower")
         followers = sorted(name for name in voters if leader is None or name != leader.id)
         wrong = (len(voters) - 1 - lacks_spare) // 2
         for machine in [
             self._target.nodes[name] for name in followers[len(followers) - wrong :]
-        ]:  # preferred among equals
+        ]:  # Take the last names: among equally up-to-date nodes, the leader prefers them as its successor.
             machine.clock.step(seconds)
             self._repair_after(_FOREVER, lambda machine=machine: machine.clock.set_wall(machine.true_wall_time()))  # type: ignore[misc]
         self._replace_leader_after(_CLOCK_KNOWN_SECONDS)
@@ -343,10 +350,12 @@ class Nemesis:
         machine.clock.drift(rate)
         self._repair_after(lasts, lambda: machine.clock.drift(1.0))
 
-    # Requests of operators
+    # Operator actions
 
     def _transfer(self, targets: list[str | None], apart: float) -> None:
-        """Transfer leadership several times, so that a node may lead again before its earlier messages have arrived."""
+        """Transfer leadership several times, so that a node may become leader again before its earlier messages have
+        arrived.
+        """
         for index, target in enumerate(targets):
             self._later(apart * index, self._transfer_now, target)
 
@@ -358,8 +367,11 @@ class Nemesis:
             )
 
     def _digest(self, count: int, apart: float, silent: float) -> None:
-        """Take digests while clients read. For a while no node answers the leader. It then commits all digests at once,
-        and each one takes a slow commit."""
+        """Request several table digests while clients read.
+
+        For `silent` seconds no response reaches the leader. The leader then commits all digests at once, and each
+        digest needs a slow disk commit.
+        """
         if silent and (leader := self._target.leader()) is not None:
             self._isolate(leader.id, silent, keep=True, way="in")
             self._slow_disk(leader.id, count * apart + silent + 0.3, 10.0)
@@ -379,7 +391,7 @@ class Nemesis:
         machine.send_admin_request(lambda replica: replica.backup(path), self._result_tracer(f"backup of {machine.id}"))
 
     def _inspect(self, node: str) -> None:
-        """Read what an operator would look at."""
+        """Read a node's status and its list of queues, as an operator would."""
         self._resolve_node(node).send_admin_request(_read_status, self._result_tracer("status"))
 
     def _result_tracer(self, task: str) -> Callable[[Any], None]:
@@ -389,7 +401,9 @@ class Nemesis:
         return told
 
     def _upgrade(self, apart: float) -> None:
-        """Restart one node after the other in a newer version: the next one, or the one after it."""
+        """Do a rolling upgrade: restart the nodes one after another with a newer machine version, which may skip
+        versions.
+        """
         oldest = min(node.version for node in self._target.nodes.values() if node.name_in_use)
         version = self._rng.randint(min(oldest + 1, VERSION_MAX), VERSION_MAX)
         for index, node in enumerate(self._target.nodes.values()):
@@ -403,12 +417,15 @@ class Nemesis:
 
     @staticmethod
     def _force_restart(node: SimNode) -> None:
-        """Start the node again, whether or not it has stopped yet."""
+        """Restart the node, and kill it first if it has not stopped yet."""
         node.kill()
         node.start()
 
     def _crowd(self, changes: list[str], node: str, after: float, lasts: float) -> None:
-        """Let several operators act at once, and cut the leader off with what it began."""
+        """Let several operators act at once.
+
+        If `lasts` is not 0, isolate the leader while its changes are in progress.
+        """
         for change in changes:
             if change == "grow":
                 self._grow(alone=False)
@@ -428,13 +445,13 @@ class Nemesis:
 
     def _shrink(self, node: str, *, alone: bool = True) -> None:
         machine = self._resolve_node(node)
-        voters = self._target.voters()  # a learner may be there to take the place of one
+        voters = self._target.voters()  # Count only voters: a learner may have joined to replace one of them.
         if (
             len(voters) - len(self.leaving) > _VOTERS_MIN
             and machine.id in voters
             and not (alone and self.pending_tasks)
         ):
-            # A new folder with that name may be waiting to be added: it is not the one that leaves.
+            # A new data folder with the same node name may be waiting to be added. It must not be switched off.
             uuid = machine.uuid if self._target.is_member(machine.id, machine.uuid) else ""
             self._start_operator_task(
                 f"remove {machine.id}",
@@ -444,7 +461,7 @@ class Nemesis:
             )
 
     def _swap(self, node: str, *, alone: bool = True) -> None:
-        """Replace a working node, often the leader, with another one."""
+        """Replace a healthy node, often the leader, with a spare machine."""
         machine = self._resolve_node(node)
         spare = self._spare()
         if spare is not None and not (alone and self.pending_tasks) and machine.id in self._target.members():
@@ -452,20 +469,22 @@ class Nemesis:
             self._scheduler.after(4.0, self._retire, machine, machine.uuid)
 
     def _spare(self) -> SimNode | None:
-        """Return an unused machine. A machine that was switched off may still be a member until it is replaced, so its
-        name cannot be used."""
+        """Return an unused machine, or None.
+
+        A machine that was switched off may still be a member until it is replaced, so its name cannot be reused yet.
+        """
         members = self._target.members()
         nodes = self._target.nodes.values()
         return next((node for node in nodes if not node.name_in_use and node.id not in members), None)
 
     def _retire(self, node: SimNode, uuid: str) -> None:
-        """Switch off a machine that is no longer a member, unless a new folder uses its name."""
+        """Switch off a machine that is no longer a member, unless its name is now used with a new data folder."""
         if node.id not in self._target.members() and node.uuid == uuid:
             node.kill()
             node.name_in_use = False
 
     def _join(self, node: SimNode, replaces: str | None) -> None:
-        """Add an empty machine under the node's name."""
+        """Wipe the machine, and add it to the cluster under its name, optionally replacing the member `replaces`."""
         node.kill()
         node.wipe()
         node.exclusion, node.join, node.name_in_use, node.version = None, True, True, VERSION_MAX
@@ -478,13 +497,16 @@ class Nemesis:
         )
 
     def _name_if_member(self, name: str | None) -> str | None:
-        """Remove the node if it is still a member."""
+        """Return `name` if that node is still a member, and None otherwise."""
         return name if name in self._target.members() else None
 
     def _start_operator_task(
         self, task: str, call: Request, done: Callable[[], bool], then: Callable[[], object]
     ) -> None:
-        """Ask the current leader until the request succeeds."""
+        """Send an operator's request to the current leader, and retry until it succeeds or `done` returns true.
+
+        Then call `then`.
+        """
         self._operator_tasks[task] = None
         self._attempt(task, call, done, then)
 
@@ -505,15 +527,15 @@ class Nemesis:
             del self._operator_tasks[task]
             then()
 
-    # Lost data
+    # Faults that destroy data
 
     def _wipe(self, node: str) -> None:
-        """Empty the node's folder. The node must be turned away, and is then replaced under the same name."""
+        """Wipe the node's data folder. The cluster must fence the node, which is then replaced under the same name."""
         self._repair_all()
         self._scheduler.after(SETTLE_SECONDS, self._destroy_data, node, SimNode.wipe)
 
     def _old_copy(self, node: str, age: float) -> None:
-        """Replace the folder with an older copy of it."""
+        """Replace the node's data folder with a copy that is `age` seconds old."""
         self._repair_all()
         machine = self._resolve_node(node)
         self._number += 1
@@ -524,8 +546,10 @@ class Nemesis:
         )
 
     def _copy(self, node: SimNode, copy: Path, starts: int) -> None:
-        """Copy the folder, with this many starts after it: the next start of the copy then repeats a known number, or a
-        lower one."""
+        """Copy the node's data folder, and then restart the node `starts` times.
+
+        When the copy is restored and started, its boot number thus equals one that the peers know, or is lower.
+        """
         if node.up and (node.folder / "data.mdb").exists():
             node.copy_folder(copy)
             for index in range(starts):
@@ -541,15 +565,17 @@ class Nemesis:
             self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, _FENCE_POLLS)
 
     def _replace(self, node: SimNode, polls: int) -> None:
-        """Replace a node that was emptied or turned away. An old copy that lacks nothing may continue. If the node has
-        reached no leader yet, look again."""
+        """Replace a node that was wiped or fenced, or poll again if it has not reached a leader yet.
+
+        A node that was restored from an old copy may continue if the copy lacks nothing.
+        """
         if node.exclusion is not None or not self._target.is_member(node.id, node.uuid):
             self._join(node, replaces=node.id)
         elif polls > 1:
             self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, polls - 1)
 
     def _exchange(self, node: str) -> None:
-        """Replace a machine that is gone with another one."""
+        """Lose a machine permanently, and replace it with a spare."""
         self._repair_all()
         self._scheduler.after(SETTLE_SECONDS, self._exchange_now, node)
 
@@ -563,8 +589,11 @@ class Nemesis:
             self._scheduler.after(1.0, self._join, spare, node.id)
 
     def _is_cluster_healthy(self) -> bool:
-        """Return whether all members are up with one leader. With two voters none may be lost, as a third one may still
-        be a learner."""
+        """Return whether the cluster can tolerate losing a node's data: all members are up, there is a leader, and no
+        operator task is pending.
+
+        It also needs three voters. With two, neither may be lost, as the third member may still be a learner.
+        """
         members = [self._target.nodes[name] for name in self._target.members()]
         settled = self._target.leader() is not None and self.pending_tasks is None
         return settled and len(self._target.voters()) > 2 and all(node.up for node in members)

@@ -1,13 +1,13 @@
-"""The network between simulated machines, and the peers of a node on it.
+"""Simulates the network between machines, and each node's peer connections on it.
 
-`Network` decides which machine receives what and when, and owns every connection. `SimPeers` replaces `replication`'s
-sockets: it dials, introduces its node, and admits or refuses others. Messages pass through the real frames, so sender
-and receiver share no objects.
+`Network` decides which machine receives what and when, and owns every connection. `SimPeers` replaces the sockets of
+`replication`: it dials, sends its node's hello, and admits or refuses other nodes. Messages are encoded into real
+frames, so sender and receiver share no objects.
 
-A connection keeps the order of its messages, as TCP does. So on a full link, a message waits behind earlier ones, and a
-large one arrives in parts. Faults can also lose, repeat or reorder messages. A cut link drops them, or delivers them
-when the cut ends. Each end closes the connection some time after its data is no
-longer acknowledged.
+A connection preserves the order of its messages, as TCP does. So on a saturated link a message waits behind earlier
+ones, and a large message arrives in parts. Faults can also lose, duplicate or reorder messages. A cut link drops
+messages, or delivers them when the cut ends. Each end closes the connection some time after its data is no longer
+acknowledged.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ OPENING_SECONDS: Final = 1.0
 REDIAL_SECONDS_MIN: Final = 0.05
 REDIAL_SECONDS_MAX: Final = 0.5
 REFUSED_SECONDS: Final = 1.0
-#: Time until an end gives up a connection without acknowledgements.
+#: Shortest and longest time until an endpoint closes a connection whose data is not acknowledged, like TCP's timeout.
 UNACKNOWLEDGED_SECONDS: Final = (0.5, 4.0)
-#: Highest factor of all delays together, so that a link recovers soon after they end.
+#: Cap on the combined slowdown factor of a link, so that the link recovers soon after the faults end.
 SLOW_MAX: Final = 400.0
-#: A receiver notices a part of a large message after each such time.
+#: While a large message is in transit, the receiver sees some of its bytes arrive at this interval.
 _PART_SECONDS: Final = 0.02
 _PREFIX_BYTES: Final = 4
 
 
 class Link(msgspec.Struct):
-    """One direction between two machines."""
+    """One direction of the network path between two machines."""
 
     delay: float
     slow: float = 1.0
-    #: Additional seconds.
+    #: Extra latency in seconds, added by the fault `late_answers`.
     late: float = 0.0
-    #: Number of current cuts.
+    #: Number of active faults that cut this link. It carries messages only at 0.
     cuts: int = 0
-    #: Messages that wait for the last cut to end. None: they are lost.
+    #: Messages buffered until the last cut ends. None: messages sent during the cut are lost.
     kept: list[tuple[Connection, bytes]] | None = None
 
 
 class MessageFaultRates(msgspec.Struct):
-    """Chances per message."""
+    """Probabilities that a message is lost, duplicated or overtaken by later messages."""
 
     lost: float = 0.0
     repeated: float = 0.0
@@ -60,7 +60,7 @@ class MessageFaultRates(msgspec.Struct):
 
 
 class Connection:
-    """A connection. Messages go only from the machine that dialed to the one that accepted."""
+    """A simulated TCP connection. Messages flow only from the machine that dialed to the machine that accepted."""
 
     __slots__ = (
         "accepted_open",
@@ -78,10 +78,10 @@ class Connection:
     def __init__(self, number: int, dialer: SimPeers, acceptor: SimPeers, lane: wire.Lane) -> None:
         self.number, self.dialer, self.acceptor, self.lane = number, dialer, acceptor, lane
         self.dialed_open = self.accepted_open = True
-        #: The node that was dialed, and the node that was admitted.
+        #: Id of the node that the dialer meant to reach, and id of the dialing node once the acceptor has admitted it.
         self.dialed: str | None = None
         self.admitted: str | None = None
-        #: When the last message arrives, and when its last byte is sent.
+        #: The time at which the last message arrives, and the time at which its last byte is sent.
         self.last_arrival = self.busy_until = 0.0
 
 
@@ -91,19 +91,19 @@ class Network:
         self.rng = scheduler.rng_for("network")
         self.chances = MessageFaultRates()
         self.bytes_per_second = 50e6
-        #: Factor by which every link is slower.
+        #: Factor by which the latency of every link is multiplied.
         self.slow = 1.0
         self._links: dict[tuple[str, str], Link] = {}
         self._listening: dict[str, SimPeers] = {}
         self._connections: dict[int, Connection] = {}
         self._number = 0
-        #: Messages by what happened to them.
+        #: Statistics: how many messages were sent, lost, duplicated and reordered.
         self.sent = self.lost = self.repeated = self.overtaken = 0
-        #: Chance that a request or an answer of a client is lost. Cuts do not affect clients.
+        #: Probability that a client's request or response is lost. Cuts of links do not affect clients.
         self.client_loss_rate = 0.002
         self.client_rng = scheduler.rng_for("clients' network")
 
-    # Faults
+    # Injecting network faults
 
     def link(self, source: str, target: str) -> Link:
         link = self._links.get((source, target))
@@ -112,12 +112,16 @@ class Network:
         return link
 
     def cut(self, source: str, target: str, *, keep: bool) -> None:
-        """Stop messages from `source` to `target`. `mend` restores them."""
+        """Block messages from `source` to `target` until `restore`.
+
+        With `keep`, they are buffered instead of dropped.
+        """
         link = self.link(source, target)
         link.cuts += 1
         if keep and link.kept is None:
             link.kept = []
-        timeout = self._unacknowledged_timeout() * (3 if keep else 1)  # what is kept may arrive long after
+        # Use a longer timeout if messages are buffered, so that they may still arrive much later.
+        timeout = self._unacknowledged_timeout() * (3 if keep else 1)
         self.scheduler.after(timeout, self._time_out_connections, source, target, link)
 
     def restore(self, source: str, target: str) -> None:
@@ -129,7 +133,7 @@ class Network:
                 self._transmit(link, connection, data)
 
     def reset(self, address: str, other: str) -> None:
-        """Break the connections between two machines. Both ends notice."""
+        """Reset the connections between two machines. Both ends are notified."""
         for connection in self._between(address, other):
             self._notify_closed(connection, connection.dialer, self.delay(address, other))
             self._notify_closed(connection, connection.acceptor, self.delay(other, address))
@@ -152,10 +156,10 @@ class Network:
             if (connection.dialer.address, connection.acceptor.address) in ends
         ]
 
-    # Connections
+    # Opening and closing connections
 
     def listen(self, peers: SimPeers) -> None:
-        """A process begins to listen. Connections of an earlier process at this address are reset."""
+        """Let a process listen at its address. Connections of an earlier process at this address are reset."""
         if peers.address in self._listening:
             raise OSError(f"{peers.address} is taken")
         self._listening[peers.address] = peers
@@ -165,7 +169,10 @@ class Network:
                     self._notify_closed(connection, other, self.delay(end.address, other.address))
 
     def remove_process(self, peers: SimPeers, *, notify_peers: bool) -> None:
-        """A process is gone. Its machine closes the connections, unless it is gone too."""
+        """Close the connections of a process that died.
+
+        Without `notify_peers`, its machine is gone too, so peers notice only by timeout.
+        """
         if self._listening.get(peers.address) is peers:
             del self._listening[peers.address]
         for connection in list(self._connections.values()):
@@ -173,7 +180,10 @@ class Network:
                 self.close(connection, peers, notify_peers=notify_peers)
 
     def dial(self, peers: SimPeers, address: str, lane: wire.Lane, opened: Callable[[Connection | None], None]) -> None:
-        """Call `opened` in the process of `peers`, with None if nothing listens there."""
+        """Open a connection to `address`.
+
+        Call `opened` in the process of `peers` with the connection, or with None if dialing fails.
+        """
         ways = self.link(peers.address, address), self.link(address, peers.address)
         if any(way.cuts for way in ways):
             peers.loop.deliver(self.scheduler.now + OPENING_SECONDS, opened, None)
@@ -192,7 +202,7 @@ class Network:
         peers.loop.deliver(self.scheduler.now, opened, connection)
 
     def close(self, connection: Connection, by: SimPeers, *, notify_peers: bool = True) -> None:
-        """Close one end. The other end is told, or notices later."""
+        """Close one end of a connection. The other end is notified if possible, and otherwise notices by timeout."""
         if by is connection.dialer:
             connection.dialed_open, other = False, connection.acceptor
         else:
@@ -208,7 +218,7 @@ class Network:
     def _notify_closed(self, connection: Connection, end: SimPeers, after: float) -> None:
         end.loop.deliver(self.scheduler.now + after, end.on_connection_lost, connection)
 
-    # Messages
+    # Transmitting messages
 
     def delay(self, source: str, target: str) -> float:
         return self._delay_of(self.link(source, target))
@@ -217,7 +227,7 @@ class Network:
         return link.late + link.delay * min(link.slow * self.slow, SLOW_MAX) * (1 + 4 * self.rng.random() ** 6)
 
     def send(self, connection: Connection, data: bytes) -> None:
-        """Send a message."""
+        """Send one message over the connection, subject to the active cuts, losses and duplications."""
         self.sent += 1
         link = self.link(connection.dialer.address, connection.acceptor.address)
         if link.cuts:
@@ -240,7 +250,8 @@ class Network:
         arrives = connection.busy_until + delay
         if self.chances.overtaken and self.rng.random() < self.chances.overtaken:
             self.overtaken += 1
-            arrives += 10 * link.delay * link.slow * 10 ** (2.5 * self.rng.random())  # into a later term, even
+            # The delay can be so long that the message arrives in a later term.
+            arrives += 10 * link.delay * link.slow * 10 ** (2.5 * self.rng.random())
         else:
             arrives = connection.last_arrival = max(arrives, connection.last_arrival)
         receiver = connection.acceptor
@@ -249,7 +260,7 @@ class Network:
         receiver.loop.deliver(arrives, receiver.on_frame_received, connection, data)
 
     def send_handshake(self, connection: Connection, by: SimPeers, value: Hello | Refusal) -> None:
-        """Send the two frames that open a connection."""
+        """Send a handshake frame to the other end: the dialer's hello, or the acceptor's hello or refusal."""
         other = connection.acceptor if by is connection.dialer else connection.dialer
         if not self.link(by.address, other.address).cuts:
             data = bytes(wire.frame(value))
@@ -259,7 +270,9 @@ class Network:
 
 
 class _Lane:
-    """A connection to a peer, for sending, and one from it."""
+    """The two connections of one lane to a peer: the dialed connection for sending, and the accepted one
+    for receiving.
+    """
 
     __slots__ = ("accepted", "dialed", "dialing", "pause")
 
@@ -281,7 +294,7 @@ class _Peer:
 
 
 class SimPeers:
-    """See `replication.network.peers.Peers`."""
+    """Simulated replacement for `replication.network.peers.Peers`, with the same interface."""
 
     def __init__(
         self,
@@ -311,7 +324,7 @@ class SimPeers:
         self._own = hello().node_id
         self._peers: dict[str, _Peer] = {}
 
-    # Interface for the replica
+    # Methods that the replica calls
 
     def set_members(self, members: dict[str, str]) -> None:
         for node in [node for node in self._peers if node not in members]:
@@ -343,7 +356,10 @@ class SimPeers:
             self.network.remove_process(self, notify_peers=notify_peers)
 
     def send(self, nodes: Sequence[str], message: dict[str, Any], *, lane: wire.Lane = "main") -> list[str]:
-        """A message that does not fit a frame ends the node, so that it is found."""
+        """Send the message, and return the nodes that it was sent to.
+
+        A message too large for a frame crashes the node, so that the run fails.
+        """
         reached: list[str] = []
         data = b""
         for node in nodes:
@@ -359,7 +375,9 @@ class SimPeers:
         return reached
 
     def _has_room(self, node: str, connection: Connection, size: int) -> bool:
-        """Apply the limits of `links` to what waits for the other node."""
+        """Return whether `size` more bytes fit into the send buffer for `node`, under the limits that real connections
+        have.
+        """
         queued = self.queued_bytes(node, lane=connection.lane)
         if not queued:
             return True
@@ -388,10 +406,10 @@ class SimPeers:
         peer = self._peers.get(node)
         return None if peer is None else peer.hello
 
-    # Dialing
+    # Dialing and handshakes
 
     def _outgoing_connection(self, node: str, lane: wire.Lane) -> Connection | None:
-        """A side lane is dialed when it is first needed."""
+        """Return the connection for sending to `node`, or None. Lanes other than "main" are dialed on first use."""
         peer = self._peers.get(node)
         if peer is None:
             return None
@@ -407,8 +425,11 @@ class SimPeers:
             self.network.dial(self, address, lane, lambda connection: self._on_dialed(peer, lane, connection))
 
     def _schedule_redial(self, peer: _Peer, lane: wire.Lane, pause: float | None = None) -> None:
-        """Dial again after a growing pause. A guest is dialed only while it is connected, and the lane for large
-        messages only when needed."""
+        """Schedule a redial with exponential backoff.
+
+        A peer that is not a member is redialed only while it is connected to this node, and the lane for large messages
+        only when needed.
+        """
         lane_state = peer.lanes[lane]
         wait, lane_state.pause = pause or lane_state.pause, min(lane_state.pause * 2, REDIAL_SECONDS_MAX)
         self.loop.call_later(wait, self._redial, peer, lane)
@@ -434,7 +455,7 @@ class SimPeers:
             self._schedule_redial(peer, connection.lane)
 
     def on_handshake(self, connection: Connection, data: bytes) -> None:
-        """Handle a hello, or the answer to this node's own hello."""
+        """Handle a handshake frame: a peer's hello, or the response to this node's own hello."""
         frame = wire.opening(memoryview(data)[_PREFIX_BYTES:])
         if not self.alive:
             return
@@ -481,7 +502,7 @@ class SimPeers:
         if connection.lane == "main":
             dialed = lane.dialed
             if dialed is not None and peer.hello is not None and hello.boot != peer.hello.boot:
-                self._drop(dialed)  # it leads to a process that is no more
+                self._drop(dialed)  # The peer has restarted, so the outgoing connection leads to a dead process.
             peer.present = True
         peer.hello = hello
         self.network.send_handshake(connection, self, self._own_hello(connection.lane, "", ""))
@@ -500,10 +521,10 @@ class SimPeers:
             return Refusal("meant for another")
         return self._admit(hello)
 
-    # Losses
+    # Lost connections
 
     def on_connection_lost(self, connection: Connection) -> None:
-        """This end notices that the connection is over."""
+        """Called when this end notices that the connection was closed or reset."""
         if self.alive and (connection.dialed_open if connection.dialer is self else connection.accepted_open):
             self._drop(connection)
 
@@ -536,17 +557,17 @@ class SimPeers:
             self.on_work_lost(peer.node)
 
     def _forget(self, peer: _Peer) -> None:
-        """Forget a node that is no longer a member."""
+        """Close all connections of a peer that is no longer a member."""
         for lane in peer.lanes.values():
             for connection in (lane.dialed, lane.accepted):
                 if connection is not None:
                     self.network.close(connection, self)
         self._report_loss(peer, "main")
 
-    # Messages
+    # Receiving messages
 
     def on_bytes_received(self, connection: Connection) -> str | None:
-        """Bytes have arrived. Return the node that sent them, or None if the connection is over."""
+        """Called when bytes arrive. Return the node that sent them, or None if the connection is closed."""
         node = connection.admitted
         if node is None or not connection.accepted_open or not self.alive:
             return None

@@ -1,7 +1,8 @@
-"""A simulated machine and its process, which runs the real replica.
+"""A simulated machine and its process, which runs the real Raft replica.
 
-`SimNode` owns what outlives a process (clocks, disk, data folder, identity) and the process itself. Faults can kill,
-pause, start, empty or reset it. Clients send requests to it, and checkers look at it.
+`SimNode` owns the process, and the state that survives it: clocks, disk, data folder and identity. Faults can kill,
+pause or start the process, and wipe or restore the data folder. Clients send requests to the node, and checkers inspect
+it.
 """
 
 from __future__ import annotations
@@ -52,14 +53,14 @@ T = TypeVar("T")
 
 
 class Unreachable(NotLeader):
-    """Nothing listens at this address: the request certainly did not arrive."""
+    """No process listens at the node's address, so the request certainly did not arrive."""
 
     def __init__(self) -> None:
         super().__init__(None)
 
 
 class ConnectionLost(OutcomeUnknown):
-    """The connection broke before an answer arrived."""
+    """The client's connection broke before a response arrived, so the outcome is unknown."""
 
 
 class Identity(msgspec.Struct):
@@ -68,7 +69,10 @@ class Identity(msgspec.Struct):
 
 
 class CrashTrigger(msgspec.Struct):
-    """Let the process crash, or the power go, when it reaches `point` for the `count`th time. Then call `struck`."""
+    """Crashes the process, or cuts its power, when it reaches `point` for the `count`th time.
+
+    Then `struck` is called.
+    """
 
     point: CrashPoint
     count: int
@@ -77,16 +81,16 @@ class CrashTrigger(msgspec.Struct):
 
 
 class NodeHost(Protocol):
-    """The interface of the simulation that a node uses."""
+    """The interface of the simulation that a simulated node uses."""
 
     scheduler: Scheduler
     network: Network
     trace: Trace
-    #: The process of the clients.
+    #: The event loop on which all simulated clients run.
     clients: NodeLoop
 
     def settings(self, node: SimNode) -> dict[str, Any]:
-        """Return fields of `ReplicaConfig`, except those that identify the node."""
+        """Return the node's `ReplicaConfig` fields, except those that identify the node."""
         ...
 
     def started(self, node: SimNode) -> None: ...
@@ -94,12 +98,12 @@ class NodeHost(Protocol):
     def sent(self, node: SimNode, target: str, message: dict[str, Any]) -> None: ...
     def entry_applied(self, node: SimNode, index: int, term: int, command: bytes) -> None: ...
     def ended(self, node: SimNode, error: BaseException) -> None:
-        """The process ended by itself."""
+        """Called when the node's process exits on its own with `error`, without being killed."""
         ...
 
 
 class _ObservedReplica(CheckedReplica[View]):
-    """The real replica. `watcher` is told of each cycle and each applied entry."""
+    """The real replica, extended to report each replication cycle and each applied entry to the simulation."""
 
     watcher: SimNode
 
@@ -115,31 +119,33 @@ class _ObservedReplica(CheckedReplica[View]):
 
 class SimNode(Process, NodeView):
     id = ""
-    #: Raft of the live replica.
+    #: The Raft engine of the running replica.
     _raft: Raft
 
     def __init__(self, host: NodeHost, name: str, folder: Path) -> None:
         self.host, self.id, self.folder = host, name, folder
         self.address = f"{name}:1"
         self.rng: Random = host.scheduler.rng_for(name)
-        #: The machine has been up for a while, and its clocks differ from the others.
+        #: The monotonic clock starts at a random value, as on a machine with some uptime, so it differs between nodes.
         self.clock = Clock(host.scheduler, monotonic=1e6 * self.rng.random(), wall=self.true_wall_time())
         segment_bytes = int(1_024 * 64 ** self.rng.random())
         self.device = Disk(seconds_min=0.0003, seconds_max=0.012, segment_bytes=segment_bytes)
-        #: The node's machine version, and whether it waits until it is added.
+        #: `version`: the highest machine version that the node supports. `join`: the node waits to be added to the
+        #: cluster.
         self.version = VERSION_MAX
         self.join = False
         self.uuid = ""
         self.loop: NodeLoop
         self.replica: _ObservedReplica | None = None
-        #: Numbers of starts and of folders so far.
+        #: How often the process was started, and how many data folders the machine has had.
         self.starts = self.folders = 0
         self.paused = False
-        #: Whether there is a process, which may not have begun yet.
+        #: Whether the node's process exists. It may not have opened its data folder yet.
         self.up = False
-        #: Why the node must not start again: it was fenced or removed, or its machine is gone.
+        #: The error that keeps the node from starting again: it was fenced or removed, or its machine is gone. None: it
+        #: may start.
         self.exclusion: BaseException | None = None
-        #: Whether the name belongs to a member, or to a node that is to become one.
+        #: Whether the node's name belongs to a member, or to a node that is joining. False for a spare machine.
         self.name_in_use = True
         self.crash_trigger: CrashTrigger | None = None
         self._notify_peers = True
@@ -152,7 +158,7 @@ class SimNode(Process, NodeView):
     def true_wall_time(self) -> float:
         return 1_700_000_000.0 + self.host.scheduler.now
 
-    # Life
+    # Lifecycle of the process
 
     def start(self) -> None:
         if self.up or self.exclusion is not None:
@@ -178,7 +184,7 @@ class SimNode(Process, NodeView):
         self.host.started(self)
 
     def _identify(self, environment: Environment) -> Identity:
-        """Write the identity durably before anything else, like `raftq.node.identity`."""
+        """Increment the boot number and write the identity durably before anything else, like `raftq.node.identity`."""
         stored = environment.log.named.get(_IDENTITY)
         if stored is None:
             self.folders += 1
@@ -236,20 +242,23 @@ class SimNode(Process, NodeView):
         self.host.trace.line(self.id, f"is {role} of term {term}, leader {leader}")
 
     def _fatal(self, error: BaseException) -> None:
-        """End the process by itself, as `raftq node` does."""
+        """Exit the process after a fatal error, as `raftq node` does."""
         self.host.trace.line(self.id, f"ends: {str(error).replace(str(self.folder.parent), '')}")
         self.kill()
         self.host.ended(self, error)
 
     def kill(self, *, power: bool = False) -> None:
-        """End the process between two steps. After a power cut the other machines are not told."""
+        """Kill the process between two steps.
+
+        With `power`, it is a power cut, and the peers are not notified of closed connections.
+        """
         if self.up:
             self.host.trace.line(self.id, "loses power" if power else "is killed")
             self._notify_peers = not power
             self.loop.close()
 
     def _release_resources(self) -> None:
-        """Free what the process had, as the kernel does."""
+        """Release the connections, writers and files of the dead process, as the kernel does."""
         self.up = self.paused = False
         self.replica = self._raft = None  # type: ignore[assignment]
         self._waiting = []
@@ -318,7 +327,7 @@ class SimNode(Process, NodeView):
             self._waiting.append(retry)
         return self.paused
 
-    # The folder without a process
+    # Operations on the data folder, from outside the process
 
     def wipe(self) -> None:
         assert not self.up
@@ -327,7 +336,10 @@ class SimNode(Process, NodeView):
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def copy_folder(self, to: Path) -> None:
-        """Copy the files of the running node. The copy is consistent, since they are all of the same moment."""
+        """Copy the data folder of the running node.
+
+        The copy is consistent, since all files are copied at the same simulated time.
+        """
         to.mkdir()
         shutil.copy(self.folder / "data.mdb", to)
         for log in self.folder.glob("log.*"):
@@ -338,13 +350,13 @@ class SimNode(Process, NodeView):
         shutil.copytree(copy, self.folder)
         self.folders += 1
 
-    # Requests of clients, from their own process
+    # Requests from clients, which run in their own simulated process
 
     def propose(self, command: Command) -> asyncio.Future[Committed]:
         return self._request(lambda replica: replica.propose(command), lambda committed: committed)
 
     def read(self, reader: Callable[[View], Any]) -> asyncio.Future[ReadResult]:
-        """Call `look` with the node's view at once."""
+        """Do a linearizable read, and call `reader` with the node's view as soon as the read is confirmed."""
         return self._request(lambda replica: replica.read(), lambda view: ReadResult(self.applied_index, reader(view)))
 
     def _request(
@@ -397,7 +409,7 @@ class SimNode(Process, NodeView):
     def send_admin_request(
         self, call: Callable[[_ObservedReplica], Coroutine[Any, Any, Any]], on_result: Callable[[Any], None]
     ) -> None:
-        """Send an operator's request. `told` is called with its result or its ReplicaError, if it ends."""
+        """Send an operator's request. If the request completes, `on_result` is called with its result or its error."""
         if self.up and self.replica is not None:
             self.loop.deliver(self.host.scheduler.now, self._start_admin_request, call, on_result)
 
@@ -414,7 +426,7 @@ class SimNode(Process, NodeView):
             result = error
         on_result(result)
 
-    # Interface for checkers
+    # Implementation of `NodeView`, for the checkers
 
     @property
     def incarnation(self) -> int:
@@ -434,7 +446,7 @@ class SimNode(Process, NodeView):
 
     @property
     def vote(self) -> str | None:
-        """Return the vote on which it acts."""
+        """The candidate for which the node has voted in its current term, according to its in-memory Raft state."""
         return self._raft.vote
 
     @property
@@ -494,7 +506,7 @@ class SimNode(Process, NodeView):
         return self._raft.voters
 
     def digest(self) -> tuple[int, str]:
-        """Return the digest of what is on disk."""
+        """Return (applied index, digest) of the tables on disk, without the changes since the last checkpoint."""
         return digest.digest(self._running_replica.environment)
 
     def tables(self) -> Tables:
@@ -511,6 +523,6 @@ def _resolve(response: asyncio.Future[T], value: T | BaseException) -> None:
         return
     if isinstance(value, BaseException):
         response.set_exception(value)
-        response.exception()  # whoever gave up waiting leaves it unread
+        response.exception()  # Mark the exception as retrieved, because a client that timed out never reads it.
     else:
         response.set_result(value)

@@ -1,4 +1,7 @@
-"""Queries of clients. Each is answered twice and compared: by a node's `View`, and by the model at the same index."""
+"""The read queries of simulated clients.
+
+Each runs twice for comparison: on a node's `View`, and on the model at the same index.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from raftq.replication.entries import Clocks
 
 
 def queue_keys(view: View, namespace: str | None) -> list[str]:
-    """Return the keys of all queues. A page ends early if its messages are large."""
+    """Return the keys of all queues, from all pages. A page ends early if its queues have large messages."""
     found, cursor = view.queues(namespace)
     while cursor is not None:
         more, cursor = view.queues(namespace, cursor=cursor)
@@ -22,7 +25,7 @@ def queue_keys(view: View, namespace: str | None) -> list[str]:
 
 
 class QueueInfoQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Counts and settings of a queue, and the clocks."""
+    """Reads the counts and settings of a queue, and the cluster's clocks."""
 
     queue: str
 
@@ -37,7 +40,10 @@ class QueueInfoQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class PeekQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """The first messages of a queue in one state. None without the queue."""
+    """Reads the first `limit` messages of a queue that are in `state`.
+
+    The result is None if the queue does not exist.
+    """
 
     queue: str
     state: MessageState
@@ -46,7 +52,8 @@ class PeekQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
     def run_on_view(self, view: View) -> Any:
         try:
             found, cursor = view.peek(self.queue, self.state, self.limit)
-            while cursor is not None and len(found) < self.limit:  # a page ends early if its messages are large
+            # A page ends early if its messages are large, so read further pages.
+            while cursor is not None and len(found) < self.limit:
                 more, cursor = view.peek(self.queue, self.state, self.limit - len(found), cursor)
                 found += more
         except KeyError:
@@ -68,7 +75,10 @@ class PeekQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class MessageQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """One message, or None. Leaves out times that `PeekQuery` returns more exactly."""
+    """Reads one message, or None if it does not exist.
+
+    Omits the timestamps, which `PeekQuery` compares more exactly.
+    """
 
     queue: str
     priority: int
@@ -87,7 +97,7 @@ class MessageQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class QueueNamesQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """All queues of a namespace."""
+    """Reads the keys of all queues of a namespace."""
 
     namespace: str
 
@@ -99,7 +109,7 @@ class QueueNamesQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class LastRedriveQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """State of a queue's last redrive. None without one."""
+    """Reads the state of a queue's last redrive. The result is None if there was no redrive."""
 
     queue: str
 
@@ -112,7 +122,10 @@ class LastRedriveQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class SubscriptionsQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Number of messages published to a topic, and its subscriptions. None without the topic."""
+    """Reads the number of messages published to a topic, and its subscriptions.
+
+    The result is None if the topic does not exist.
+    """
 
     topic: str
 
@@ -135,7 +148,10 @@ class SubscriptionsQuery(msgspec.Struct, tag=True, array_like=True, frozen=True)
 
 
 class ScheduleQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Definition and state of a schedule, and how many ticks are left. None without the schedule."""
+    """Reads the definition and state of a schedule, and how many ticks are left.
+
+    The result is None if the schedule does not exist.
+    """
 
     schedule: str
 
@@ -160,7 +176,7 @@ class ScheduleQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class TokensQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """All tokens, and the machine version."""
+    """Reads all tokens, and the machine version."""
 
     def run_on_view(self, view: View) -> Any:
         return view.version, view.tokens()[0]
@@ -173,7 +189,7 @@ class TokensQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class BatchesQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """All batches that run or have failed."""
+    """Reads all batches that are running or have failed."""
 
     def run_on_view(self, view: View) -> Any:
         return view.batches("default", unfinished=True)[0]

@@ -1,6 +1,7 @@
-"""Options and results of a run, as plain values that can be sent between processes.
+"""The options and the result of a simulated run, as plain values that can be sent between processes.
 
-This module imports nothing of the cluster, so that a process can still choose its source code (`rewriting`).
+This module imports none of the cluster's code, so that a process can still rewrite that code at import (see
+`import_hook`).
 """
 
 from __future__ import annotations
@@ -16,22 +17,22 @@ OPERATIONS_MIN: Final = 2000
 
 
 class Options(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """None means that the seed decides."""
+    """Options of one simulated run. For `nodes` and `weather`, None means that the seed decides."""
 
     nodes: int | None = None
     seconds: float = SECONDS_MIN
     operations: int = OPERATIONS_MIN
-    #: A storm from `faults.WEATHERS`, or `mixed`.
+    #: Name of the fault profile: a storm from `faults.FAULT_PROFILES`, or `mixed`.
     weather: str | None = None
-    #: Numbers of the faults in the schedule that strike. None: all.
+    #: Indexes of the faults in the schedule that are injected. None: all of them.
     keep: list[int] | None = None
-    #: Name of a change to the source, from `mutations`.
+    #: Name of a deliberate bug from `mutations` to put into the code. None: run the unmodified code.
     mutation: str | None = None
-    #: Count how often each branch of the engine is met.
+    #: Whether to count how often each branch of the replication engine is executed.
     coverage: bool = False
 
     def command(self, seed: int) -> str:
-        """Return the command that repeats the run."""
+        """Return the shell command that reproduces the run with this seed."""
         parts = [f"raftq simulate --seed {seed}"]
         if self.nodes is not None:
             parts.append(f"--nodes {self.nodes}")
@@ -51,7 +52,7 @@ class Options(msgspec.Struct, kw_only=True, omit_defaults=True):
 class Failure(msgspec.Struct):
     invariant: str
     details: str
-    #: Simulated seconds and steps since the start.
+    #: When the violation was found: simulated seconds and scheduler steps since the start of the run.
     at: float
     steps: int
 
@@ -63,15 +64,15 @@ class Result(msgspec.Struct, kw_only=True):
     seconds: float
     steps: int
     operations: int
-    #: All faults that the seed schedules.
+    #: All faults that the seed schedules, including any that `Options.keep` leaves out.
     schedule: list[Fault]
-    #: Number of faults of each kind, and other counts.
+    #: Number of injected faults by kind, and other counts such as lost messages.
     faults: dict[str, int]
-    #: Branch (see `coverage`) -> number of runs.
+    #: Branch name (see `coverage`) -> number of executions. Empty unless coverage was requested.
     branches: dict[str, int] = {}
     failure: Failure | None
 
     @property
     def kept(self) -> list[int]:
-        """Return the numbers of the faults that struck."""
+        """Return the indexes in `schedule` of the faults that were enabled in this run."""
         return self.options.keep if self.options.keep is not None else list(range(len(self.schedule)))

@@ -1,7 +1,7 @@
-"""Run seeds in this process or in others.
+"""Runs simulator seeds, in this process or in a process pool.
 
-A process chooses its source code before it imports the engine. All of its runs use the mutation and counters of the
-first one.
+A process applies its mutation and coverage counters before it imports the replication engine. All runs of that process
+therefore share them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ Run = Callable[[int, Options], Result]
 
 
 def prepare(options: Options) -> None:
-    """Choose the source code. Call it once in a process, before anything of the cluster is imported."""
+    """Install the mutation and coverage counters of `options`.
+
+    Call this once per process, before any of the cluster's code is imported.
+    """
     sources = {} if options.mutation is None else mutations.transformers(options.mutation)
     trees = dict.fromkeys(coverage.modules(), coverage.add_counters) if options.coverage else {}
     if sources or trees:
@@ -38,10 +41,11 @@ def run(seed: int, options: Options, write: Callable[[str], None] | None = None)
 
 
 def run_many(seeds: Iterable[int], options: Options, jobs: int) -> Iterator[Result]:
-    """Run the seeds in `jobs` processes, and yield results as they end."""
+    """Run the seeds in `jobs` processes, and yield each result as its run finishes."""
     context = multiprocessing.get_context("spawn")
     interrupts: list[int] = []
-    # An interrupt would leave a half-made pool behind, whose processes print tracebacks.
+    # Defer SIGINT while the pool is created. An interrupt would leave a half-built pool behind, whose processes print
+    # tracebacks.
     handler = signal.signal(signal.SIGINT, lambda number, _frame: interrupts.append(number))
     try:
         pool = context.Pool(jobs, _prepare_child, (options,), maxtasksperchild=200)
@@ -54,7 +58,7 @@ def run_many(seeds: Iterable[int], options: Options, jobs: int) -> Iterator[Resu
 
 
 def _prepare_child(options: Options) -> None:
-    """Ignore interrupts: the parent handles them."""
+    """Initialize a pool process. It ignores SIGINT, which the parent handles."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     prepare(options)
 

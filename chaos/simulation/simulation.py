@@ -1,8 +1,8 @@
-"""One simulated run: the cluster, its clients, its faults and its checkers.
+"""Performs one simulated run, by connecting the cluster, its clients, its faults and its checkers.
 
-The nodes start, and clients work while faults strike. Then the faults end: within ten election timeouts a write must
-succeed, and all nodes must agree. One fault stays, and clients must be able to go on. Finally everything is checked
-once more. Safety is checked after every step of every node, and the first violation ends the run.
+The nodes start, and clients work while faults are injected. Then the faults end: within ten election timeouts a write
+must succeed, and all nodes must converge. Next, one fault persists, and clients must still make progress. Finally
+everything is checked once more. Safety is checked after every step of every node, and the first violation ends the run.
 """
 
 from __future__ import annotations
@@ -52,15 +52,16 @@ from raftq.replication.replica import Committed, Fenced
 from raftq.storage.errors import StorageFailed
 
 ELECTION_SECONDS: Final = 0.6
-#: Pause between two looks whether all nodes agree.
+#: Simulated time between two polls of the liveness checkers.
 _POLL_SECONDS: Final = 0.05
-#: Share of seeds with bodies of many megabytes. They have the limits of the product, and the others small ones.
+#: Share of seeds whose message bodies have many megabytes. These seeds use the product's default size limits; all
+#: others use small limits.
 _LARGE_BODY_SHARE: Final = 0.04
 _NON_SIZE_SETTINGS: Final = ("timing", "tick", "checkpoint_pause", "disk_reserve_bytes", "slow_commit")
-#: Part of the run's time for which one fault stays while clients write. In a run of the usual length, that is twice as
-#: long as writes may stop.
+#: Length of the phase in which one fault persists while clients write, as a share of the run's time. In a run of the
+#: default length, that is twice as long as writes may stall.
 _PERSISTENT_FAULT_SHARE: Final = 0.2
-#: Limits with which a few clients can fill slow links.
+#: `ReplicaConfig` limits with which a few clients can saturate slow links.
 _SATURATION_LIMITS: Final = {
     "flow": Flow(
         entries=256, bytes=SATURATION_BYTES, append_bytes=SATURATION_BYTES // 4, lag_bytes=10 * SATURATION_BYTES
@@ -69,19 +70,24 @@ _SATURATION_LIMITS: Final = {
     "uncommitted_bytes": 4 * SATURATION_BYTES,
     "waiting_commands": 200,
 }
-#: Sessions of each client, bytes of a body and longest pause, to fill links, and to see that writes go on.
+#: Write loads as (sessions per client, body bytes, longest pause): one to saturate links, and one to show that writes
+#: still succeed.
 _SATURATING_LOAD: Final = (4, 8_000, 0.2)
 _LIGHT_LOAD: Final = (1, 100, 1.0)
-#: Machines that are not members at first. Their names come first, so a leader prefers the other nodes among equals.
+#: Number of machines that are not members at first. Their names sort first, so among equally up-to-date nodes a leader
+#: prefers the others.
 _SPARES: Final = 2
 
 
 def run(seed: int, options: Options | None = None, write: Callable[[str], None] | None = None) -> Result:
-    """Run one seed. The same seed and commit always give the same result. `write` receives the lines of the trace."""
+    """Run one seed. The same seed and Git commit always give the same result.
+
+    `write` receives the lines of the trace.
+    """
     with folder_in_memory() as folder, _capture_logs() as add_log_sink:
         simulation = Simulation(seed, options or Options(), Path(folder), write)
         add_log_sink(simulation.log)
-        gc.disable()  # cycles are few, and what a finalizer does must not come at a moment of its own
+        gc.disable()  # There are few reference cycles, and finalizers must not run at nondeterministic times.
         try:
             simulation.run()
         except Exception:
@@ -93,7 +99,7 @@ def run(seed: int, options: Options | None = None, write: Callable[[str], None] 
 
 
 class Simulation:
-    """Implements `node.Surroundings` and `nemesis.Arena`."""
+    """The state and phases of one simulated run. Implements `node.NodeHost` and `nemesis.NemesisTarget`."""
 
     def __init__(self, seed: int, options: Options, folder: Path, write: Callable[[str], None] | None) -> None:
         self.options, self.folder = options, folder
@@ -115,11 +121,14 @@ class Simulation:
         self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
         spares = [f"m{number}" for number in range(1, 1 + _SPARES)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
-        # Half of the seeds begin with the newest version, the others with an earlier one.
+        # Half of the seeds begin with the newest machine version, the others with an earlier one.
         version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
-        for name in self._names:  # nodes of early versions take no commands for the leader
+        # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
+        # leader.
+        for name in self._names:
             self.nodes[name].version = VERSION_MAX if large else version
-        if large:  # slow disks let commands share entries, and the slowest node often lacks the last one
+        # With slow disks, several commands share a log entry, and the slowest node often lacks the last entry.
+        if large:
             for name in self._names:
                 self.nodes[name].device.seconds_min = 0.05 if name == self._names[0] else 0.01
         for name in spares:
@@ -153,8 +162,11 @@ class Simulation:
         return self.faults if options.keep is None else [self.faults[index] for index in options.keep]
 
     def _heal_and_verify(self) -> None:
-        """End the faults. The cluster must recover in time and agree, and work while one fault stays. In half of the
-        runs that is a minority that is down."""
+        """End the faults, and check that the cluster recovers in time, converges, and keeps working under one
+        persistent fault.
+
+        In half of the runs, the persistent fault is a minority of nodes that stays down.
+        """
         if self.scheduler.stopped:
             return
         self.trace.line("----", "faults end")
@@ -164,7 +176,7 @@ class Simulation:
         fault = None if dead or self._large else persistent_fault(self.scheduler.rng_for("staying"))
         if fault is not None and fault.kind == "full_links":
             self._limits |= _SATURATION_LIMITS
-            for node in self.nodes.values():  # they start with these limits
+            for node in self.nodes.values():  # Restart the nodes, so that they use the new limits.
                 node.kill()
         self._recover(dead)
         self._run_under_fault(fault)
@@ -174,8 +186,12 @@ class Simulation:
             self.run_check(self.checkers.at_rest, self._live_members())
 
     def _choose_minority(self, largest: bool) -> list[SimNode]:
-        """Choose a minority of voters, which includes those that lost their data and were not replaced yet. During a
-        change of the members it is one before and after the change, also if the leader has yet to begin it."""
+        """Choose voters to keep down, so that they are still a minority together with the voters that lost their data
+        and are not replaced yet.
+
+        During a membership change, they must be a minority both before and after the change, even if the leader has yet
+        to begin it.
+        """
         committed = self._known_configuration()
         leaving = {*self.nemesis.leaving, *(member.replaces for member in committed.members.values() if member.voter)}
         after = Configuration({name: member for name, member in committed.members.items() if name not in leaving})
@@ -185,12 +201,12 @@ class Simulation:
         return rng.sample(self._intact_voters(committed), most if largest else rng.randint(0, most))
 
     def _tolerable_failures(self, configuration: Configuration) -> int:
-        """Return how many more voters of `configuration` may fail."""
+        """Return how many more voters of `configuration` may fail without losing the quorum."""
         voters = len(configuration.voters)
         return max((voters - 1) // 2 - (voters - len(self._intact_voters(configuration))), 0)
 
     def _intact_voters(self, configuration: Configuration) -> list[SimNode]:
-        """Return the voters that have their data."""
+        """Return the voters of `configuration` that still have their data folder."""
         named = {name: member.uuid for name, member in configuration.members.items()}
         voters = [self.nodes[name] for name in configuration.voters]
         return [
@@ -200,7 +216,9 @@ class Simulation:
         ]
 
     def _recover(self, dead: list[SimNode]) -> None:
-        """Repair everything except the `dead` nodes, and wait until the others agree. Violations go to the checkers."""
+        """Repair all faults, leave the `dead` nodes down, and run until the other nodes have converged or a checker
+        reports a violation.
+        """
         self.trace.line("----", f"all is mended but {', '.join(node.id for node in dead) or 'nothing'}")
         self.nemesis.heal(dead)
         liveness = self.checkers.liveness = RecoveryChecker(self.scheduler.now, ELECTION_SECONDS)
@@ -211,7 +229,9 @@ class Simulation:
             reached = bool(self.run_check(self._has_recovered, liveness, len(dead)))
 
     def _run_under_fault(self, fault: Fault | None) -> None:
-        """Let clients write while `fault` or a dead minority stays."""
+        """Let clients write while `fault` persists or a minority stays down, and check that the cluster
+        remains stable.
+        """
         if self.scheduler.stopped:
             return
         if fault is not None:
@@ -233,7 +253,10 @@ class Simulation:
         try:
             return liveness.has_recovered(self.scheduler.now, live, idle=self._workload.idle and is_complete)
         except Violation as late:
-            waiting = f"members {', '.join(members)}, operator at {self.nemesis.pending_tasks!r}, clients idle {self._workload.idle}"
+            waiting = (
+                f"members {', '.join(members)}, operator at {self.nemesis.pending_tasks!r}, "
+                f"clients idle {self._workload.idle}"
+            )
             raise Violation(late.invariant, f"{late.details}; {waiting}") from None
 
     def _live_members(self) -> list[NodeView]:
@@ -260,7 +283,7 @@ class Simulation:
             failure=self.failure,
         )
 
-    # Interface for the nemesis
+    # Implementation of `NemesisTarget`
 
     def leader(self) -> SimNode | None:
         leaders = [node for node in self.nodes.values() if node.replica is not None and node.role == "leader"]
@@ -280,13 +303,16 @@ class Simulation:
         self.clients.call_soon(self._workload.read_for, seconds)
 
     def _known_configuration(self) -> Configuration:
-        """Return the newest configuration that a leader has applied: before that, a change may still fail."""
+        """Return the newest configuration that a leader has applied.
+
+        A membership change that is not applied yet may still fail.
+        """
         leader = self.leader()
         if leader is not None:
             self._configuration = max(self._configuration, leader.applied_configuration, key=itemgetter(0))
         return self._configuration[1]
 
-    # Events of nodes
+    # Implementation of `NodeHost`: settings and events of the nodes
 
     def settings(self, node: SimNode) -> dict[str, Any]:
         members = {name: f"{name}:1" for name in self._names}
@@ -314,7 +340,7 @@ class Simulation:
     def _unexpected(self, error: BaseException) -> None:
         raise error
 
-    # Verdict
+    # Running checkers and recording the first failure
 
     def run_check(self, call: Callable[..., Any], *arguments: Any) -> Any:
         if self.failure is not None:
@@ -331,7 +357,7 @@ class Simulation:
             self.trace.line("----", f"VIOLATION of {invariant}: {details}")
             self.scheduler.stopped = True
 
-    # Trace
+    # Callbacks for the trace output
 
     def _state(self, name: str) -> tuple[str, int | str]:
         node = self.nodes.get(name)
@@ -346,7 +372,7 @@ class Simulation:
 
 
 class _OperationListener:
-    """Passes operations of clients to the checkers."""
+    """Forwards the clients' operations to the checkers and to the trace."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -365,7 +391,7 @@ class _OperationListener:
 
 
 class _ClientCluster:
-    """The cluster as clients see it (`clients.Cluster`)."""
+    """The simulated cluster as clients see it. Implements `clients.Cluster`."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
@@ -388,13 +414,15 @@ class _ClientCluster:
 
 
 def _choose_profile(scheduler: Scheduler, options: Options) -> FaultProfile | None:
-    """Return None for the ordinary schedule."""
+    """Return the run's storm profile, or None for the default schedule of mixed faults."""
     name = options.weather or choose_profile(scheduler.rng_for("weather"))
     return None if name == MIXED else FAULT_PROFILES[name]
 
 
 def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[str, Any]:
-    """Return fields of `ReplicaConfig` that are small and differ between seeds, so that each limit is reached often."""
+    """Return `ReplicaConfig` fields with small limits that differ between seeds, so that runs reach each
+    limit often.
+    """
     rng = scheduler.rng_for("limits")
 
     def between(low: float, high: float) -> int:
@@ -428,7 +456,7 @@ def _choose_limits(scheduler: Scheduler, profile: FaultProfile | None) -> dict[s
 
 @contextmanager
 def _capture_logs() -> Iterator[Callable[[Callable[[str], None]], None]]:
-    """Write the nodes' log lines only to the trace."""
+    """Redirect the nodes' log lines to the trace. Yields a function that registers the callback for those lines."""
     sinks: list[Callable[[str], None]] = []
 
     def keep(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""A readable trace of a run: one line per event, with time, node, role and term."""
+"""Writes a readable trace of a simulated run: one line per event, with time, node, role and term."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from raftq.chaos.simulation.event_loop import Scheduler
 
-#: Fields of a message that the trace shows.
+#: The fields of a Raft message that the trace shows.
 _TRACED_FIELDS = (
     "prev_index", "prev_term", "commit", "round", "ok", "match", "hint", "asked", "granted", "transfer",
     "last_index", "last_term", "index", "snapshot_term", "offset",
@@ -18,7 +18,7 @@ class Trace:
     def __init__(self, scheduler: Scheduler, write: Callable[[str], None] | None) -> None:
         self._scheduler, self._write = scheduler, write
         self.on = write is not None
-        #: Returns the role and term of a node.
+        #: Callback that returns the current role and term of a node. The simulation sets it.
         self.state: Callable[[str], tuple[str, int | str]] = lambda _node: ("", "")
 
     def line(self, node: str, text: str) -> None:

@@ -1,8 +1,10 @@
-"""The commands create token and revoke token.
+"""API tokens in the state machine: the commands that create and revoke them, and their table.
 
-A token's secret never reaches the state machine, only its SHA-256. The API compares the hash, the namespace, the grants
-and the expiry. Invariant: a first token is created only once for each id. So a revoked one does not return when a
-leader still has it in its configuration.
+A token's secret never reaches the state machine, only its SHA-256. The API checks the hash, the namespace, the grants
+and the expiry.
+
+A *first token* is a bootstrap token from the leader's configuration. Invariant: a first token is created only once for
+each id. So a revoked first token does not come back when a leader still has it in its configuration.
 """
 
 from __future__ import annotations
@@ -23,12 +25,11 @@ from raftq.queues.reads import Reads
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: (empty) -> TokensRecord: data about all tokens together
-#: token id -> TokenRecord
+#: Table of tokens: token id -> TokenRecord. The empty id has the TokensRecord, a summary of all tokens.
 TOKENS = table(b"T")
 
 TOKENS_MAX = 10_000
-#: Maximum number of first tokens ever created, revoked ones included.
+#: Maximum number of first tokens (bootstrap tokens from a leader's configuration) ever created, including revoked ones.
 FIRST_TOKENS_MAX = 100
 #: Maximum number of grants of one token.
 GRANTS_MAX = 32
@@ -40,34 +41,35 @@ _NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
 _NAMES = re.compile(r"[A-Za-z0-9._-]{1,128}|[A-Za-z0-9._-]{0,128}\*")
 
 
-#: Permissions: enqueue and publish; lease, settle and read messages; define and delete; only read messages.
+#: What a grant permits. produce: enqueue and publish. consume: lease, settle and read messages. admin: define and
+#: delete. read: only read messages.
 Scope = Literal["produce", "consume", "admin", "read"]
 
 
 class Grant(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
     scope: Scope
-    #: Names of queues, topics and schedules: one name, or a prefix that ends in `*`.
+    #: The queues, topics and schedules that the grant covers: one name, or a prefix that ends in `*`.
     names: str
 
 
 class CreateToken(QueueCommand, tag=27):
-    """Create a token. Repeating it with equal fields succeeds."""
+    """Create an API token. The command is idempotent: repeating it with equal fields succeeds."""
 
     since = 3
     feature_name = "Tokens"
-    #: 12 lowercase hex digits.
+    #: The token's id: 12 lowercase hex digits.
     id: str
     #: SHA-256 of the secret. The secret has 256 random bits, so a slow hash would add no security.
     digest: bytes
-    #: A name for people.
+    #: A human-readable label for the token.
     name: str
-    #: A name, or `*` for all.
+    #: The namespace in which the token is valid, or `*` for all namespaces.
     namespace: str
-    #: 1 to 32.
+    #: The token's permissions: 1 to 32 grants.
     grants: list[Grant]
-    #: Wall time. None: the token does not expire.
+    #: Wall time at which the token expires. None: it does not expire.
     expires_ms: int | None = None
-    #: The token comes from the leader's configuration. It is created only once for each id.
+    #: Whether this is a bootstrap token from the leader's configuration. Such a token is created only once for each id.
     first: bool = False
 
 
@@ -77,7 +79,8 @@ class RevokeToken(QueueCommand, tag=28):
 
 class TokenCreated(Reply, tag=19):
     id: str
-    #: False: the token existed already, or was a first token that may be revoked now.
+    #: False if the token existed already, or if it is a bootstrap token that was created earlier and may since have
+    #: been revoked.
     created: bool = True
 
 
@@ -86,21 +89,21 @@ class TokenRevoked(Reply, tag=20):
 
 
 class TokensRecord(msgspec.Struct, array_like=True, gc=False):
-    """Data about all tokens together."""
+    """Summary of all tokens, stored as one record."""
 
     count: int = 0
-    #: Ids of all first tokens ever created.
+    #: Ids of all bootstrap tokens (`CreateToken.first`) ever created.
     first_ids: list[str] = []
 
 
 class TokenRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
     id: str
-    #: SHA-256 of the secret.
+    #: SHA-256 of the token's secret.
     digest: bytes
     name: str
     namespace: str
     grants: list[Grant]
-    #: Wall time.
+    #: Wall time at which the token was created.
     created_ms: int
     created_index: int
     expires_ms: int | None = None
@@ -112,7 +115,7 @@ decode_tokens = msgspec.msgpack.Decoder(TokensRecord).decode
 decode_token = msgspec.msgpack.Decoder(TokenRecord).decode
 
 
-#: Time from a token's expiry to its removal.
+#: How long an expired token stays in the table before it is removed.
 EXPIRED_KEPT_MS = 30 * 24 * 3_600_000
 
 
@@ -123,18 +126,18 @@ class Tokens(Feature):
     def __init__(self, state: State) -> None:
         self._txn = state.txn
         self._wall = state.wall_timers
-        #: Tokens read so far. Every API request looks one up.
+        #: Cache of decoded tokens by id, because every API request looks up a token.
         self._cache: dict[str, TokenRecord] = {}
 
     def find(self, token_id: str) -> TokenRecord | None:
-        """Return None if there is no such token, or the id is invalid."""
+        """Return the token with this id, or None if it does not exist or the id is malformed."""
         token = self._cache.get(token_id)
         if token is None and ID.fullmatch(token_id) and (value := self._txn.get(_key(token_id))):
             token = self._cache[token_id] = decode_token(value)
         return token
 
     def list_after(self, token_id: str | None) -> Iterator[TokenRecord]:
-        """Yield the tokens with higher ids, or all, sorted by id."""
+        """Yield the tokens whose id is greater than `token_id` (all tokens for None), sorted by id."""
         for _, value in self._txn.scan(_key(token_id or "") + b"\0", TOKENS + b"\xff"):
             yield decode_token(value)
 
@@ -167,7 +170,7 @@ class Tokens(Feature):
 
 
 def removal_ms(expires_ms: int) -> int:
-    """Return when to remove a token that expires at `expires_ms`."""
+    """Return the wall time at which to remove a token that expires at `expires_ms`."""
     return keys.after(expires_ms, EXPIRED_KEPT_MS)
 
 
@@ -175,7 +178,7 @@ def removal_ms(expires_ms: int) -> int:
 def create(state: State, meta: Meta, command: CreateToken) -> tuple[TokenCreated | Refused, list[Effect]]:
     """Create the token.
 
-    Creating an equal token again succeeds, because a proposer may not know whether it was created.
+    Creating an equal token again succeeds, because a proposer may retry after an unknown outcome.
     """
     if state.cluster.version < required_version(command.grants):
         return Refused("conflict", TOO_EARLY), []
@@ -219,7 +222,7 @@ def _matches_command(token: TokenRecord, command: CreateToken) -> bool:
 
 
 def validation_error(token: CreateToken | TokenRecord, now_ms: int) -> str | None:
-    """Return what is wrong with which field, or None."""
+    """Return an error message that names the token's first invalid field, or None if the token is valid."""
     if not ID.fullmatch(token.id):
         return "id: must be 12 lowercase hex digits"
     if len(token.digest) != DIGEST_BYTES:
@@ -247,12 +250,12 @@ def revoke(state: State, _meta: Meta, command: RevokeToken) -> tuple[TokenRevoke
 
 
 def required_version(grants: list[Grant]) -> int:
-    """Return the lowest machine version that has tokens with these grants."""
+    """Return the lowest machine version that supports tokens with these grants."""
     return READ_VERSION if any(grant.scope == "read" for grant in grants) else CreateToken.since
 
 
 def _remove(step: ExpiryStep, key: bytes) -> None:
-    """Remove a token that expired long ago."""
+    """Timer handler that removes a token EXPIRED_KEPT_MS after it has expired."""
     tokens = step.state.component(Tokens)
     token = tokens.find(key[1:].decode())
     assert token is not None, key
@@ -265,20 +268,20 @@ GLOBAL_TIMER_HANDLERS[TOKENS] = _remove
 
 
 class TokenReads(Reads):
-    """Reads of tokens."""
+    """The methods of `View` that read tokens."""
 
     __slots__ = ()
 
     def token(self, token_id: str) -> TokenRecord | None:
-        """Return the token, expired or not. It is the same object each time, until the token is revoked."""
+        """Return the token, expired or not. Each call returns the same object, until the token is revoked."""
         return self._state.component(Tokens).find(token_id)
 
     def had_tokens(self) -> bool:
-        """Return whether a token was ever created, even if it is revoked."""
+        """Return whether any token was ever created, even if all were revoked since."""
         return self._state.component(Tokens).had_any()
 
     def tokens(self, limit: int = 100, after: str | None = None) -> tuple[list[TokenRecord], str | None]:
-        """Return a page of tokens sorted by id, also expired ones, and the id after which the next page begins."""
+        """Return a page of tokens sorted by id, including expired ones, and the id after which the next page begins."""
         found = list(islice(self._state.component(Tokens).list_after(after), limit + 1))
         if len(found) <= limit:
             return found, None

@@ -1,8 +1,8 @@
-"""Checkers of simulated runs. They see every step of every node and every operation of every client.
+"""Checkers that verify a simulated run. They observe every step of every node and every operation of every client.
 
-`Checkers` passes on what it is told: `raft`, `majority` and `members` judge nodes, `linearizable` judges clients,
-`queue` compares tables, and `liveness` judges the time after the faults. Rules that need the whole log or all tables
-are checked at the end.
+Start with `Checkers`, which forwards each event to the others: `raft`, `majority` and `members` check the nodes,
+`linearizable` checks what clients see, `table_digests` compares the nodes' tables, and `liveness` checks recovery after
+the faults. Invariants that need the whole log or all tables are checked at the end of the run.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 __all__ = ["Checkers", "RecoveryChecker", "StabilityChecker", "Violation"]
 
-#: Entries between two digests of a node.
+#: Compare a node's table digest once in this many applied entries.
 _DIGEST_EVERY: Final = 128
 
 
 class Checkers:
-    """Implements `history.Observer`."""
+    """Forwards each event of a run to the individual checkers. Implements `history.Observer`."""
 
     def __init__(self, history: History | None = None) -> None:
         self.history = history or History()
-        #: Set when the faults are over, or only one stays.
+        #: The active liveness checker. Set once all faults have ended, or only one persistent fault remains.
         self.liveness: RecoveryChecker | StabilityChecker | None = None
         self._raft = RaftChecker(self.history)
         self._majorities = MajorityChecker(self._raft, self.history)
@@ -55,7 +55,7 @@ class Checkers:
             self._digests.record(node.id, *node.digest())
 
     def sent(self, node: str, target: str, message: dict[str, Any]) -> None:
-        """A node sends a message."""
+        """Called when `node` sends a Raft message to `target`."""
         self._raft.sent(node, target, message)
         self._majorities.sent(node, target, message)
 

@@ -1,7 +1,8 @@
-"""Checks that a node applies the commands which it was given as the other nodes apply what they decode.
+"""Checks that the proposing node, which applies a command's original object, applies the same as the nodes that decode
+it.
 
-Invariant: a command equals what its encoded form decodes to, with the same types all through, and nothing changes it
-from its proposal until after it was applied.
+Invariant: a command equals the result of encoding and decoding it, with the same types at every level, and nothing
+mutates it from its proposal until after it was applied.
 """
 
 from __future__ import annotations
@@ -40,7 +41,9 @@ class CheckedReplica(RaftReplica[View]):
 
 
 def check(original: Any, data: bytes, decoded: Any) -> None:
-    """Raise AssertionError unless the command is what the other nodes apply: `decoded`, from `data`."""
+    """Raise AssertionError unless `original` still encodes to `data`, and equals `decoded`, which the other nodes
+    apply.
+    """
     if commands.encode(original) != data:
         raise AssertionError(f"{data[:200]!r} was changed after it was proposed: {original!r:.200}")
     for difference in differences(original, decoded, type(original).__name__):
@@ -48,7 +51,10 @@ def check(original: Any, data: bytes, decoded: Any) -> None:
 
 
 def differences(value: Any, other: Any, where: str) -> Iterator[str]:
-    """Yield where two values differ, in their types or otherwise."""
+    """Yield a description of each difference between two values, in type or content.
+
+    `where` is the path of the values.
+    """
     if type(value) is not type(other):
         yield f"{where} is {value!r:.100} here, and {other!r:.100} there"
     elif isinstance(value, msgspec.Struct):

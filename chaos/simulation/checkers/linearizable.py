@@ -1,10 +1,11 @@
-"""Compare every reply and read with a model that applies the same log.
+"""Checks linearizability by comparing every reply and read with a reference model that applies the same log.
 
-Each reply carries its place in the log, and each read the index that it saw, so there is only one order to check. An
-operation that ended before another began must come first. An acknowledged command is in the log at its place; a refused
-one is not in it; no command is in it more often than it was sent.
+Each reply carries its position in the log, and each read the applied index that it saw, so there is only one order to
+check. An operation that returned before another was invoked must come first in the log. An acknowledged command must be
+in the log at its reported position, a refused command must not be in the log, and no command may be in the log more
+often than it was sent.
 
-The model follows the log as it grows, but stays behind the oldest state that a read may still see.
+The model applies the log as it grows, but never passes the oldest state that a pending read may still see.
 """
 
 from __future__ import annotations
@@ -34,22 +35,22 @@ from raftq.replication.state_machine import Meta
 LogPosition = tuple[int, int]
 
 _AFTER_ALL: Final = 1 << 62
-#: Compared at the end; runs have fewer messages in a queue.
+#: Number of messages per queue and state that the final comparison reads. No run has more in one queue.
 _MESSAGES_MAX: Final = 1_000
-#: Commands that nodes and operators send, not clients.
+#: Commands that nodes and operators propose, so no client operation accounts for them.
 _INTERNAL_COMMANDS: Final = (Expire, Incarnate, SetVersion, TakeDigest, Tick)
 
 
 class ModelResult(NamedTuple):
-    """The model's result for one command."""
+    """The reference model's result for one command."""
 
     reply: Reply
-    #: Leased messages. None for other commands.
+    #: The messages that a lease command delivers. None for other commands.
     messages: list[Delivery | None] | None
 
 
 class _Attempts:
-    """One command, with all its attempts."""
+    """How often clients sent one command, how often it was refused, and where it appears in the log."""
 
     __slots__ = ("attempts", "positions", "refused")
 
@@ -63,17 +64,18 @@ class LinearizabilityChecker:
         self._history = history
         self._model = Model()
         self._clocks = Clocks(0, 0)
-        #: The model has applied entries up to here, and their commands were counted.
+        #: Index of the last entry that the model has applied, and of the last entry whose commands were counted.
         self._model_index = self._counted_index = 1
         self._model_results: dict[LogPosition, ModelResult] = {}
         self._sent: dict[bytes, _Attempts] = {}
-        #: The latest place that any client knows, and the operation that returned it.
+        #: The highest log position returned to any client so far, and the operation that returned it. Operations
+        #: invoked later must come after this floor.
         self._floor: tuple[LogPosition, Op | None] = ((0, 0), None)
-        #: Id of an operation in progress -> the floor when it began.
+        #: Id of a pending operation -> the value of `_floor` when the operation was invoked.
         self._floors: dict[int, tuple[LogPosition, Op | None]] = {}
-        #: Id of a read in progress -> the lowest index that it may see.
+        #: Id of a pending read -> the lowest applied index that the read may see.
         self._read_min_indexes: dict[int, int] = {}
-        #: Answered operations, by index, that the model has not reached yet.
+        #: Log index -> operations that have returned, and are checked when the model reaches that index.
         self._writes: dict[int, list[Op]] = {}
         self._reads: dict[int, list[Op]] = {}
         self._acknowledged: dict[LogPosition, Op] = {}
@@ -101,8 +103,9 @@ class LinearizabilityChecker:
             self._check_count(op.command, sent)
 
     def advance(self) -> None:
-        """Count the commands of new entries, and let the model apply every entry whose previous state no read can still
-        see."""
+        """Count the commands of newly committed entries, and advance the model as far as no pending read needs an older
+        state.
+        """
         while self._counted_index < self._history.known:
             self._counted_index += 1
             self._count_commands(self._counted_index)
@@ -125,7 +128,9 @@ class LinearizabilityChecker:
             )
 
     def check_contents(self, view: View) -> None:
-        """Compare `view`, the state at the end of the log, with the model: every queue must hold the same messages."""
+        """Compare `view`, the state at the end of the log, with the model: every queue must contain the
+        same messages.
+        """
         keys = queries.queue_keys(view, None)
         if keys != sorted(self._model.queues):
             raise Violation("nothing is lost or doubled", f"queues {keys}, the model has {sorted(self._model.queues)}")
@@ -140,7 +145,7 @@ class LinearizabilityChecker:
                 if found != expected:
                     raise Violation("nothing is lost or doubled", f"{query}: {found}, the model has {expected}")
 
-    # Order
+    # Real-time order of operations
 
     def _check_order(self, op: Op, log_position: LogPosition, floor: tuple[LogPosition, Op | None]) -> None:
         before, other = floor
@@ -153,7 +158,7 @@ class LinearizabilityChecker:
         if log_position > self._floor[0]:
             self._floor = log_position, op
 
-    # Writes
+    # Checks of writes
 
     def _on_write_acknowledged(self, op: Op, floor: tuple[LogPosition, Op | None]) -> None:
         log_position = op.log_position
@@ -191,7 +196,9 @@ class LinearizabilityChecker:
             )
 
     def _count_commands(self, index: int) -> None:
-        """Check that each command of an entry was sent, and is not in the log more often than that."""
+        """Check that a client sent each command of the entry, and that no command is in the log more often than it was
+        sent.
+        """
         payload = decode_entry(self._history.log[index].command)
         for position, data in enumerate(payload[1] if payload else ()):
             command = bytes(data)
@@ -210,11 +217,14 @@ class LinearizabilityChecker:
     def _check_count(command: bytes, sent: _Attempts) -> None:
         if len(sent.positions) <= sent.attempts - sent.refused:
             return
-        where = f"{describe_command(command)} is at {sent.positions}; attempts: {sent.attempts}, refused for certain: {sent.refused}"
+        where = (
+            f"{describe_command(command)} is at {sent.positions}; "
+            f"attempts: {sent.attempts}, refused for certain: {sent.refused}"
+        )
         many = len(sent.positions) > sent.attempts
         raise Violation("applied at most once" if many else "refused is not applied", where)
 
-    # The model
+    # Applying the log to the reference model
 
     def _apply(self, index: int) -> None:
         entry = self._history.log[index]
@@ -243,7 +253,7 @@ class LinearizabilityChecker:
             messages = [None if message is None else message.as_delivery() for message in found]
         return ModelResult(reply, messages)
 
-    # Reads
+    # Checks of reads
 
     def _on_read_returned(self, op: Op, floor: tuple[LogPosition, Op | None]) -> None:
         assert op.view is not None
@@ -251,12 +261,13 @@ class LinearizabilityChecker:
         if index < floor[0][0]:
             raise Violation(
                 "linearizable reads",
-                f"{_describe_op(op)} saw index {index}, but was invoked after the return of {floor[1] and _describe_op(floor[1])}",
+                f"{_describe_op(op)} saw index {index}, "
+                f"but was invoked after the return of {floor[1] and _describe_op(floor[1])}",
             )
         self._raise_floor((index, _AFTER_ALL), op)
         if index == self._model_index:
             self._check_read(op)
-        else:  # later: the model waits for those under way
+        else:  # The model is behind this index, because it waits for other pending reads. Check this read later.
             self._reads.setdefault(index, []).append(op)
 
     def _check_read(self, op: Op) -> None:

@@ -1,8 +1,10 @@
-"""After the faults a write must succeed and all live members must agree, within ten election timeouts. While one fault
-stays, writes must go on, and leadership must not change again and again.
+"""Checks that the simulated cluster recovers after faults, and keeps working under one persistent fault.
 
-A node that lacks much data may take up to a minute while it makes progress, since a seed may choose a slow network. The
-simulation says when the faults end and which nodes count. Removed nodes do not.
+Within ten election timeouts after the faults end, a write must succeed and all live members must converge. While one
+fault persists, writes must continue, and leadership must not change repeatedly.
+
+A node that is far behind may take up to a minute as long as it makes progress, since a seed may choose a slow network.
+The simulation decides when the faults end and which nodes must converge. Removed nodes are not checked.
 """
 
 from __future__ import annotations
@@ -12,33 +14,35 @@ from typing import Final
 from raftq.chaos.simulation.history import NodeView, Op, Violation
 
 ELECTION_TIMEOUTS: Final = 10
-#: Longest time for a node that makes progress.
+#: Upper bound on the recovery time, even while a lagging node makes progress.
 LONGEST_SECONDS: Final = 60.0
-#: Highest number of terms that may begin while one fault stays. A leader may be replaced, or hand over as its clock is
-#: wrong.
+#: Maximum number of new terms while one fault persists. Some are legitimate: a leader may be replaced, or transfer
+#: leadership because its clock is wrong.
 TERMS_MAX: Final = 4
 
 
 class RecoveryChecker:
     def __init__(self, now: float, election_timeout: float) -> None:
-        """The faults ended at `now`."""
+        """Start the recovery timeout. `now` is the time at which the faults ended."""
         self._since = now
         self._timeout = ELECTION_TIMEOUTS * election_timeout
         self._deadline = now + self._timeout
         self._first_write: Op | None = None
-        #: Node -> the most it ever had: (end of its log on disk, bytes of a snapshot).
+        #: Node -> its best progress so far: (last log index on disk, received bytes of a snapshot).
         self._best_progress: dict[str, tuple[int, int]] = {}
-        #: The highest index that all nodes had applied. None before the first look.
+        #: The highest index that all nodes had applied. None before the first poll.
         self._applied: int | None = None
 
     def returned(self, op: Op) -> None:
-        """Remember the first write that began after the faults and succeeded."""
+        """Remember the first successful write that was invoked after the faults ended."""
         if op.kind == "write" and op.outcome == "ok" and op.invoked_at >= self._since:
             self._first_write = self._first_write or op
 
     def has_recovered(self, now: float, nodes: list[NodeView], *, idle: bool) -> bool:
-        """Return whether a write succeeded, the clients are `idle`, and the nodes agree. Raises Violation when the time
-        is over."""
+        """Return whether a write has succeeded, the clients are `idle`, and the nodes have converged.
+
+        Raises Violation after the deadline.
+        """
         if self._first_write is not None and idle and converged(nodes):
             return True
         if self._makes_progress(nodes):
@@ -51,8 +55,10 @@ class RecoveryChecker:
         raise Violation("liveness", f"the nodes did not converge from {self._since:.3f} to {now:.3f}: {state}")
 
     def _makes_progress(self, nodes: list[NodeView]) -> bool:
-        """Return whether a node that lags behind received more data, or all nodes applied more entries. The latter
-        happens while a leader adds entries by itself, for example for a throttled redrive."""
+        """Return whether a lagging node received more data, or all nodes applied more entries.
+
+        The latter happens while the leader proposes entries on its own, for example for a throttled redrive.
+        """
         lowest_applied = min((node.applied_index for node in nodes), default=0)
         applied_more = self._first_write is not None and self._applied is not None and lowest_applied > self._applied
         self._applied = max(lowest_applied, self._applied or 0)
@@ -67,7 +73,7 @@ class RecoveryChecker:
 
 
 class StabilityChecker:
-    """Judges the time in which one fault stays and clients write without a pause."""
+    """Checks that writes succeed and leadership is stable while one fault persists and clients write continuously."""
 
     def __init__(self, now: float, election_timeout: float, nodes: list[NodeView]) -> None:
         self._timeout = ELECTION_TIMEOUTS * election_timeout
@@ -79,7 +85,9 @@ class StabilityChecker:
             self._written_at = op.returned_at
 
     def check(self, now: float, nodes: list[NodeView]) -> None:
-        """Raise Violation if no write succeeded for ten election timeouts, or too many terms began."""
+        """Raise Violation if no write succeeded for ten election timeouts, or if there were more than TERMS_MAX new
+        terms.
+        """
         state = ", ".join(describe_node(node) for node in nodes)
         if now - self._written_at > self._timeout:
             raise Violation("writes under a fault", f"none succeeded from {self._written_at:.3f} to {now:.3f}: {state}")

@@ -1,11 +1,11 @@
-"""Rules about majorities, which can only be checked by looking at all nodes at once.
+"""Checks Raft's quorum invariants, which need the state of all nodes at once.
 
-A leader must have the votes of a majority. It may believe of a member only what that member reported in this term and
-has on its disk. Committed entries must be on the disks of a majority. These rules hold at every step, and find a
-mistake long before it causes a loss.
+A leader must have the votes of a majority. Its match index for a member must not exceed what that member reported in
+this term and has on disk. Committed entries must be on the disks of a majority. These invariants hold at every step,
+and reveal a bug long before it loses data.
 
-A read must see everything that any node knew to be committed when the read began. The voters may change within a step,
-so the voters before it are accepted too.
+A read must see everything that any node knew to be committed when the read began. The set of voters may change within a
+step, so a majority of the voters before the step is accepted too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 
 class _DiskState:
-    """The log on a node's disk, the node's last term, and its voters."""
+    """A node's state at its last step: data folder, range of the log on disk, term and voters."""
 
     def __init__(self, view: NodeView) -> None:
         self.folder, self.first, self.durable = view.disk, view.first_index, view.durable_index
@@ -25,17 +25,17 @@ class _DiskState:
 class MajorityChecker:
     def __init__(self, raft: RaftChecker, history: History) -> None:
         self._raft, self._history = raft, history
-        #: Id of a read in progress -> index that was committed when it began.
+        #: Id of a pending read -> the highest committed index when the read began.
         self._committed: dict[int, int] = {}
         self._disks: dict[str, _DiskState] = {}
-        #: Nodes whose folder was emptied or exchanged and that have not answered a leader since. What the leader knows
-        #: of them was true for the old folder.
+        #: Nodes whose data folder was wiped or replaced, and that have not responded to a leader since. The leader's
+        #: match index for such a node describes the old folder.
         self._lost_folders: set[str] = set()
-        #: (term, member) -> index up to which the member reported to have the leader's log.
+        #: (term, member) -> the highest match index that the member reported to the leader of that term.
         self._reported_match: dict[tuple[int, str], int] = {}
-        #: (term, candidate) -> nodes that gave it their vote.
+        #: (term, candidate) -> the nodes that voted for the candidate.
         self._votes: dict[tuple[int, str], set[str]] = {}
-        #: Leader -> (term, index up to which its commits were checked).
+        #: Leader -> (its term, the highest commit index that was checked).
         self._leading: dict[str, tuple[int, int]] = {}
 
     def started(self, view: NodeView) -> None:
@@ -73,7 +73,10 @@ class MajorityChecker:
         self._require_majority("committed on a majority", stored_by, voters, before, what)
 
     def _check_match_indexes(self, view: NodeView, voters: tuple[str, ...]) -> None:
-        """Check that members have what they reported in this term, except after a later term or a lost folder."""
+        """Check that each member has the log up to the leader's match index for it, and has reported so in this term.
+
+        The log of a member that has moved to a later term or lost its data folder is not checked.
+        """
         term, leader, first = view.term, view.id, view.first_index
         for node in voters:
             match = 0 if node == leader else view.match(node)
@@ -95,7 +98,7 @@ class MajorityChecker:
         kind = message["type"]
         if kind == "append":
             self._check_sent_commit(self._raft.view(node))
-        if kind == "append_answer":  # it may crash before its step ends
+        if kind == "append_answer":  # Record the disk state now, because the node may crash before its step ends.
             self._disks[node] = _DiskState(self._raft.view(node))
             self._lost_folders.discard(node)
             term, match = message["term"], message["match"]
@@ -109,7 +112,10 @@ class MajorityChecker:
             self._record_vote(message["asked"], target, node)
 
     def _check_sent_commit(self, view: NodeView) -> None:
-        """Check a commit index that a leader sends, within a step or between two."""
+        """Check the commit index that a leader sends to followers.
+
+        The send may happen within a step or between two steps.
+        """
         led_term, checked_commit = self._leading.get(view.id, (0, 0))
         if view.role == "leader" and led_term == view.term and view.commit_index > checked_commit:
             before, disk = self._disks[view.id].voters, _DiskState(view)

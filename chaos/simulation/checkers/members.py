@@ -1,8 +1,8 @@
-"""Rules about the members of the cluster (Ongaro's thesis, 4.1), checked at every step of every node.
+"""Checks Raft's rules for membership changes (Ongaro's thesis, 4.1) at every step of every node.
 
-The configuration in force is the newest one in the node's own log, committed or not. A truncated configuration is no
-longer in force. A leader changes the members only after its last change is committed, and for the first time only after
-an entry of its term is committed. Otherwise two majorities need not overlap.
+A node's active configuration is the newest one in its own log, committed or not. A truncated configuration is no longer
+active. A leader changes the membership only after its previous change is committed, and for the first time only after
+an entry of its own term is committed. Otherwise two majorities need not overlap.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from raftq.replication.raft.membership import Configuration
 
 
 class MembershipChecker:
-    """Must be told after `raft`."""
+    """Checks membership changes. Must receive each event after the `RaftChecker`, whose view of the logs it uses."""
 
     def __init__(self, raft: RaftChecker, history: History) -> None:
         self._raft, self._history = raft, history
-        #: Node -> the newest configuration of its log (index, term), and the one in force that was compared with it.
+        #: Node -> the last pair that was compared: (index, term) of the newest configuration in its log, and its active
+        #: configuration.
         self._compared: dict[str, tuple[tuple[int, int], Configuration]] = {}
-        #: Indexes of the committed configurations in all entries up to `_scanned`.
+        #: Log indexes of the committed configuration entries, up to the index `_scanned`.
         self._committed: list[int] = []
         self._scanned = 1
 
@@ -44,8 +45,10 @@ class MembershipChecker:
         self._compared[view.id] = (index, term), active
 
     def _newest_configuration(self, view: NodeView) -> tuple[int, int, bytes] | None:
-        """Return (index, term, command). None for the first configuration of the cluster, and for one that is not known
-        yet."""
+        """Return (index, term, command) of the node's newest configuration entry.
+
+        Return None for the cluster's initial configuration, and if the entry is not in the collected history yet.
+        """
         found, first = self._raft.configurations(view.id), view.first_index
         index = max(found, default=0)
         if index > first:
@@ -61,8 +64,11 @@ class MembershipChecker:
         return (index, history.log[index].term, history.log[index].command) if index else None
 
     def _check_changes(self, view: NodeView) -> None:
-        """Check the changes beyond the commit index. It only grows, so they were uncommitted when the next change was
-        made."""
+        """Check the leader's uncommitted membership changes: at most one, and only after an entry of its term is
+        committed.
+
+        The commit index only grows, so a change beyond it was also uncommitted when the next change was made.
+        """
         term, commit = view.term, view.commit_index
         uncommitted = [
             entry_index

@@ -1,10 +1,10 @@
-"""The properties of Raft (Ongaro's thesis, figure 3.2), checked at every step of every node.
+"""Checks Raft's safety properties (Ongaro's thesis, figure 3.2) at every step of every node.
 
-Each step looks at what changed since the last one: the end of the log, the commit index and the applied index. The
-whole log is read when a node starts, and at the end of the run.
+Each step examines only what changed since the previous step: the end of the log, the commit index and the applied
+index. The whole log is read when a node starts, and at the end of the run.
 
-There is one leader per term, one entry per (index, term) with one history before it, and one command per applied index.
-A leader has all committed entries, and a node never takes back what it promised.
+There is one leader per term, one entry per (index, term) with the same entries before it, and one command per applied
+index. A leader has all committed entries, and a node never retracts a vote or an acknowledgement.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 from raftq.chaos.simulation.history import History, NodeView, Violation, describe_entry
 from raftq.replication.raft.journal import CONFIGURATION
 
-#: Entries before the changed end of a log that are compared again.
+#: When the end of a node's log changes, this many entries before the change are compared again.
 _RECHECKED_ENTRIES: Final = 3
 
 
 class _FirstCopy(NamedTuple):
-    """The first copy of an entry that was seen."""
+    """The first copy of a log entry that the checker saw, and the node that had it."""
 
     previous_term: int
     command: bytes
@@ -27,7 +27,7 @@ class _FirstCopy(NamedTuple):
 
 
 class _NodeState:
-    """State of a node at the last look."""
+    """A node's Raft state when the checker last examined it."""
 
     def __init__(self, view: NodeView) -> None:
         self.view = view
@@ -35,21 +35,21 @@ class _NodeState:
         self.incarnation = view.incarnation
         self.term = self.commit = self.applied = 0
         self.first = view.first_index
-        #: Entries up to here were compared with the canonical log.
+        #: The node's entries up to this index were compared with the committed log in `History`.
         self.compared = 0
-        #: Index of the first entry of the log when it was last compared.
+        #: First index of the node's log when its first entry was last compared with the committed log.
         self.compared_first = 0
-        #: (last index, its term), and the term of each entry seen.
+        #: `end`: (last index, last term) of the node's log. `terms`: index -> term of each entry seen in that log.
         self.end = (0, 0)
         self.terms: dict[int, int] = {}
-        #: Index -> (term, command) of each configuration in its log.
+        #: Index -> (term, command) of each configuration entry in the node's log.
         self.configurations: dict[int, tuple[int, bytes]] = {}
         self.votes: dict[int, str] = {}
-        #: The highest term that it has sent to another node.
+        #: The highest term that the node has sent to another node.
         self.sent_term = 0
-        #: (term, index) that it acknowledged to the leader of that term.
+        #: The highest (term, match index) that the node has acknowledged to the leader of that term.
         self.acknowledged = (0, 0)
-        #: The term in which it was leader at the last look.
+        #: The term in which the node was leader at the previous step, or 0 if it was not leader.
         self.led_term = 0
 
 
@@ -57,7 +57,7 @@ class RaftChecker:
     def __init__(self, history: History) -> None:
         self._history = history
         self._nodes: dict[str, _NodeState] = {}
-        #: Term -> (node, incarnation) that led it.
+        #: Term -> (node, incarnation) of the leader of that term.
         self._leaders: dict[int, tuple[str, int]] = {}
         self._entries: dict[tuple[int, int], _FirstCopy] = {}
 
@@ -111,7 +111,10 @@ class RaftChecker:
             self._check_leader(view)
 
     def sent(self, node: str, target: str, message: dict[str, object]) -> None:
-        """A node sends a message. From now on it is bound to what the message promises, even if it forgets it."""
+        """Record the term, vote or acknowledgement in an outgoing message.
+
+        The node must honour it from now on, even after a crash.
+        """
         state, kind = self._nodes[node], message["type"]
         term = message.get("term")
         if kind == "snapshot_offer":
@@ -151,8 +154,10 @@ class RaftChecker:
             raise Violation("one vote a term", f"{node} voted for {first} and for {candidate} in term {term}")
 
     def _check_vote(self, view: NodeView, state: _NodeState) -> None:
-        """Check that the node keeps a vote that it sent, also after a restart. A vote that was only noted may be lost
-        in a crash."""
+        """Check that the node still has a vote that it has sent, also after a restart.
+
+        A vote that was never sent may be lost in a crash.
+        """
         sent_vote, vote = state.votes.get(state.term), view.vote
         if sent_vote is not None and vote != sent_vote:
             raise Violation(
@@ -161,7 +166,7 @@ class RaftChecker:
 
     @staticmethod
     def _check_acknowledged(view: NodeView, state: _NodeState) -> None:
-        """Check that the node has what it acknowledged in this term, also after a restart."""
+        """Check that the node still has the entries that it acknowledged in this term, also after a restart."""
         term, index = state.acknowledged
         if term == view.term and index > view.last_index:
             raise Violation(
@@ -173,21 +178,24 @@ class RaftChecker:
         return self._nodes[node].view
 
     def terms(self, node: str) -> dict[int, int]:
-        """Return the terms of the entries in a node's log."""
+        """Return index -> term for the entries in a node's log."""
         return self._nodes[node].terms
 
     def term_at(self, view: NodeView, index: int) -> int | None:
         """Return the term of an entry in the node's log, without reading the log if that entry was compared before."""
-        compared = view.first_index < index <= view.last_index  # the first entry may stand for a snapshot
+        # The first entry of the log may be a placeholder for a snapshot, so never use its cached term.
+        compared = view.first_index < index <= view.last_index
         cached_term = self._nodes[view.id].terms.get(index) if compared else None
         return view.term_at(index) if cached_term is None else cached_term
 
     def configurations(self, node: str) -> dict[int, tuple[int, bytes]]:
-        """Return index -> (term, command) of the configurations in a node's log, including some that were compacted."""
+        """Return index -> (term, command) of the configuration entries in a node's log, including some that were
+        compacted.
+        """
         return self._nodes[node].configurations
 
     def at_rest(self, views: list[NodeView]) -> None:
-        """Read every log completely."""
+        """Final check: read each node's whole log, and compare it with the other logs and the committed log."""
         for view in views:
             state = self._nodes[view.id]
             self.stepped(view)
@@ -195,7 +203,7 @@ class RaftChecker:
             state.compared = state.compared_first = 0
             self._compare_committed(view, state, view.commit_index)
 
-    # Log matching
+    # Raft's Log Matching property
 
     def _check_log(self, view: NodeView, state: _NodeState) -> None:
         last = view.last_index
@@ -214,7 +222,7 @@ class RaftChecker:
         state.end = end
 
     def _check_log_matching(self, view: NodeView, state: _NodeState, index: int) -> None:
-        """Compare the entries from `index` on with the copies seen on other nodes."""
+        """Compare the node's entries from `index` on with the copies of the same (index, term) seen on other nodes."""
         known, terms, node = self._entries, state.terms, view.id
         previous = self.term_at(view, index - 1)
         last = view.last_index
@@ -234,14 +242,15 @@ class RaftChecker:
             elif first_copy.command != command or first_copy.previous_term != previous:
                 raise Violation(
                     "log matching",
-                    f"{node} has {describe_entry(entry_index, term, command)} after one of term {previous}, but {first_copy.node} had "
-                    f"{describe_entry(entry_index, term, first_copy.command)} after one of term {first_copy.previous_term}",
+                    f"{node} has {describe_entry(entry_index, term, command)} after one of term {previous}, "
+                    f"but {first_copy.node} had {describe_entry(entry_index, term, first_copy.command)} "
+                    f"after one of term {first_copy.previous_term}",
                 )
             terms[entry_index] = previous = term
             if command[:1] == CONFIGURATION:
                 state.configurations[entry_index] = (term, command)
 
-    # Committed entries
+    # Checks of committed entries
 
     def _compare_committed(self, view: NodeView, state: _NodeState, commit: int) -> None:
         first, history = view.first_index, self._history
@@ -276,8 +285,11 @@ class RaftChecker:
             )
 
     def _check_complete(self, view: NodeView) -> None:
-        """Check that a new leader has everything that was committed before its election. Entries committed in a later
-        term may be missing: then it was elected late, by earlier votes."""
+        """Check Leader Completeness: a new leader has every entry that was committed before its election.
+
+        Entries committed in a later term may be missing, because delayed votes can elect a leader after that term has
+        begun.
+        """
         for index in range(max(self._nodes[view.id].compared, view.first_index) + 1, self._history.last + 1):
             entry = self._history.log.get(index)
             if entry is not None and entry.known_in <= view.term and view.term_at(index) != entry.term:
@@ -287,7 +299,7 @@ class RaftChecker:
                     f"{describe_entry(index, entry.term, entry.command)}, which {entry.node} knew to be committed",
                 )
 
-    # Applied entries
+    # Checks of applied entries
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
         state = self._nodes[node]
@@ -302,7 +314,10 @@ class RaftChecker:
 
     @staticmethod
     def _installed_snapshot(view: NodeView, state: _NodeState) -> bool:
-        """Return whether a snapshot replaced the log: nothing else compacts it so close to the applied index."""
+        """Return whether the node has installed a snapshot.
+
+        Nothing else moves the log's first index so close to the applied index.
+        """
         first = view.first_index
         return first > state.applied or (first == state.applied and first != state.first)
 

@@ -1,4 +1,6 @@
-"""Equal tables on every node: compared with each other, and with the log run through the state machine in memory."""
+"""Checks that all nodes have equal tables, by comparing their digests with each other and with an in-memory replay of
+the log.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ _AFTER_ALL: Final = b"\xff"
 
 
 class InMemoryReplica:
-    """The state machine on the canonical log, with tables in memory."""
+    """Replays the committed log through the real state machine, with tables in memory."""
 
     def __init__(self) -> None:
         self.tables = MemoryTxn()
@@ -41,7 +43,7 @@ class InMemoryReplica:
 
 
 def digest(tables: Tables) -> str:
-    """Return the digest that `storage.digest` would give for these tables."""
+    """Return the digest that `storage.digest` would compute for these tables."""
     hashed = xxh3_128()
     for key, value in tables.scan(b"", _AFTER_ALL):
         hashed.update(SIZES.pack(len(key), len(value)) + key + value)
@@ -49,10 +51,12 @@ def digest(tables: Tables) -> str:
 
 
 class Digests:
-    """Equal tables at equal indexes: on all nodes, at any time, and in the replica."""
+    """Checks that table digests at the same applied index are equal: on all nodes, at any time, and in the in-memory
+    replica.
+    """
 
     def __init__(self) -> None:
-        #: Index -> (digest, node that gave it first).
+        #: Applied index -> (digest, the node that reported it first).
         self.by_index: dict[int, tuple[str, str]] = {}
 
     def record(self, node: str, index: int, digest: str) -> None:
@@ -64,7 +68,10 @@ class Digests:
 
 
 def check_final_tables(history: History, digests: Digests, nodes: list[NodeView]) -> View:
-    """Read all tables of every node, and run the whole canonical log. Return the state at its end."""
+    """Audit the tables of every node, and compare them with a replay of the whole committed log.
+
+    Return the final state.
+    """
     for node in nodes:
         _audit(node.id, node.tables())
         digests.record(node.id, node.applied_index, digest(node.tables()))

@@ -1,6 +1,8 @@
-"""Simple models and full-scan checks that tests and the simulator compare the product with. The product imports none.
+"""Reference models and full-scan audits, with which tests and the simulator check the product. The product imports none
+of them.
 
-`queue_model` is the state machine without tables, and `queue_state` has what it keeps. `table_audit` checks the
-invariants of its tables, `memory_transaction` keeps tables in memory, and `environment_check` reads a whole LMDB
-environment to find damage.
+`queue_model` is a simple reimplementation of the state machine without tables, and `queue_state` has its data
+structures. `table_audit` checks the invariants of the real state machine's tables, with the help of the other `*_audit`
+modules. `memory_transaction` stores tables in memory, and `data_folder_check` reads a whole data folder to find
+corruption.
 """

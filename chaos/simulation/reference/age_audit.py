@@ -1,4 +1,4 @@
-"""Check the tables of `queues/message_age.py`."""
+"""Audits the tables that record from when each message's age counts (see `queues/message_age.py`)."""
 
 from __future__ import annotations
 
@@ -8,17 +8,21 @@ from raftq.queues.message_age import AGE, DELAY_END, decode_delay_end, parse_age
 from raftq.queues.records import QueueRecord
 from raftq.replication.state_machine import Tables
 
-#: (priority, number)
+#: A message's position in its queue: (priority, sequence number).
 _Position = tuple[int, int]
 
 
 def positions_in_bitmap(priority: int, first: int, bits: int) -> list[_Position]:
-    """Return the messages of a bitmap that begins at the number `first`."""
+    """Return the positions of the messages in a bitmap whose lowest bit is the sequence number `first`."""
     return [(priority, first + offset) for offset in range(bits.bit_length()) if bits >> offset & 1]
 
 
 def check(txn: Tables, queue: QueueRecord, enqueued_ms: dict[_Position, int], ready: set[_Position]) -> int | None:
-    """Return when the oldest ready message started to age. `enqueued_ms` contains every live message."""
+    """Check one queue's DELAY_END and AGE records, and return the time from which its oldest ready message's age
+    counts.
+
+    `enqueued_ms` has the enqueue time of every live message.
+    """
     ended_ms: dict[_Position, int] = {}
     for key, value in txn.scan(
         keys.queue_prefix(DELAY_END, queue.number), keys.queue_prefix(DELAY_END, queue.number + 1)

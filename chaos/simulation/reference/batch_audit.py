@@ -1,4 +1,8 @@
-"""Check the tables of batches: every part that has not ended must be at one place, or promised by another batch."""
+"""Audits the tables of batch workflows.
+
+Every unfinished part of a batch must either be exactly one live message, or be reserved as a follow-up of another
+batch.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ T = TypeVar("T")
 
 
 def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
-    """Yield the moments in WALL of all batches."""
+    """Yield (due time, record key) for each timer that batches must have in the table WALL_TIMER."""
     for key, batch in _table(txn, BATCH, decode_batch):
         if batch.key and (batch.ended_ms is not None or not batch.closed):
             yield batch.due_ms, key
@@ -45,7 +49,11 @@ def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
 
 
 def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_version_10: bool) -> None:
-    """live: the places of the live messages of each queue, by its number. from_version_10: see `table_audit.check`."""
+    """Check all batch tables. Raises InvariantBroken.
+
+    `live` maps each queue number to the positions of the queue's live messages. For `from_version_10`, see
+    `table_audit.check`.
+    """
     batches = {int.from_bytes(key[1:], "big"): batch for key, batch in _table(txn, BATCH, decode_batch)}
     running = {number: batch for number, batch in batches.items() if batch.ended_ms is None}
     names = {key[1:].decode(): number for key, number in _table(txn, BATCH_NAME, int.from_bytes)}
@@ -105,7 +113,7 @@ def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:
 
 
 def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
-    """Only batches with a name list queues, and they list the queue of each of their parts."""
+    """Check the table PART_QUEUES: only named batches have a record, and it lists the queue of each of their parts."""
     found = _table(txn, part_queues.PART_QUEUES, part_queues.decode)
     listed = {int.from_bytes(key[1:], "big"): queues for key, queues in found}
     for number, queues in listed.items():
@@ -122,7 +130,9 @@ def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
 
 
 def _future_parts(batches: Iterable[BatchRecord]) -> Iterator[int]:
-    """Yield the batch of each part that is not sent yet, or for which a batch without a name stands."""
+    """Yield the batch number of each part that is an unsent follow-up, or that is represented by an unnamed batch (a
+    chain step).
+    """
     for batch in batches:
         if batch.parent is not None:
             yield batch.parent[0]

@@ -1,7 +1,8 @@
-"""Batches in the model: which messages belong together, and what follows when all of them are done.
+"""Batch workflows in the reference model: which messages belong together, and which follow-ups are sent when all are
+done.
 
-Each message object has its `BatchPart`, and takes it along wherever it goes. How a part ended is kept there, so a batch
-counts nothing: it looks at its parts. A message that others follow is the only part of a batch without a name.
+Each message object carries its `BatchPart` wherever it moves. The part's outcome is stored there, so a batch needs no
+counters: it scans its parts. A message with follow-ups of its own (a chain step) is the only part of an unnamed batch.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from raftq.queues import message_format
 from raftq.queues.command_base import TOO_EARLY
 from raftq.queues.commands import CloseBatch, CreateBatch, EnqueuePart, FollowUp, InBatch
 from raftq.queues.features import message_options
-from raftq.queues.features.batches import batches as fixed
+from raftq.queues.features.batches import batches as real_batches
 from raftq.queues.features.batches import commands as limits
 from raftq.queues.features.batches import follow_up_backlog
 from raftq.queues.features.batches.batch_reads import BatchState
@@ -30,10 +31,10 @@ _INVALID: Final = Refused("invalid")
 
 @dataclass(eq=False)
 class BatchPart:
-    """A part of a batch: a message that was enqueued, or will be."""
+    """One part of a batch: a message that was enqueued, or a follow-up that will be."""
 
     batch: Batch
-    #: acked, cancelled or lost. "": it has not ended.
+    #: "acked", "cancelled" or "lost". Empty while the part is unfinished.
     outcome: str = ""
     result: bytes = b""
     is_dead_letter: bool = False
@@ -44,17 +45,23 @@ class BatchPart:
 
     @property
     def named_part(self) -> BatchPart:
-        """Return the part of a batch with a name, if there is one."""
+        """Return the part of a named batch that this chain step represents, or this part itself if there is none."""
         return self.batch.parent_part or self
 
     def delivery_fields(self) -> tuple[str | None, bool]:
-        """Return `batch` and `drops_result` of a delivery. `batch` is "" if only the next step takes the result."""
+        """Return the fields `batch` and `drops_result` of the message's `Delivery`.
+
+        `batch` is "" if only the next chain step needs the result.
+        """
         definition = self.named_part.batch.definition
         is_needed = bool(definition.keep_ms) or any(pending.follow_up.takes_result for pending in self.batch.then)
         return (definition.batch, not is_needed) if definition.batch or is_needed else (None, False)
 
     def on_move(self, *, is_redrive: bool) -> BatchPart | None:
-        """Its message becomes a dead letter, or lives again. Return None if this does not matter any more."""
+        """Called when the part's message is dead-lettered or redriven.
+
+        Return the part, or None if the message need not track it any more.
+        """
         self.named_part.is_dead_letter = not is_redrive
         is_counted = (
             self.named_part.batch.final_state is None and self.named_part.batch.definition.dead_letter_ends_part
@@ -69,12 +76,12 @@ class BatchPart:
 
 @dataclass(eq=False)
 class PendingFollowUp:
-    """A message that will be sent."""
+    """A follow-up message that is sent when its batch or its previous chain step completes."""
 
     follow_up: FollowUp
     part: BatchPart | None
     then: list[PendingFollowUp]
-    #: None: the default of what it follows.
+    #: The outcome on which the follow-up is sent. None: "always" after a named batch, "succeeded" after a chain step.
     when: str | None
 
     def drop(self) -> None:
@@ -83,12 +90,12 @@ class PendingFollowUp:
 
 
 def _flatten(then: list[PendingFollowUp]) -> list[PendingFollowUp]:
-    """Return the messages, each with all that follows it."""
+    """Return the follow-ups and, recursively, all of their own follow-ups."""
     return [step for pending in then for step in (pending, *_flatten(pending.then))]
 
 
 def _after_failure(then: list[PendingFollowUp], default: str) -> Iterator[PendingFollowUp]:
-    """Yield the failure messages, also those that follow a step which is left out."""
+    """Yield the follow-ups to send after a failure, including those nested in a chain step that is skipped."""
     for pending in then:
         yield from _after_failure(pending.then, "succeeded") if (pending.when or default) == "succeeded" else [pending]
 
@@ -96,17 +103,18 @@ def _after_failure(then: list[PendingFollowUp], default: str) -> Iterator[Pendin
 @dataclass(eq=False)
 class Batch:
     number: int
-    #: The batch of one message has no key.
+    #: The command that created the batch. The unnamed batch of a chain step has an empty key.
     definition: CreateBatch
     then: list[PendingFollowUp]
-    #: The part of a batch with a name that the batch of one message stands for.
+    #: For the unnamed batch of a chain step: the part of a named batch that the step's message is.
     parent_part: BatchPart | None = None
     created_ms: int = 0
     closed: bool = False
-    #: When it fails unless it was closed, or else when its results or all of it are forgotten.
+    #: While the batch is open: when it fails unless closed. After it has ended: when its results, or the batch itself,
+    #: are deleted.
     due_ms: int | None = None
     parts: list[BatchPart] = field(default_factory=list)
-    #: The answer to clients since it has ended.
+    #: The state reported to clients once the batch has ended. None while it runs.
     final_state: BatchState | None = None
 
     def add_part(self) -> BatchPart:
@@ -138,22 +146,25 @@ class Batch:
 
 class Batches:
     def __init__(self, send: Callable[[Meta, str, EnqueuePart], Any], version: Callable[[], int]) -> None:
-        """send: enqueues a message whatever the limits, and returns it."""
+        """`send` enqueues a message regardless of queue limits, and returns it.
+
+        `version` returns the machine version.
+        """
         self._send, self._version = send, version
         self._last = 0
         self.stored: list[Batch] = []
-        #: Parts whose queue was purged or deleted. The next `Expire` ends them.
+        #: Parts whose queue was purged or deleted. The next `Expire` marks them as lost.
         self.orphaned_parts: list[BatchPart] = []
-        #: Batches that have ended, and whose messages are not sent yet, with the time of their end.
+        #: (end time, batch) of the completed batches whose follow-ups are not sent yet.
         self.backlog: list[tuple[int, Batch]] = []
-        #: Messages that the entry at `_index` has sent or dropped.
+        #: Number of follow-ups that the log entry at `_index` has sent or dropped.
         self._sent = self._index = 0
 
     def find(self, key: str) -> Batch | None:
         return next((batch for batch in self.stored if batch.definition.batch == key), None)
 
     def name_of(self, part: BatchPart | None) -> str | None:
-        """Return the name of the batch that a message with this part belongs to."""
+        """Return the name of the batch that `part` belongs to, or None if the batch is unnamed or was deleted."""
         return (
             part.named_part.batch.definition.batch or None
             if part is not None and part.named_part.batch in self.stored
@@ -165,7 +176,7 @@ class Batches:
         self.stored.append(Batch(self._last, definition, then, **fields))
         return self.stored[-1]
 
-    # Commands
+    # Batch commands and their validation
 
     def create(self, meta: Meta, definition: CreateBatch) -> Reply:
         existing = self.find(definition.batch)
@@ -222,10 +233,10 @@ class Batches:
                 return refused
         return None
 
-    # Parts
+    # Adding parts and follow-ups
 
     def join(self, option: InBatch, messages: list[Any]) -> None:
-        """New messages have this option."""
+        """Apply an `InBatch` option to newly enqueued messages: add them to its batch, and attach its follow-ups."""
         batch = None if option.batch is None else self.find(option.batch)
         parts = [None if batch is None else batch.add_part() for _ in messages]
         for message, part in zip(messages, parts, strict=True):
@@ -249,14 +260,14 @@ class Batches:
             planned.append(PendingFollowUp(follow_up, part, self._plan_follow_ups(nested), when))
         return planned
 
-    # Ends
+    # Completion and expiry of batches
 
     def after_command(self, meta: Meta) -> None:
-        """The command has ended."""
+        """Called after each command, to complete the batches whose last part has finished."""
         self._complete_finished(meta)
 
     def _complete_finished(self, meta: Meta) -> None:
-        """End the closed batches without open parts, the oldest first. This may end others."""
+        """Complete the closed batches that have no open parts, oldest first. This may complete further batches."""
         if meta.index != self._index:
             self._sent, self._index = 0, meta.index
         while done := [
@@ -277,7 +288,7 @@ class Batches:
                     batch.parent_part.complete(batch.parts[0].outcome, batch.parts[0].result)
 
     def send_next(self, meta: Meta) -> int:
-        """Send the messages of the first batch in the backlog. Return how many are sent or dropped."""
+        """Send the follow-ups of the first batch in the backlog. Return how many were sent or dropped."""
         _, batch = self.backlog.pop(0)
         default = "always" if batch.definition.batch else "succeeded"
         if self._version() < OUTCOME_VERSION:
@@ -296,13 +307,16 @@ class Batches:
 
     def _complete(self, meta: Meta, batch: Batch, state: str) -> None:
         batch.final_state = batch.info(state, meta.wall_ms)
-        batch.due_ms = meta.wall_ms + (batch.definition.keep_ms or fixed.BATCH_RETENTION_MS)
+        batch.due_ms = meta.wall_ms + (batch.definition.keep_ms or real_batches.BATCH_RETENTION_MS)
 
     def due(self) -> Iterator[tuple[int, Batch]]:
         return ((batch.due_ms, batch) for batch in self.stored if batch.definition.batch and batch.due_ms is not None)
 
     def on_due(self, meta: Meta, batch: Batch) -> int:
-        """Return how many batches are forgotten."""
+        """Handle a batch's timer: fail the open batch, or delete the ended batch or its results.
+
+        Return how many batches were deleted.
+        """
         if batch.final_state is None:
             self._complete(meta, batch, "failed")
             for pending in _flatten(batch.then):
@@ -310,7 +324,7 @@ class Batches:
             return 0
         for part in batch.parts:
             part.result = b""
-        last_ms = (batch.final_state.ended_ms or 0) + fixed.BATCH_RETENTION_MS
+        last_ms = (batch.final_state.ended_ms or 0) + real_batches.BATCH_RETENTION_MS
         if batch.due_ms != last_ms:
             batch.due_ms = last_ms
             return 0
@@ -324,7 +338,10 @@ class Batches:
 
 
 def _follow_up_message(batch: Batch, follow_up: FollowUp) -> EnqueuePart:
-    """Return the message with the counts of the batch, and perhaps with the result of its only part."""
+    """Build a follow-up message with the batch's counts as attributes.
+
+    If it takes a result, its body is the previous step's result.
+    """
     content = message_format.unpack_message(message_format.unpack(follow_up.part.blob)[0])
     name = {"batch": batch.definition.batch.partition("/")[2]} if batch.definition.batch else {}
     counts = dict(zip(("batch_acked", "batch_cancelled", "batch_lost"), batch.counts(), strict=True))

@@ -1,7 +1,7 @@
-"""Read everything in a data folder, to find damage that ordinary reads can miss.
+"""Reads everything in a data folder, to find corruption that ordinary reads can miss.
 
-A checksum finds a changed value. A damaged key or branch can also make a record unreachable, and a lookup cannot tell
-that from a record that never existed. So this check also compares the order of the keys, looks up each key, and
+A checksum finds a changed value. A corrupt key or B-tree branch can also make a record unreachable, and a lookup cannot
+tell that from a record that never existed. So this check also verifies the order of the keys, looks up each key, and
 compares the number of values with LMDB's own count. It writes nothing.
 """
 
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 def verify(environment: Environment) -> int:
-    """Return the number of values and log entries. Raises EnvironmentDamaged."""
+    """Verify all LMDB tables and the log, and return the total number of values and log entries.
+
+    Raises EnvironmentDamaged.
+    """
     count = 0
     with environment.begin_read() as txn:
         for name, table in (("meta", environment.meta_table), ("tables", environment.tables)):
@@ -36,7 +39,7 @@ def verify(environment: Environment) -> int:
 
 
 def read_log(environment: Environment) -> list[tuple[bytes, int, int]]:
-    """Return (command, index, term) of all entries."""
+    """Return (command, index, term) of all entries in the Raft log."""
     log = environment.log
     entries: list[tuple[bytes, int, int]] = []
     while log.first + len(entries) <= log.last:

@@ -1,4 +1,6 @@
-"""Check the tables of fair queues: every message that can be leased counts for its group in the ring."""
+"""Audits the tables of fair queues: every leasable message must be counted for its group in the
+round-robin rotation.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,11 @@ from raftq.replication.state_machine import Tables
 def check(
     txn: Tables, queue: QueueRecord, group_of: Callable[[tuple[int, int]], bytes], *, from_version_10: bool
 ) -> None:
-    """group_of: returns the group key of the live message at this (priority, number). from_version_10: see
-    `table_audit.check`."""
+    """Check the subqueues, rotation and fair schedules of one queue. Raises InvariantBroken.
+
+    `group_of` returns the group key of the live message at a (priority, sequence number). For `from_version_10`, see
+    `table_audit.check`.
+    """
 
     def of_queue(table: bytes) -> dict[bytes, bytes]:
         return dict(txn.scan(keys.queue_prefix(table, queue.number), keys.queue_prefix(table, queue.number + 1)))

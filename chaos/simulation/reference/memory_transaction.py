@@ -1,4 +1,6 @@
-"""The simplest `Tables`: a sorted list of keys and a dict, in memory only."""
+"""An in-memory implementation of the state machine's `Tables` interface, for tests: a dict and a sorted list of its
+keys.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stories of messages: the form in which the model shows them, and the check of their tables."""
+"""Audits the tables of message histories, and builds history records for the reference model."""
 
 from __future__ import annotations
 
@@ -24,12 +24,17 @@ from raftq.replication.state_machine import Tables
 
 
 def make_attempt(outcome: str, now_ms: int, worker: Any, error: str = "") -> Attempt:
-    """worker: a `queue_state.Worker`, or None if the lease named none."""
+    """Build the history record of one delivery attempt.
+
+    `worker` is a `queue_state.Worker`, or None if the lease named no worker.
+    """
     return Attempt(outcome, now_ms, worker and worker.name, worker and worker.since_ms, error)
 
 
 def visible_history(entries: list[Entry]) -> HistoryRecord:
-    """Return the last attempts, the first move and the last ones, and all else."""
+    """Truncate a history as the state machine does: keep the latest attempts, the first and the latest moves, and all
+    other events.
+    """
     attempts = [event for event in entries if isinstance(event, Attempt)]
     moves = [event for event in entries if isinstance(event, Move)]
     earlier = max(len(attempts) - message_history.ATTEMPTS_MAX, 0)
@@ -38,7 +43,7 @@ def visible_history(entries: list[Entry]) -> HistoryRecord:
 
 
 def check(txn: Tables, live: Mapping[int, Collection[tuple[int, int]]]) -> None:
-    """live: the places of the live messages of each queue, by its number."""
+    """Check the history tables. `live` maps each queue number to the positions of the queue's live messages."""
     histories = {key[1:]: decode_history(value) for key, value in txn.scan(HISTORY, HISTORY + b"\xff" * 16)}
     for message_key, record in histories.items():
         queue, at = keys.queue_of(HISTORY + message_key), keys.position_of(HISTORY + message_key)

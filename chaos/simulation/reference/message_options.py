@@ -1,4 +1,4 @@
-"""Options that few messages have: what the model knows of them, and the check of their tables."""
+"""Reference model and table audit for two per-message options: a time to live, and `dedup_until` (unique jobs)."""
 
 from __future__ import annotations
 
@@ -17,21 +17,22 @@ from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.replies import Refused
 from raftq.replication.state_machine import Tables
 
-# The model
+# Reference model of the options
 
 
 @dataclass(eq=False)
 class ExpiringMessages:
-    """New messages of one command with consecutive numbers, which expire together."""
+    """Messages of one command with consecutive sequence numbers, whose time to live ends together."""
 
     messages: list[Message]
-    #: When to look for ready ones. None: when one of them is ready again.
+    #: Wall time at which the ready messages among them are discarded. None: no check is due until one of them is ready
+    #: again.
     check_ms: int | None
 
 
 @dataclass(eq=False)
 class HeldDedupId:
-    """The last message with an id, and when to look whether it is gone."""
+    """The last message with a `dedup_until` id, and the wall time of the next check whether that message is gone."""
 
     message: Message
     check_ms: int
@@ -40,21 +41,21 @@ class HeldDedupId:
 class MessageOptions:
     def __init__(self) -> None:
         self._expiring: list[ExpiringMessages] = []
-        #: Number of the queue and dedup id -> its last message.
+        #: (queue number, dedup id) -> the last message with that id.
         self._held: dict[tuple[int, str], HeldDedupId] = {}
 
     def refusal(self, option: Any) -> Refused | None:
         return Refused("invalid") if isinstance(option, Expires) and option.after_ms < 1 else None
 
     def attach(self, option: Any, messages: dict[MessageId, Message]) -> None:
-        """New messages have this option."""
+        """Apply an option to newly enqueued messages."""
         if isinstance(option, Expires):
             for (queue, priority, number), _, count in consecutive_runs(sorted(messages)):
                 consecutive = [messages[queue, priority, number + offset] for offset in range(count)]
                 self._expiring.append(ExpiringMessages(consecutive, consecutive[0].enqueued_at_ms + option.after_ms))
 
     def after_command(self, queues: Iterable[Queue]) -> None:
-        """The command has ended. It may have made messages ready that have expired."""
+        """Called after each command. Schedule a check for expired messages that the command has made ready again."""
         for queue in queues:
             ready = queue.in_state("ready")
             for entry in self._expiring:
@@ -62,14 +63,16 @@ class MessageOptions:
                     entry.check_ms = queue.now_ms + 1
 
     def is_overdue(self, queue: Queue, message: Message, version: int) -> bool:
-        """Return whether a leased or delayed message is past its end, and must not become ready."""
+        """Return whether a leased or delayed message has outlived its time to live, so that it must not
+        become ready.
+        """
         return version >= OVERDUE_VERSION and any(
             message in entry.messages and (entry.check_ms is None or entry.check_ms <= queue.now_ms)
             for entry in self._expiring
         )
 
     def holder(self, queue: Queue, dedup_id: str) -> Message | None:
-        """Return the message that holds an id with `dedup_until`."""
+        """Return the message that currently holds this `dedup_until` id, or None if the id is free."""
         held = self._held.get((queue.number, dedup_id))
         if held is None or held.message not in queue.messages:
             return None
@@ -80,7 +83,10 @@ class MessageOptions:
             self._held[queue.number, dedup_id] = HeldDedupId(message, queue.now_ms + unique_jobs.CHECK_DELAY_MS)
 
     def due(self, queue: Queue) -> Iterator[tuple[Any, ExpiringMessages | HeldDedupId]]:
-        """Yield the order of each moment, which begins with its time, and what is due then."""
+        """Yield (sort key, record) for each timer of the queue's message options.
+
+        The sort key begins with the due time.
+        """
         for entry in self._expiring:
             live = [message for message in entry.messages if message in queue.messages]
             if live and entry.check_ms is not None:
@@ -90,7 +96,10 @@ class MessageOptions:
                 yield (held.check_ms, -2.5, number, dedup_id.encode()), held
 
     def check_held_id(self, queue: Queue, held: HeldDedupId) -> int:
-        """Return how many ids are forgotten, because their message is gone."""
+        """Delete the held dedup id if its message is gone, or else schedule the next check.
+
+        Return the number of deleted ids.
+        """
         if held.message in queue.messages:
             held.check_ms = queue.now_ms + max(queue.now_ms - held.message.enqueued_at_ms, unique_jobs.CHECK_DELAY_MS)
             return 0
@@ -98,7 +107,7 @@ class MessageOptions:
         return 1
 
 
-# The tables
+# Audit of the real state machine's tables
 
 
 def _records(txn: Tables) -> Iterator[tuple[bytes, ExpirationRecord]]:
@@ -111,7 +120,10 @@ def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
 
 
 def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]]) -> None:
-    """live: the places of the live messages of each queue, by its number."""
+    """Check the records of message TTLs.
+
+    `live` maps each queue number to the positions of the queue's live messages.
+    """
     last = b"", 0
     for key, record in _records(txn):
         queue, (priority, first) = keys.queue_of(key), keys.position_of(key)

@@ -1,12 +1,13 @@
-"""A small, slow model of the queue. Tests and the simulator compare the state machine with it.
+"""The reference model: a simple, slow implementation of the queues, with which tests and the simulator compare the
+state machine.
 
-It keeps one object for each message and one list for each lease (`queue_state`), stores nothing twice, and answers
-each question by a scan. It has no tables, batches, entries or restarts, so it cannot share a mistake about them with
-the state machine. Of `queues/` it uses the formats and the fixed limits, but no rule. Versions change little here: they
-differ in how tables are kept and in which commands are refused.
+It has one object for each message and one list for each lease (see `queue_state`), stores nothing twice, and computes
+every result by a scan. It has no tables, blocks, log entries or restarts, so it cannot share a bug in these with the
+state machine. From `queues/` it uses the formats and the fixed limits, but no logic. Machine versions matter little
+here: they differ in how tables are stored and in which commands are refused.
 
-Each part of `Model` names the files of `queues/` that do the same. A refusal has its reason only: compare replies
-`strip_details`.
+Each part of `Model` names the files of `queues/` that implement the same behaviour. The model's refusals have only a
+reason, so pass real replies through `strip_details` before comparing.
 """
 
 from __future__ import annotations
@@ -49,9 +50,9 @@ from raftq.queues.reply_cache import SHARED_MS_MAX, SHARED_VERSION
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
-#: Commands whose requests count as those of commands that extend them.
+#: Base commands that share their reply cache entries with the commands that extend them.
 _BASE_COMMANDS: Final = (Ack, Nack, Extend, commands.Publish, commands.PurgeQueue, commands.LeaseGroups, Lease)
-#: How the messages of each command that settles them end their attempt.
+#: Settling command -> the outcome that it records in the message history.
 _OUTCOMES: Final = {Ack: "acked", Nack: "failed", commands.Release: "released", Reject: "rejected"}
 _TOO_EARLY: Final = Refused("conflict")
 _UNKNOWN_QUEUE: Final = Refused("unknown_queue")
@@ -59,7 +60,9 @@ _INVALID: Final = Refused("invalid")
 
 
 def strip_details(reply: Reply) -> Reply:
-    """Return the reply with the reason of each refusal, and no details."""
+    """Return the reply with only the reason of each refusal, without the detail text, which the model
+    does not produce.
+    """
     if isinstance(reply, Refused):
         return msgspec.structs.replace(reply, detail="")
     if isinstance(reply, replies.Transacted):
@@ -71,7 +74,7 @@ def strip_details(reply: Reply) -> Reply:
 
 
 def strip_failure_details(state: replies.ScheduleState) -> replies.ScheduleState:
-    """Return the state of a schedule with the reason of its last failure, and no details."""
+    """Return a schedule's state with only the reason of its last failure, without the detail text."""
     return msgspec.structs.replace(state, failure=state.failure.partition(":")[0])
 
 
@@ -81,27 +84,28 @@ class Model:
         self.topics: dict[str, Topic] = {}
         self.partitioned: dict[str, Partitioned] = {}
         self.outcomes = queue_state.Outcomes()
-        #: Texts that clients keep with queues.
+        #: Queue key -> the metadata that clients have stored with the queue.
         self.metadata: dict[str, dict[str, str]] = {}
-        #: Definition and state of each schedule.
+        #: Schedule key -> (definition, state).
         self.schedules: dict[str, tuple[commands.Schedule, replies.ScheduleState]] = {}
-        #: Number of ticks for which a schedule was defined, and how many of them are left.
+        #: Schedule key -> (total ticks, ticks left), for schedules with a repeat limit.
         self.repeat_limits: dict[str, tuple[int, int]] = {}
-        #: Schedules that an operator has paused.
+        #: Keys of the schedules that an operator has paused.
         self.paused_schedules: set[str] = set()
-        #: Definition of each token, and the wall time and index of its creation.
+        #: Token id -> (the command that created the token, wall time and log index of its creation).
         self.tokens: dict[str, tuple[commands.CreateToken, int, int]] = {}
         self.first_tokens: set[str] = set()
-        #: Requests of transactions.
+        #: The reply cache for transactions, which belong to no single queue.
         self.requests: queue_state.ReplyCache = {}
         self.batches = Batches(self._send_follow_up, lambda: self.version)
         self.message_options = MessageOptions()
         self.last_queue = self.last_lease = self.incarnation = 0
         self.version = 1
-        #: Number of the first message of a new queue, and index of the entry after which ids are skipped.
+        #: Sequence number of a new queue's first message, and the log index after which a requested `SkipIds` takes
+        #: effect.
         self.first_number = 1
         self.skip_after: int | None = None
-        #: Messages of the last lease.
+        #: The messages that the most recent lease command delivered.
         self.last_leased: list[Message] = []
 
     def apply(self, meta: Meta, command: commands.Command) -> tuple[Reply, list[replies.Effect]]:
@@ -114,8 +118,10 @@ class Model:
         return self.reply_to(meta, command), self._effects(before)
 
     def _effects(self, before: dict[str, tuple[bool, int, set[Message]]]) -> list[replies.Effect]:
-        """Return the effects by queue key. A paused queue has no leasable messages, so all are announced when it is
-        resumed."""
+        """Return a `QueueReady` effect for each queue that has new leasable messages, sorted by queue key.
+
+        A paused queue has no leasable messages, so all of its ready messages count as new when it is resumed.
+        """
         effects: list[replies.Effect] = []
         for key, queue in sorted(self.queues.items()):
             was_paused, ready_before, first_before = before.get(key, (False, 0, set()))
@@ -127,7 +133,7 @@ class Model:
         return effects
 
     def reply_to(self, meta: Meta, command: commands.Command) -> Reply:
-        """Apply the command like `apply`, but do not compute the effects."""
+        """Apply the command like `apply` and return its reply, but do not compute the effects."""
         if self.skip_after is not None and meta.index > self.skip_after:
             self._skip_ids(meta)
         for queue in self.queues.values():
@@ -168,7 +174,9 @@ class Model:
         return reply
 
     def _reply_cache_for(self, command: Any) -> queue_state.ReplyCache | None:
-        """Return the dict that keeps the command's request."""
+        """Return the reply cache of the queue, topic or cluster that the command addresses, or None if that does not
+        exist.
+        """
         if isinstance(command, commands.Transact):
             return self.requests
         if isinstance(command, commands.Publish):
@@ -263,7 +271,7 @@ class Model:
                 return queue.redrive.info()
         raise AssertionError(command)
 
-    # Restored clusters: features/incarnation.py, features/id_skips.py
+    # Commands for restored clusters: features/control_commands.py, features/ids_after_restore.py
 
     def _incarnate(self, meta: Meta) -> Reply:
         released = 0
@@ -290,7 +298,7 @@ class Model:
         self.last_lease = max(self.last_lease, by_clock)
         self.skip_after = None
 
-    # Bounded steps of everything that is due: expiry.py
+    # Processing of due timers, in bounded steps: expiry.py
 
     def _expire(self, meta: Meta, limit: int) -> Reply:
         budget, done = limit, replies.Expired(0, 0, 0, more=False)
@@ -351,13 +359,18 @@ class Model:
         return done
 
     def _delay_ms(self, queue: Queue, message: Message, requested_ms: int | None) -> int:
-        """Return the delay of a message whose lease has ended. One that is past its end waits for the next step."""
+        """Return the delay of a message that returns from a lease.
+
+        A message past its TTL waits 1 ms, for the next `Expire` to discard it.
+        """
         return requested_ms or int(self.message_options.is_overdue(queue, message, self.version))
 
     def _select_expired(
         self, queue: Queue, which: Queue | ExpiringMessages, count: int, bytes_max: int
     ) -> list[Message]:
-        """Return the messages past the queue's retention, or those that expire together, as many as fit."""
+        """Return the ready messages that are past the queue's retention or past their TTL, up to `count` and
+        `bytes_max`.
+        """
         if isinstance(which, ExpiringMessages):
             found = [message for message in queue.in_state("ready") if message in which.messages]
         else:
@@ -372,9 +385,10 @@ class Model:
         return taken
 
     def _due_by_lease_time(self, meta: Meta) -> list[tuple[Any, Queue, int | str]]:
-        """Return what is due by lease time: leases by id, and windows of rate limits by group.
+        """Return the timers that are due by lease time: lease deadlines, and windows of rate limits.
 
-        Each is (order, queue, which). The order begins with the moment."""
+        Each item is (sort key, queue, lease id or group key). The sort key begins with the due time.
+        """
         found: list[tuple[Any, Queue, int | str]] = []
         for queue in self.queues.values():
             for group, window in queue.windows.items():
@@ -410,10 +424,12 @@ class Model:
         return len(held)
 
     def _due_by_wall_time(self, meta: Meta) -> list[tuple[Any, Any, Any]]:
-        """Return everything due by wall time as (order, owner, record). The order begins with the moment.
+        """Return the timers that are due by wall time, as (sort key, owner, record). The sort key begins with the due
+        time.
 
-        The record is a batch, a redrive, a delayed message, a queue with messages past retention, one of
-        `message_options`, or a key that its owner, a dict, forgets."""
+        The record is a batch, a redrive, a delayed message, a queue with messages past retention, a record of
+        `message_options`, or a key to delete from its owner, which is then a dict.
+        """
         until = meta.wall_ms
         batches = [(ms, batch) for ms, batch in self.batches.due() if ms <= until]
         found: list[tuple[Any, Any, Any]] = [((ms, -3, batch.number), self.batches, batch) for ms, batch in batches]
@@ -443,11 +459,11 @@ class Model:
         return found
 
     def due(self, meta: Meta) -> bool:
-        """Return whether anything is due now."""
+        """Return whether any timer is due at the times in `meta`."""
         return bool(self._due_by_lease_time(meta) or self._due_by_wall_time(meta))
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return the (lease time, wall time) at which the next thing is due."""
+        """Return the lease time and the wall time at which the next timer of each clock is due."""
         for_ever = Meta(0, 0, 0, 1 << 63, 1 << 63)
         leases, others = (
             [due[0][0] for due in found]
@@ -455,7 +471,7 @@ class Model:
         )
         return min(leases, default=None), min(others, default=None)
 
-    # Leases: leases.py, retries.py
+    # Leasing and settling: leases.py, retries.py
 
     def _lease(self, meta: Meta, command: Lease, queue: Queue) -> Reply:
         if self.version < command.since:
@@ -497,7 +513,8 @@ class Model:
             for message in taken:
                 self._record_attempt(meta, queue, message, 0, "acked")
                 queue.end(message, "acked")
-                message.progress, message.part = b"", None  # forgotten before the message is read
+                # With auto-ack, the state machine deletes progress and batch membership before the delivery is read.
+                message.progress, message.part = b"", None
             queue.counts["acked"] += len(taken)
         else:
             queue.leases[self.last_lease] = [Slot(message, meta.lease_ms + lease_ms) for message in taken]
@@ -506,7 +523,7 @@ class Model:
         return Leased(queue.number, self.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
 
     def deliveries(self, leased: Leased) -> list[Message | None]:
-        """Return the messages by slot, None for a slot that a repeated lease no longer holds."""
+        """Return the leased messages by slot. For a retried request, a slot that the lease no longer holds is None."""
         if not leased.repeated:
             return list(self.last_leased) if leased.ranges else []
         found = [queue for queue in self.queues.values() if queue.number == leased.queue_number]
@@ -553,7 +570,7 @@ class Model:
             )
 
     def _settle_one(self, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
-        """Return whether the message is to be dead-lettered."""
+        """Settle one message. Return whether the caller must dead-letter it."""
         match command:
             case Ack():
                 queue.end(message, "acked", result=result)
@@ -598,7 +615,7 @@ class Model:
             cancelled.append(bytes(slot is not None and slot in held and slot.message.cancelled for slot in slots))
             for slot in held:
                 slot.message.progress = getattr(command, "progress", b"") or slot.message.progress
-            # A settled slot is remembered as long as the slot that was extended last.
+            # A settled slot is remembered until the deadline of the slot that was extended last.
             for slot in queue.leases[named.lease_id] if held else []:
                 if slot in held or slot.state != "held":
                     slot.deadline_ms = meta.lease_ms + lease_ms
@@ -609,7 +626,7 @@ class Model:
         return Settled(results, meta.wall_ms + lease_ms)
 
     def _resume_expired_leases(self, meta: Meta, command: commands.ExtendLate, queue: Queue) -> None:
-        """Give ready messages back to the lease that had them last."""
+        """For a late extension, give ready messages back to the expired lease that delivered them last."""
         if queue.settings.max_leased_per_group is not None:
             return
         for named, delivered in zip(command.leases, command.messages, strict=False):
@@ -637,7 +654,10 @@ class Model:
         message.failures, message.reason = max(message.failures - 1, 0), ""
 
     def _dead_letter(self, meta: Meta, queue: Queue, dead: list[Message], reason: str) -> None:
-        """Dead-letter the messages in this order. They must not be leased."""
+        """Move the messages to the dead-letter queue in this order, or discard them if there is none.
+
+        They must not be leased.
+        """
         key = queue.settings.dead_letter_queue
         for m in dead:
             queue.end(m, "dead", reason, is_dead_letter=key is not None)
@@ -652,7 +672,7 @@ class Model:
             data = message_format.for_move(m.data, origin, message_format.extension_of(m.data).redriven, m.nack_reason)
             self._add_moved(meta, target, data, (queue, m), origin)
 
-    # Chosen messages: features/management.py
+    # Commands on individual messages: features/bulk_actions.py
 
     def _remove_one(self, meta: Meta, command: commands.DeleteMessage | commands.CancelMessage, queue: Queue) -> Reply:
         if self.version < command.since:
@@ -700,10 +720,12 @@ class Model:
             return replies.NO_TARGET
         return DONE
 
-    # New messages: enqueue.py, dedup.py
+    # Enqueue and deduplication: enqueue.py, dedup.py
 
     def _check_limits(self, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
-        """Return a refusal if the messages exceed the queue's limits."""
+        """Return a refusal if the new messages, without duplicates, would exceed the queue's `max_messages` or
+        `max_bytes`.
+        """
         settings = queue.settings
         sizes, known = list[int](), set[str]()
         for _, part in queue_state.split_into_singles(parts):
@@ -736,7 +758,9 @@ class Model:
         )
 
     def _store_one(self, meta: Meta, queue: Queue, part: EnqueuePart) -> tuple[tuple[int, int, bool], int]:
-        """Return the place of the message, and the number that its queue has or had."""
+        """Store one message. Return (priority, sequence number, is duplicate) and the queue number, which for a
+        duplicate are the original's.
+        """
         [data], settings = message_format.unpack(part.blob), queue.settings
         dedup_id = part.dedup_ids[0] if part.dedup_ids else None
         replace_key = part.replace_keys[0] if part.replace_keys else None
@@ -762,7 +786,7 @@ class Model:
         return queue.settings.dedup_window_ms > 0 or dedup_id.startswith(HELD_PREFIX)
 
     def _find_duplicate(self, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
-        """Return priority, number and queue number of the message that has the dedup id."""
+        """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None."""
         if not dedup_id.startswith(HELD_PREFIX):
             return queue.find_duplicate(dedup_id) if self._dedup_applies(queue, dedup_id) else None
         message = self.message_options.holder(queue, dedup_id)
@@ -771,7 +795,7 @@ class Model:
     def _add_moved(
         self, meta: Meta, queue: Queue, data: bytes, origin: tuple[Queue, Message], move: message_format.DeadLetter
     ) -> None:
-        """Add a dead letter, or a redriven message. left: the place that it had, and why it left."""
+        """Add a dead letter or a redriven message to `queue`. `move` records its previous position, and why it left."""
         (before, older), is_redrive = origin, move.reason == redrives.REDRIVEN
         message = Message(older.priority, queue.next_number, data, meta.wall_ms)
         first, message_id = older.original_id or before.id_of(older), queue.id_of(message)
@@ -783,7 +807,7 @@ class Model:
         message.history = [*older.history, Move(move)] if self.version >= 10 else []
         queue.add(message)
 
-    # Batches: features/message_options.py, features/batches/
+    # Message options and batch workflows: features/message_options.py, features/batches/
 
     def _check_options(self, command: Enqueue | commands.Publish) -> Refused | None:
         if not isinstance(command, commands.EnqueueWithOptions | commands.PublishWithOptions):
@@ -804,7 +828,10 @@ class Model:
         return reply
 
     def _attach_options(self, command: Enqueue | commands.Publish, messages: list[tuple[int, int, int, bool]]) -> None:
-        """Give the new messages their options, unless the command has replaced them. messages: see `Enqueued`."""
+        """Apply the command's options to its new messages, except those that the same command has replaced.
+
+        `messages` has the form of `Enqueued.messages()`.
+        """
         by_id = [(queue.id_of(message), message) for queue in self.queues.values() for message in queue.messages]
         live: dict[tuple[int, ...], Message] = dict(by_id)
         found = [None if duplicate else live.get((queue, *message_id)) for queue, *message_id, duplicate in messages]
@@ -819,7 +846,10 @@ class Model:
                 )
 
     def _send_follow_up(self, meta: Meta, key: str, part: EnqueuePart) -> Message:
-        """Enqueue a message that follows others. Limits do not apply, and a missing queue is created."""
+        """Enqueue a follow-up message of a batch or chain.
+
+        Queue limits do not apply, and a missing queue is created.
+        """
         partitioned = self.partitioned.get(key)
         if partitioned is not None:
             shares, uses_round_robin = partitioned.split([part], partitioned.next_enqueue_partition)
@@ -833,7 +863,7 @@ class Model:
         queue.announce_all = queue.announce_all or len(queue.leasable()) > before
         return queue.messages[-1]
 
-    # Notes and options: features/notes.py, features/options.py
+    # Queue metadata and options: features/metadata.py, features/queue_options.py
 
     def _define_with_metadata(self, meta: Meta, command: commands.DefineQueueWithMetadata) -> Reply:
         if self.version < command.since:
@@ -894,7 +924,7 @@ class Model:
             partitioned.options = options
         return replies.QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options)
 
-    # Partitions: features/partitions.py
+    # Partitioned queues: features/partitions.py
 
     def _is_partition(self, key: str) -> bool:
         return key not in self.partitioned and any(key in partitioned.keys for partitioned in self.partitioned.values())
@@ -964,7 +994,7 @@ class Model:
             _apply_settings(queue, settings)
         return QueueDefined(partitioned.number, created=False, settings=settings)
 
-    # Topics: features/topics/
+    # Topics and subscriptions: features/topics/
 
     def _apply_to_topic(self, meta: Meta, command: Any) -> Reply:
         topic = self.topics.get(command.topic)
@@ -1044,9 +1074,11 @@ class Model:
         return replies.TopicDefinedWithMetadata(metadata)
 
     def _publish(self, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
-        """Enqueue into each queue the messages that its filter matches, each in a part of its own."""
+        """Enqueue into each subscribed queue the messages that its filter matches, each message as a separate
+        `EnqueuePart`.
+        """
         singles = queue_state.split_into_singles(command.parts)
-        #: (queue, positions of its messages in the request, the messages)
+        #: For each target queue: (queue, indexes of its messages in the request, the messages).
         plan: list[tuple[Queue, list[int], list[EnqueuePart]]] = []
         rotated: list[Partitioned] = []
         copies = 0
@@ -1102,7 +1134,7 @@ class Model:
             partitioned.next_enqueue_partition = (partitioned.next_enqueue_partition + 1) % len(partitioned.keys)
         return replies.Published(stored, duplicates if any(duplicates) else [])
 
-    # Queues: settings.py, features/purges.py
+    # Creating, changing, purging and deleting queues: definitions.py, features/purges.py
 
     def _create_queue(self, meta: Meta, key: str, settings: QueueSettings) -> Queue:
         self.last_queue += 1
@@ -1148,7 +1180,7 @@ class Model:
         return replies.QueueDeleted(len(queue.messages))
 
     def _end_subscriptions(self, key: str) -> None:
-        """End those of a deleted queue that do not last."""
+        """Remove the subscriptions of a deleted queue, except for durable ones."""
         for topic in self.topics.values():
             if key not in topic.durable:
                 topic.subscriptions.pop(key, None)
@@ -1173,12 +1205,14 @@ class Model:
         self.batches.orphaned_parts += [message.part for message in queue.messages if message.part is not None]
 
     def _forget_outcomes(self, number: int) -> None:
-        """The ids of messages with this queue number become invalid."""
+        """Stop tracking outcomes under the message ids of this queue number, which are invalid after a
+        purge or delete.
+        """
         for message in [message for queue in self.queues.values() for message in queue.messages]:
             if message.original_id is not None and message.original_id[0] == number:
                 message.original_id = None
 
-    # Redrives: features/redrives.py
+    # Redrives of dead letters: features/redrives.py
 
     def _filter_needs_newer_version(self, message_filter: bytes) -> bool:
         return filters.parse(message_filter).since > self.version
@@ -1198,7 +1232,7 @@ class Model:
         return queue.redrive.info()
 
     def _step_redrive(self, meta: Meta, queue: Queue, redrive: RedriveState, scanned_max: int) -> tuple[int, int]:
-        """Return the number of messages looked at, and their size."""
+        """Run one bounded step of a redrive. Return the number of messages scanned, and their size in bytes."""
         command = redrive.command
         if self.version >= 7 and command.target is not None and command.target not in self.queues:
             redrive.end("failed", meta.wall_ms)
@@ -1246,7 +1280,7 @@ class Model:
         self._add_moved(meta, target, data, (queue, message), move)
         return True
 
-    # Schedules: features/schedules/
+    # Schedules and their ticks: features/schedules/
 
     def _apply_to_schedule(self, meta: Meta, command: Any) -> Reply:
         existing = self.schedules.get(command.schedule)
@@ -1347,7 +1381,7 @@ class Model:
         assert definition.queue is not None
         return self._dispatch(meta, Enqueue(definition.queue, [part], auto_create=True))
 
-    # Tokens: features/tokens.py
+    # API tokens: features/tokens.py
 
     def _apply_to_token(self, meta: Meta, command: commands.CreateToken | commands.RevokeToken) -> Reply:
         existing = self.tokens.get(command.id)
@@ -1375,10 +1409,12 @@ class Model:
     # Transactions, and enqueues into several partitions at once: features/transactions.py
 
     def _transact_partitioned(self, meta: Meta, command: commands.Transact) -> Reply:
-        """Apply a transaction, with operations on partitioned names divided among their partitions."""
+        """Apply a transaction, after splitting its operations on partitioned queues into operations on their
+        partitions.
+        """
         operations: list[commands.Operation] = []
-        #: For each applied operation: the position of the original one, and for an enqueue on partitions, the positions
-        #: of its messages.
+        #: For each resulting operation: the index of the original operation and, for an enqueue into a partition, the
+        #: indexes of its messages in the original request.
         origins: list[tuple[int, list[int] | None]] = []
         turns = {key: partitioned.next_enqueue_partition for key, partitioned in self.partitioned.items()}
         for at, operation in enumerate(command.operations):
@@ -1432,7 +1468,7 @@ class Model:
         return replies.Transacted(list(enqueued.values()))
 
     def _enqueue_partitioned(self, meta: Meta, command: Enqueue) -> Reply:
-        """Enqueue into a partitioned name."""
+        """Enqueue into a partitioned queue, as a transaction over its partitions."""
         reply = self._transact_partitioned(meta, commands.Transact(command.queue.partition("/")[0], [command]))
         assert isinstance(reply, replies.Transacted)
         return Refused(reply.failures[0].reason) if reply.failures else reply.enqueued[0]
@@ -1509,14 +1545,14 @@ class Model:
 
 
 def _named_slots(command: Ack | Nack | commands.Release | Reject | Extend, queue: Queue) -> Iterator[list[Slot | None]]:
-    """Return the slots of each lease that the command names, None for an unknown lease."""
+    """For each lease in the command, yield the slots that the command names. An unknown lease or slot gives None."""
     for named in command.leases:
         lease = queue.leases.get(named.lease_id, []) if command.queue_number == queue.number else []
         yield [lease[at] if 0 <= at < len(lease) else None for at in named.slots]
 
 
 def _requeue(meta: Meta, queue: Queue, message: Message, delay_ms: int | None) -> None:
-    """Return a message after its lease, unless it must not come again."""
+    """Make a message ready or delayed after its lease, or remove it if it was cancelled or replaced."""
     if not delay_ms:
         queue.make_ready(message)
     elif not queue.drop(message):
@@ -1524,7 +1560,9 @@ def _requeue(meta: Meta, queue: Queue, message: Message, delay_ms: int | None) -
 
 
 def _message_options(command: Any) -> Iterator[tuple[commands.MessageOption, list[int] | None]]:
-    """Yield the options of an enqueue, and the positions of their messages."""
+    """Yield each message option of an enqueue or publish, with the request indexes of the messages that it applies to
+    (None: all).
+    """
     for chosen in (
         command.options if isinstance(command, commands.EnqueueWithOptions | commands.PublishWithOptions) else ()
     ):
@@ -1546,20 +1584,20 @@ def _is_last_failure(queue: Queue, message: Message) -> bool:
 
 
 def _dead_letters(command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
-    """Return which of these messages the command dead-letters."""
+    """Return the messages in the slots `held` that the command would move to the dead-letter queue."""
     if queue.settings.dead_letter_queue is None or not isinstance(command, Nack | Reject):
         return []
     return [slot.message for slot in held if isinstance(command, Reject) or _is_last_failure(queue, slot.message)]
 
 
 def _merge_metadata(before: dict[str, str], changes: dict[str, str | None]) -> dict[str, str] | None:
-    """Return the notes after these changes, or None if they are too large."""
+    """Return the metadata after applying `changes`, or None if the result is too large."""
     merged = {name: text for name, text in sorted((before | changes).items()) if text is not None}
     return merged if len(msgspec.msgpack.encode(merged)) <= 64 * 1024 else None
 
 
 def _rates(options: dict[str, int]) -> Any:
-    """Return the rate limits. `rate_ms` alone is none."""
+    """Return the rate limits in these queue options, for comparison. `rate_ms` is ignored unless a rate is set."""
     limited = options.get("rate"), options.get("group_rate")
     return limited, options.get("rate_ms", RATE_MS) if any(limited) else None
 
@@ -1567,7 +1605,7 @@ def _rates(options: dict[str, int]) -> Any:
 def _new_settings(command: DefineQueue, queue: Queue | None) -> QueueSettings:
     if queue is not None and queue.keeps_pause and command.only is None:
         return msgspec.structs.replace(command.settings, paused=True)
-    """Return the settings that the queue will have."""
+    """Return the settings that the queue will have after the command."""
     if queue is None or command.only is None:
         return command.settings
     changes = {name: getattr(command.settings, name) for name in command.only}
@@ -1579,7 +1617,7 @@ def _has_invalid_group_limit(settings: QueueSettings) -> bool:
 
 
 def _toggles_group_limit(queue: Queue, settings: QueueSettings) -> bool:
-    """Return whether a queue with messages would begin or cease to limit groups."""
+    """Return whether the new settings would turn `max_leased_per_group` on or off for a queue that has messages."""
     limited = queue.settings.max_leased_per_group is None, settings.max_leased_per_group is None
     return limited[0] != limited[1] and bool(queue.messages)
 

@@ -1,6 +1,6 @@
-"""The state of the model: queues with their messages and leases, and names that stand for several queues.
+"""The data structures of the reference model: queues with their messages and leases, topics, and partitioned queues.
 
-Each question is answered by a scan.
+There are no indexes: every result is computed by scanning the messages.
 """
 
 from __future__ import annotations
@@ -26,61 +26,68 @@ from raftq.queues.message_age import AGES_VERSION
 from raftq.queues.reads import Delivery, PeekedMessage, QueueInfo
 from raftq.queues.replies import LeasedRange, RedriveProgress, Reply
 
-#: Number of the queue, priority, number.
+#: Identifies a message in the cluster: (queue number, priority, sequence number).
 MessageId = tuple[int, int, int]
 
 
 class CachedReply(NamedTuple):
-    """The first reply to a request."""
+    """The reply to the first attempt of a request, cached to make retries idempotent."""
 
     expires_ms: int
     reply: Reply
-    #: It shares a record with others. The model does not know how many do.
+    #: The real reply cache stores this reply in a record shared with other replies. The model does not know how many
+    #: share it.
     is_shared: bool
 
 
-#: (command, request id) -> its first reply
+#: (command type, request id) -> the cached reply.
 ReplyCache = dict[tuple[type, str], CachedReply]
 
-#: More than any queue has.
+#: Stands for an unlimited rate: more messages than any queue has.
 _NO_LIMIT: Final = 1 << 60
 
 
-# How messages ended
+# Outcomes of finished messages
 
 
 @dataclass(eq=False)
 class Outcome:
-    """How a message has ended, or that it was redriven."""
+    """How a message finished, or the fact that it was redriven."""
 
-    #: acked, dead or moved
+    #: "acked", "dead" or "moved" (redriven).
     state: str
     ended_ms: int
     result: bytes = b""
     reason: str = ""
     nack_reason: str | None = None
     keep_ms: int = 0
-    #: Place of the dead letter, or of the redriven message.
+    #: The id that the message now has as a dead letter or after a redrive.
     moved_to: MessageId | None = None
-    #: Its story, if it is gone.
+    #: The message's delivery history, once the message no longer exists in any queue.
     history: FinishedHistoryRecord | None = None
 
 
 class Outcomes:
-    """A record here is never removed. It is shown for the time that its queue keeps it, or as long as its message lives
-    elsewhere."""
+    """The stored outcomes of messages, by message id.
+
+    The model never deletes an outcome. An outcome is visible for its queue's result retention (`result_ms`), or as long
+    as its message lives on in another queue.
+    """
 
     def __init__(self) -> None:
         self.by_id: dict[MessageId, Outcome] = {}
-        #: The version of the rules has stories.
+        #: Whether the current machine version records message histories.
         self.records_history = False
-        #: In this version of the rules, the ack of a dead letter is no success.
+        #: Whether, in the current machine version, a dead letter's outcome stays "dead" even if the dead letter is
+        #: acked.
         self.dead_letter_stays_dead = False
 
     def add(
         self, keep_ms: int | None, key: str, message_id: MessageId, original_id: MessageId | None, outcome: Outcome
     ) -> None:
-        """Keep the end of a message under its place, if its queue keeps ends, and under its first one."""
+        """Store a message's outcome under its id if its queue retains outcomes, and also under `original_id` if the
+        message was moved.
+        """
         if keep_ms is not None:
             self.by_id[message_id] = replace(outcome, keep_ms=keep_ms)
         if original_id is not None:
@@ -96,9 +103,10 @@ class Outcomes:
     def record_move(
         self, keep_ms: int | None, original_id: MessageId, to: MessageId, now_ms: int, *, is_redrive: bool
     ) -> MessageId | None:
-        """Return the first place of a message that is at another place, or None if its end is not kept.
+        """Record that a message moved to the id `to`. Return its original id, or None if no outcome is stored for it.
 
-        lives: it was redriven. Else it is a dead letter."""
+        `is_redrive` is true for a redrive, and false for a move to a dead-letter queue.
+        """
         if is_redrive and keep_ms is not None:
             self.by_id.setdefault(original_id, Outcome("moved", now_ms, keep_ms=keep_ms))
         outcome = self.by_id.get(original_id)
@@ -108,7 +116,10 @@ class Outcomes:
         return original_id
 
     def visible(self, message_id: MessageId, now_ms: int, live: Container[MessageId]) -> Outcome | None:
-        """Return what a client sees, if these messages live."""
+        """Return the outcome that a client sees for this message id at `now_ms`.
+
+        `live` has the ids of all live messages.
+        """
         outcome = self.by_id.get(message_id)
         if outcome is None or outcome.moved_to in live:
             return outcome
@@ -119,18 +130,19 @@ class Outcomes:
         )
 
 
-# Rate limits
+# Sliding windows of rate limits
 
 
 @dataclass(eq=False)
 class RateWindow:
-    """The messages that were leased lately.
+    """The sliding window of a rate limit: counts of recently leased messages.
 
-    A message counts until a step of `Expire` after its window, and up to 1% longer, because leases of a hundredth of
-    the window count together at the time of the last one."""
+    A message counts until the first `Expire` step after its window has passed. That can be up to 1% longer, because
+    leases within one hundredth of the window share a bucket, with the time of the last lease.
+    """
 
     ms: int
-    #: Lease time -> number of messages, the earliest first.
+    #: Lease time of a bucket -> number of messages leased, earliest first.
     leased: dict[int, int] = field(default_factory=dict)
 
     @property
@@ -144,13 +156,13 @@ class RateWindow:
         self.leased[now_ms] = count
 
     def slide(self, now_ms: int) -> int:
-        """Forget the messages that have left the window, and return their number."""
+        """Drop the buckets that have left the window, and return the number of messages in them."""
         before = sum(self.leased.values())
         self.leased = {ms: count for ms, count in self.leased.items() if ms + self.ms > now_ms}
         return before - sum(self.leased.values())
 
 
-# Queues
+# Messages, leases and queues
 
 
 @dataclass(eq=False)
@@ -163,30 +175,31 @@ class Message:
     due_ms: int | None = None
     deliveries: int = 0
     failures: int = 0
-    #: Reason of the last failure, or "".
+    #: The reason that the worker gave for the last failed delivery, or "".
     reason: str = ""
     replace_key: str | None = None
-    #: A newer message has its replace key. It is removed when its lease returns it.
+    #: A newer message has the same replace key. This message is removed instead of requeued when its lease ends.
     superseded: bool = False
-    #: A `LeaseGroups` has leased it together with others of its group.
+    #: A `LeaseGroups` command has leased the message together with other messages of its group.
     leased_with_group: bool = False
-    #: It is leased, and is removed when its lease returns it.
+    #: The message was cancelled while leased. It is removed instead of requeued when its lease ends.
     cancelled: bool = False
-    #: JSON text that its worker has sent.
+    #: The progress that the message's worker last reported, as JSON text.
     progress: bytes = b""
-    #: Its place among the messages of its group, if a `NackToTail` has returned it to a fair queue.
+    #: Replaces `number` in the order within the message's group, after a `NackToTail` has requeued it in a fair queue.
     position: int | None = None
-    #: Where its end is kept, if it is a dead letter or was redriven.
+    #: For a dead letter or a redriven message: its original id, under which its outcome is stored.
     original_id: MessageId | None = None
     part: BatchPart | None = None
-    #: Events so far, the oldest first.
+    #: The message's attempts, moves and cancellation so far, oldest first.
     history: list[Entry] = field(default_factory=list)
-    #: When the delay that it was enqueued with ended, if its age counts from then.
+    #: Wall time at which the message's initial delay ended, if its age counts from then. None: its age counts from the
+    #: enqueue.
     delay_ended_ms: int | None = None
 
     @property
     def age_start_ms(self) -> int:
-        """Return the time from which its age counts."""
+        """Return the wall time from which the message's age counts."""
         return self.enqueued_at_ms if self.delay_ended_ms is None else self.delay_ended_ms
 
     @property
@@ -195,7 +208,9 @@ class Message:
 
     @property
     def nack_reason(self) -> str | None:
-        """Return why it failed last: in this queue, or else in the one that it came from."""
+        """Return the reason of the message's last failure: in this queue, or else in the queue that it
+        was moved from.
+        """
         extension = message_format.extension_of(self.data)
         if self.reason or (self.failures and extension.dead is None):
             return self.reason or None
@@ -211,7 +226,7 @@ class Message:
         return Delivery(self.priority, self.number, *counted, self.data, self.reason or None, self.progress, *batch)
 
     def peek_fields(self, deadline_ms: int | None = None, worker: Worker | None = None) -> tuple[Any, ...]:
-        """Return the fields of `queues.views.Peeked`, with the deadline and the worker of its lease."""
+        """Return the message as the fields of a `PeekedMessage`, with the given deadline and worker of its lease."""
         lease_fields = {
             "due_ms": self.due_ms if self.state == "delayed" else None,
             "deadline_ms": deadline_ms,
@@ -231,7 +246,7 @@ def size_of(messages: list[Message]) -> int:
 class Slot:
     message: Message
     deadline_ms: int
-    #: held, acked or gone
+    #: "held" while the message is leased, then "acked", or "gone" after any other end of the lease.
     state: str = "held"
 
 
@@ -249,7 +264,7 @@ class RedriveState:
     number_max: int
     ready: int
     due_ms: int | None
-    #: Place of the next message to look at.
+    #: The `sort_key` from which the redrive's next step continues to scan.
     cursor: tuple[int, int] = (0, 0)
     moved: int = 0
     skipped: int = 0
@@ -273,36 +288,36 @@ class Queue:
     settings: QueueSettings
     created_index: int
     outcomes: Outcomes
-    #: The queue's first number.
+    #: The queue number that the queue got at its creation. `number` changes with each purge.
     first_queue_number: int
-    #: Wall time of the last command.
+    #: Wall time of the last applied command.
     now_ms: int
     options: dict[str, int] = field(default_factory=dict)
-    #: Messages that were leased lately, of a group key, or of the whole queue under "".
+    #: Group key -> sliding window of that group's rate limit. The key "" has the window of the whole queue.
     windows: dict[str, RateWindow] = field(default_factory=dict)
-    #: All its ready messages are news to clients that wait.
+    #: If true, the current command wakes long polls as if all ready messages of the queue were new.
     announce_all: bool = False
     next_number: int = 1
     messages: list[Message] = field(default_factory=list)
     leases: dict[int, list[Slot]] = field(default_factory=dict)
-    #: Workers of the leases that name one, also when they hold no message any more.
+    #: Lease id -> worker, for the leases that name a worker, even after they no longer hold any message.
     workers: dict[int, Worker] = field(default_factory=dict)
-    #: dedup id -> (expires, priority, number, number of the queue then)
+    #: Dedup id -> (expiry time, priority, sequence number, queue number at the enqueue) of the original message.
     dedup: dict[str, tuple[int, int, int, int]] = field(default_factory=dict)
-    #: Dedup ids of messages with lower numbers are forgotten.
+    #: Dedup ids of messages with lower sequence numbers are ignored, because a purge has reset them.
     dedup_from_number: int = 0
     requests: ReplyCache = field(default_factory=dict)
     redrive: RedriveState | None = None
-    #: Earlier redrives, the last one first.
+    #: The queue's earlier redrives, newest first.
     redrives: list[Any] = field(default_factory=list)
-    #: When to search for messages past retention: when the oldest message that became ready since the last search is
-    #: too old.
+    #: Wall time of the next scan for messages past retention: when the oldest message that became ready since the last
+    #: scan is too old.
     retention_check_ms: int | None = None
-    #: An operator has paused it, so definitions do not resume it.
+    #: An operator has paused the queue, so redefining the queue does not resume it.
     keeps_pause: bool = False
-    #: Only if it is fair.
+    #: The order in which groups are served. Used only if the queue is fair.
     round_robin: RoundRobin = field(default_factory=RoundRobin)
-    #: Totals of `QueueInfo` since the queue was created, such as "acked".
+    #: The cumulative counters of `QueueInfo` since the queue was created, such as "acked".
     counts: Counter[str] = field(default_factory=Counter)
 
     def info(self) -> QueueInfo:
@@ -320,13 +335,13 @@ class Queue:
         return QueueInfo(**{name: found.get(name, 0) for name in QueueInfo.__struct_fields__})
 
     def in_state(self, state: str) -> list[Message]:
-        """Return the messages in that state, in order of delivery."""
+        """Return the messages in `state`, in delivery order."""
         return sorted([m for m in self.messages if m.state == state], key=lambda m: m.sort_key)
 
-    # Messages that can be leased
+    # Which messages can be leased
 
     def rate_allowance(self, group: str = "") -> int:
-        """Return how many more messages of a group key, or of the whole queue, its rate allows now."""
+        """Return how many more messages the rate limit allows now, for one group or, with "", for the whole queue."""
         limit = self.options.get("group_rate" if group else "rate", _NO_LIMIT)
         window = self.windows.get(group)
         is_same = window is not None and window.ms == self.options.get("rate_ms", RATE_MS)
@@ -340,7 +355,10 @@ class Queue:
             window.add(now_ms, count)
 
     def leasable(self) -> list[Message]:
-        """Return the ready messages whose group has room, in order of delivery, whatever the queue's rate."""
+        """Return the ready messages that their group's limits allow to lease, in delivery order.
+
+        The queue's own rate limit is ignored.
+        """
         limit = self.settings.max_leased_per_group
         if limit is None:
             return self.in_state("ready")
@@ -355,7 +373,7 @@ class Queue:
         return self.within_rates(found)
 
     def within_rates(self, messages: list[Message]) -> list[Message]:
-        """Return only as many messages of each group as its rate allows."""
+        """Return only as many messages of each group as the group's rate limit allows."""
         groups = Counter[str]()
         found = []
         for message in messages:
@@ -365,12 +383,16 @@ class Queue:
         return found
 
     def ready_now(self, groups: list[str] | None = None) -> int:
-        """Return how many messages, optionally of these groups, can be leased."""
+        """Return how many messages can be leased now, optionally only from `groups`."""
         found = [message for message in self.leasable() if groups is None or message.group in groups]
         return 0 if self.settings.paused else min(len(found), self.rate_allowance())
 
     def before_leased(self) -> dict[str, list[Message]]:
-        """Return the ready messages of each group that are before its leased ones, if these were leased together."""
+        """Return group key -> the ready messages that precede the group's leased messages, for groups that were leased
+        as a whole.
+
+        These are messages that were requeued early. A `LeaseGroups` may take them although their group is still leased.
+        """
         found = {}
         for group in {m.group for m in self.in_state("leased") if m.group}:
             leased = [m for m in self.in_state("leased") if m.group == group]
@@ -384,13 +406,16 @@ class Queue:
         return {before[0] for before in self.before_leased().values()}
 
     def with_groups(self, found: list[Message], before_leased: dict[str, list[Message]]) -> list[Message]:
-        """Return these leasable messages, and the others of each group behind the last one that is leasable."""
+        """Return the messages for a `LeaseGroups`: those in `found`, and after each group's last leasable message the
+        rest of that group.
+        """
         leasable = self.leasable()
         left = Counter(m.group for m in leasable)
         blocked = [m for m in self.in_state("ready") if m not in leasable]
         selected: list[Message] = []
         firsts = [*found, *(m[0] for m in before_leased.values())]
-        # In a fair queue, messages before leased ones have no turn, and come last.
+        # In a fair queue, requeued messages that precede leased messages of their group have no round-robin turn, and
+        # come last.
         firsts.sort(key=lambda m: (9 - m.priority, m not in leasable) if self.is_fair else m.sort_key)
         for message in firsts:
             if message not in leasable:
@@ -406,21 +431,23 @@ class Queue:
     def is_fair(self) -> bool:
         return "fair" in self.options
 
-    # Changes
+    # Methods that change the queue
 
     def update_round_robin(self) -> None:
-        """Call this after each change of the messages that can be leased."""
+        """Update the round-robin order of a fair queue. Call this after each change of the leasable messages."""
         if self.is_fair:
             self.round_robin.update(self.leasable())
 
     def find_duplicate(self, dedup_id: str) -> tuple[int, int, int] | None:
-        """Return priority, number and queue number of the message that has the dedup id."""
+        """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None if there
+        is none or it has expired.
+        """
         expires_ms, priority, number, queue_number = self.dedup.get(dedup_id, (0, 0, 0, 0))
         known = expires_ms > self.now_ms and number >= self.dedup_from_number
         return (priority, number, queue_number) if known else None
 
     def add(self, message: Message) -> None:
-        """Add a new message, which has the next number."""
+        """Add a new message, whose sequence number must be `next_number`."""
         self.next_number += 1
         self.counts["enqueued"] += 1
         self.messages.append(message)
@@ -434,7 +461,7 @@ class Queue:
                 self.drop(message)
 
     def drop(self, message: Message) -> bool:
-        """Remove the message if it must not come again. Return whether it was removed."""
+        """Remove the message if it was cancelled or replaced. Return whether it was removed."""
         if message.cancelled or message.superseded:
             self.remove(message, "cancelled" if message.cancelled else "replaced")
             return True
@@ -447,7 +474,10 @@ class Queue:
     def end(
         self, message: Message, state: str, reason: str = "", result: bytes = b"", *, is_dead_letter: bool = False
     ) -> None:
-        """Take the message out of the queue, and keep how it ended. is_letter: it lives on as a dead letter."""
+        """Remove the message from the queue, and store its outcome.
+
+        With `is_dead_letter`, it lives on in the dead-letter queue.
+        """
         self.messages.remove(message)
         self.update_round_robin()
         if message.part is not None and not is_dead_letter:
@@ -481,8 +511,10 @@ class Queue:
         self.make_ready(message)
 
     def past_retention(self) -> list[Message]:
-        """Return the ready messages that are too old. Within a priority, those at its front come first, then the others
-        by age."""
+        """Return the ready messages that are older than the queue's retention.
+
+        Within a priority, the expired messages at the front of the queue come first, and then the others by age.
+        """
         start_ms_max = self.now_ms - (self.settings.retention_ms or 0)
         found: list[Message] = []
         for _, same_priority in groupby(self.in_state("ready"), key=lambda message: message.priority):
@@ -493,7 +525,10 @@ class Queue:
         return found
 
     def put_behind(self, message: Message) -> None:
-        """A `NackToTail` returns the message."""
+        """Move a message to the tail of its group for a `NackToTail`.
+
+        This applies only in a fair queue, and not within a limited group.
+        """
         if self.is_fair and (self.settings.max_leased_per_group is None or not message.group):
             message.position = self.next_number
             self.next_number += 1
@@ -512,7 +547,7 @@ class Queue:
 
 
 def ranges(messages: list[Message]) -> list[LeasedRange]:
-    """Return ranges of messages that differ only in their number."""
+    """Merge consecutive messages with equal priority and counters into the ranges of a lease reply."""
     found: list[LeasedRange] = []
     for m in messages:
         last = found[-1] if found else LeasedRange(-1, 0, 0, 0, 0)
@@ -523,16 +558,16 @@ def ranges(messages: list[Message]) -> list[LeasedRange]:
     return found
 
 
-# Names that stand for several queues
+# Topics and partitioned queues
 
 
 @dataclass(eq=False)
 class Topic:
     number: int
     created_index: int
-    #: queue key -> (filter, created_index)
+    #: Key of a subscribed queue -> (filter, log index at which the subscription was created).
     subscriptions: dict[str, tuple[filters.Filter, int]] = field(default_factory=dict)
-    #: queue key -> notes of a subscription that stays without its queue
+    #: Queue key -> metadata of a durable subscription, which survives the deletion of its queue.
     durable: dict[str, dict[str, str]] = field(default_factory=dict)
     requests: ReplyCache = field(default_factory=dict)
     published: int = 0
@@ -544,17 +579,20 @@ class Topic:
 class Partitioned:
     number: int
     created_index: int
-    #: Keys of its partitions.
+    #: Queue keys of the partitions.
     keys: list[str]
     requests: ReplyCache = field(default_factory=dict)
     options: dict[str, int] = field(default_factory=dict)
-    #: The partition whose turn it is: for the next lease, and for the next messages without a key.
+    #: Round-robin cursors: the partition for the next lease, and the partition for the next messages without a routing
+    #: key.
     next_lease_partition: int = 0
     next_enqueue_partition: int = 0
 
     def split(self, parts: list[EnqueuePart], turn: int) -> tuple[dict[str, list[tuple[int, EnqueuePart]]], bool]:
-        """Return the messages for each queue with their positions in the request, and whether any goes to a queue in
-        turn."""
+        """Split messages by partition. Those without a routing key go to the partition `turn`.
+
+        Return partition key -> [(index in the request, message)], and whether any message had no routing key.
+        """
         found: dict[str, list[tuple[int, EnqueuePart]]] = {}
         uses_round_robin = False
         for position, part in split_into_singles(parts):
@@ -568,7 +606,7 @@ class Partitioned:
 
 
 def split_into_singles(parts: list[EnqueuePart]) -> list[tuple[int, EnqueuePart]]:
-    """Return the same messages, each in a part of its own, and their positions in the request."""
+    """Split the parts into one `EnqueuePart` per message. Return (index in the request, part) for each message."""
     found = []
     for part in parts:
         for at, data in enumerate(message_format.unpack(part.blob)):
@@ -583,7 +621,7 @@ def split_into_singles(parts: list[EnqueuePart]) -> list[tuple[int, EnqueuePart]
 
 
 def strip_attributes(part: EnqueuePart, attribute: str) -> EnqueuePart:
-    """Return the part of one message without this attribute and those that follow it."""
+    """Return a single-message part without `attribute` and without all attributes that follow it."""
     [data] = message_format.unpack(part.blob)
     attributes = msgspec.json.decode(message_format.unpack_message(data).attributes or b"{}")
     kept = dict(takewhile(lambda item: item[0] != attribute, attributes.items()))

@@ -1,4 +1,7 @@
-"""The turns of the groups in a fair queue. The state machine keeps them in `queues/features/groups/fair_rotation.py`."""
+"""Reference model of the round-robin order in which a fair queue serves its groups.
+
+The real state machine implements this in `queues/features/groups/fair_rotation.py`.
+"""
 
 from __future__ import annotations
 
@@ -8,11 +11,13 @@ from typing import Any
 
 class RoundRobin:
     def __init__(self) -> None:
-        #: Priority -> the groups with a message that can be leased. The first one is served next.
+        #: Priority -> the groups that have a leasable message, in round-robin order. The first group is served next.
         self.rings: dict[int, list[str]] = {}
 
     def update(self, leasable: list[Any]) -> None:
-        """Let groups join at the end, or leave, after a change of these messages."""
+        """Update the rotations after the leasable messages have changed: new groups join at the end, and groups without
+        messages leave.
+        """
         rings = {}
         for priority in {message.priority for message in leasable}:
             groups = dict.fromkeys(message.group for message in leasable if message.priority == priority)
@@ -21,7 +26,9 @@ class RoundRobin:
         self.rings = rings
 
     def order(self, leasable: list[Any]) -> list[Any]:
-        """Return these messages as they are leased: one of each group, then the second of each, and so on."""
+        """Return the messages in the order in which they are leased: the first of each group, then the second of each,
+        and so on.
+        """
         leasable = sorted(leasable, key=lambda message: message.position or message.number)
         counts = Counter[tuple[int, str]]()
         sort_keys = []
@@ -32,7 +39,7 @@ class RoundRobin:
         return [leasable[index] for *_, index in sorted(sort_keys)]
 
     def mark_served(self, leased: list[Any]) -> None:
-        """Put the group of each message at the end, in this order."""
+        """For each leased message in turn, move its group to the end of the rotation."""
         for message in leased:
             ring = self.rings.get(message.priority, [])
             if message.group in ring:

@@ -1,9 +1,13 @@
-"""Check the invariants of the state machine's tables by reading all of them.
+"""Checks the invariants of the state machine's tables by reading all of them.
 
-Each live message has exactly one holder: in line beyond its head, returned, delayed, leased or in a group. In each
-group, the first messages are eligible: as many as the group's limit leaves beside its leased ones. The counters of a
-queue equal the scan. Every record that expires has a moment, and every moment has its record. Every record belongs to a
-queue. From version 2 on, every sparse batch was rewritten or has a moment at which it will be.
+- Each live message has exactly one holder: the main list from its head on, a returned range, a delayed range, a lease
+  or a group.
+- In each group, the first messages are eligible: as many as the group's limit allows in addition to its leased
+  messages.
+- The counters of a queue equal the result of the scan.
+- Every record that expires has a timer, and every timer has its record.
+- Every record belongs to a queue.
+- From machine version 2 on, every sparse block was compacted or has a timer for its compaction.
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ from raftq.queues.features import tokens
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_queues import MIGRATION
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE
-from raftq.queues.features.groups.fair_schedule import decode_schedule as decode_round
+from raftq.queues.features.groups.fair_schedule import decode_schedule as decode_fair_schedule
 from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY, decode_entry
 from raftq.queues.features.groups.group_limits import LEASED_PER_GROUP_MAX
 from raftq.queues.features.groups.tables import (
@@ -74,7 +78,7 @@ from raftq.queues.records import Cluster, MessageRange, QueueRecord, WorkerLease
 from raftq.queues.reply_cache import cleanup_ms, decode_cached_reply, decode_shared, is_shared
 from raftq.replication.state_machine import Tables
 
-#: (priority, number)
+#: A message's position in its queue: (priority, sequence number).
 _Position = tuple[int, int]
 
 _AFTER_ALL = b"\xff" * 32
@@ -82,10 +86,11 @@ _decode_numbers = msgspec.msgpack.Decoder(dict[str, int]).decode
 
 
 def check(txn: Tables, *, from_version_10: bool = False) -> None:
-    """Read all tables. Raises InvariantBroken.
+    """Read all tables and check their invariants. Raises InvariantBroken.
 
-    from_version_10: accept the two inconsistencies that the frozen rules of version 10 can leave: surplus turns in a
-    fair queue, and missing counts of dead letters in a batch that is being forgotten."""
+    With `from_version_10`, accept the two inconsistencies that the frozen rules of machine version 10 can leave:
+    surplus turns in a fair queue, and missing counts of dead letters in a batch that is being deleted.
+    """
     queues = {queue.number: queue for queue in _read_queues(txn)}
     deleted = {keys.queue_of(key) for key, _ in _table(txn, keys.DELETED)}
     cluster = records.decode_cluster(txn.get(keys.CLUSTER) or b"\x90")
@@ -148,7 +153,10 @@ def _expect_equal(what: str, found: object, expected: object) -> None:
 
 
 def _check_sums(cluster: Cluster, queues: Iterable[QueueRecord]) -> None:
-    """Compare the sums. Those of totals may be higher, because they include deleted queues."""
+    """Compare the cluster-wide sums with the queues' counters.
+
+    Sums of cumulative totals may be higher, because they include deleted queues.
+    """
     if not cluster.sums:
         return
     expected = [sum(getattr(queue, name) for queue in queues) for name in COUNTS + TOTALS]
@@ -167,7 +175,10 @@ def _read_queues(txn: Tables) -> Iterator[QueueRecord]:
 
 
 def _check_partitioned(txn: Tables, queues: set[str]) -> dict[str, int]:
-    """Return the partitioned names and their numbers. All partitions must exist, and no queue may have such a name."""
+    """Return key -> number of each partitioned queue.
+
+    Check that all its partitions exist, and that no plain queue has the same key.
+    """
     found = [decode_partitioned(value) for _, value in _table(txn, PARTITIONED)]
     for record in found:
         if record.key in queues or not queues.issuperset(record.partitions):
@@ -176,7 +187,10 @@ def _check_partitioned(txn: Tables, queues: set[str]) -> dict[str, int]:
 
 
 def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
-    """Return the topics' numbers. Each subscription must have a topic and a queue, and a record under both."""
+    """Return the topics' numbers.
+
+    Check that each subscription has a topic and a queue, and a record under each of the two.
+    """
     topics = {topic.key: topic.number for topic in map(decode_topic, dict(_table(txn, TOPIC)).values())}
     _expect_equal("topics", cluster.topics, len(topics))
     by_topic, by_queue = set(), set()
@@ -196,12 +210,12 @@ def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
 
 
 def _parse_subscription_key(key: bytes) -> tuple[str, str]:
-    """Return topic and queue of a key that begins with the topic."""
+    """Return (topic key, queue key) from a subscription's table key that begins with the topic."""
     return key[1:].partition(b"\0")[0].decode(), subscribed_key(key)
 
 
 def _check_tokens(txn: Tables) -> None:
-    """Compare the number of tokens, and their ids."""
+    """Check that the stored token count is right, and that each token is valid and stored under its id."""
     summary = tokens.decode_tokens(txn.get(TOKENS) or b"\x90")
     found = _token_records(txn)
     _expect_equal("tokens", summary.count, len(found))
@@ -248,7 +262,7 @@ def _expected_wall_timers(txn: Tables) -> Counter[tuple[int, bytes]]:
 
 
 class _SparseBlocks:
-    """The sparse batches that a later step will rewrite."""
+    """The sparse blocks (with mostly removed messages) that a later `Expire` step will compact."""
 
     def __init__(self, txn: Tables) -> None:
         marks = [record for _, record in _read_timers(txn, keys.COMPACTION_TIMER)]
@@ -264,21 +278,21 @@ class _SparseBlocks:
 
 
 class _QueueAudit:
-    """Reads all messages of one queue, and their places."""
+    """Reads all messages of one queue, and checks that each live message has exactly one holder."""
 
     def __init__(self, txn: Tables, queue: QueueRecord, sparse: _SparseBlocks | None) -> None:
         self.txn = txn
         self.queue = queue
         self.sparse = sparse
         self.live: dict[_Position, int] = {}
-        #: The batch of each message, and its position there.
+        #: Position of each stored message -> (its block, its offset in the block).
         self.stored: dict[_Position, tuple[Block, int]] = {}
         self.in_main_list: set[_Position] = set()
         self.blocks: dict[tuple[int, int], tuple[bool, Block]] = {}
         self.holders: Counter[_Position] = Counter()
-        #: Messages that have failed.
+        #: Positions of the messages with at least one failed delivery.
         self.failed: set[_Position] = set()
-        #: The group key of each message that has one, if the queue limits groups.
+        #: Position -> group key, for messages that have a group key. Filled only if the queue has a group limit.
         self.groups: dict[_Position, bytes] = {}
         self.ready: set[_Position] = set()
 
@@ -313,8 +327,8 @@ class _QueueAudit:
         return block.group(offset)
 
     def _check_retention(self) -> None:
-        """The search for old messages must not be later than the first ready message passes retention, or than 1 ms
-        from now.
+        """Check that the retention timer is due no later than the oldest ready message exceeds retention, or 1 ms from
+        now if it already has.
         """
         queue, retention_ms = self.queue, self.queue.settings.retention_ms
         now_ms = records.decode_cluster(self.txn.get(keys.CLUSTER) or b"\x90").wall_ms
@@ -412,7 +426,7 @@ class _QueueAudit:
     def _count_in_fair_schedules(self) -> int:
         count = 0
         for key, value in self._scan_table(FAIR_SCHEDULE):
-            schedule, blocks = decode_round(value), Counter[int]()
+            schedule, blocks = decode_fair_schedule(value), Counter[int]()
             for number in [number for item in schedule.groups.values() for number in item.numbers]:
                 block = max(
                     first for priority, first in self.blocks if priority == schedule.priority and first <= number
@@ -438,7 +452,9 @@ class _QueueAudit:
         return count
 
     def _check_replace_keys(self, waiting: set[_Position]) -> None:
-        """Each replace key must belong to a live message in a batch of its own, and NEWEST must name the newest."""
+        """Check that each replace key belongs to a live message in its own block, and that the table NEWEST names the
+        newest message per key.
+        """
         newest = {}
         keyed = list(self._scan_table(REPLACE_KEY))
         _expect_equal(f"messages with a replace key in {self.queue.key}", len(keyed), self.queue.with_replace_key)
@@ -454,13 +470,15 @@ class _QueueAudit:
         _expect_equal(f"replace keys of {self.queue.key}", dict(self._scan_table(NEWEST)), newest)
 
     def _check_reasons(self) -> None:
-        """Only a live message that has failed has a reason."""
+        """Check that only live messages with a failed delivery have a stored failure reason."""
         for key, reason in self._scan_table(keys.REASON):
             if keys.position_of(key) not in self.failed or not 0 < len(reason) <= REASON_BYTES_MAX:
                 raise_invariant_broken(f"reason {reason!r} of {keys.position_of(key)} in {self.queue.key}")
 
     def _check_jobs(self, waiting: set[_Position]) -> None:
-        """Only a live message has a job, only a leased one is cancelled, and ends do not overlap."""
+        """Check that only live messages have a job record, only leased messages are marked as cancelled, and outcome
+        records do not overlap.
+        """
         for key, value in self._scan_table(JOB):
             position, job = keys.position_of(key), decode_job(value)
             if position not in self.live or job == JobRecord() or (job.cancelled and position in waiting):
@@ -474,7 +492,7 @@ class _QueueAudit:
             last = priority, number + end.count
 
     def _check_groups(self, leased: set[_Position]) -> None:
-        """The tables of the groups must agree with the messages."""
+        """Check that the tables of message groups agree with the ready, leased and delayed messages."""
         queue = self.queue
         ready = [keys.position_of(key) for key, _ in self._scan_table(MEMBER)]
         due = [records.decode_delayed(value).message_range for _, value in self._scan_table(keys.DELAYED)]
@@ -496,7 +514,9 @@ class _QueueAudit:
         _expect_equal(f"blocked messages of {queue.key}", queue.blocked, blocked)
 
     def _check_returned_heads(self, leased: set[_Position], returned_heads: set[_Position]) -> None:
-        """TOGETHER must name leased messages, and FRONT the first ready one before them."""
+        """Check that GROUP_LEASE names only leased messages, and RETURNED_HEAD the first ready message that precedes
+        them in their group.
+        """
         expected = set()
         for key, value in self._scan_table(GROUP_LEASE):
             group_lease, group = decode_group_lease(value), tables.group_of(key)
@@ -536,7 +556,7 @@ class _QueueAudit:
 
     @staticmethod
     def _member_key_range(group_lease: bytes) -> tuple[bytes, bytes]:
-        """Return the bounds of the group's ready messages."""
+        """Return the key range of a group's ready messages in the table GROUP, given the group's key in GROUP_LEASE."""
         group = GROUP + group_lease[1:]
         return group + b"\0", group + GROUP_END
 
@@ -551,7 +571,7 @@ class _QueueAudit:
     ) -> int:
         """Check one group and return the number of its blocked messages.
 
-        Add the expected records of GROUP and ELIGIBLE.
+        Add the records that the group must have in the tables GROUP and ELIGIBLE to `group_records` and `eligible`.
         """
         queue, limit = self.queue, self.queue.settings.max_leased_per_group
         key = tables.group_record_key(queue.number, group)
@@ -578,7 +598,7 @@ class _QueueAudit:
         return len(later)
 
     def _rate_left(self, group: bytes) -> int:
-        """Return how many messages of the group its rate limit allows now."""
+        """Return how many more messages the group's rate limit allows to lease now."""
         options = _decode_numbers(self.txn.get(OPTIONS_TABLE + self.queue.key.encode()) or b"\x80")
         window = decode_rate_window(
             self.txn.get(tables.rate_window_key(self.queue.ids_number, group))
@@ -616,12 +636,15 @@ class _QueueAudit:
         return count
 
     def _add_holder(self, message_range: MessageRange, bits: int) -> None:
-        """Note that these messages of the piece are in one place."""
+        """Count one more holder for each message of the range that `bits` selects, and check the range against its
+        block.
+        """
         aside, block = self.blocks.get(
             (message_range.priority, message_range.block), (message_range.in_side_table, None)
         )
         if block is not None:
-            # Settled messages of a lease may be removed from the batch, which keeps their positions.
+            # Compaction may remove a lease's settled messages from the block. Their positions stay, but their size is
+            # lost.
             whole = bits == (1 << message_range.count) - 1
             size = (
                 block.size(message_range.first - message_range.block, message_range.count)

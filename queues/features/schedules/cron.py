@@ -1,11 +1,11 @@
-"""When a schedule is due: cron expressions and intervals, evaluated only by the leader.
+"""Computes when a schedule is next due, from its cron expression or interval. Only the leader evaluates this.
 
-The state machine must not do this, because nodes may have different time zone databases. So the leader writes the
-result into the log.
+The state machine must not do it, because nodes may have different time zone databases. So the leader writes the result
+into the log.
 
-Cron expressions work as in Debian (library cronsim), also when clocks change. A schedule with a fixed minute and hour
-(`30 2 * * *`) ticks once a day: right after a gap that skips its time, and only the first time if it comes twice. A
-schedule whose minute or hour begins with `*` follows elapsed time.
+Cron expressions work as in Debian (library cronsim), also across daylight saving changes. A schedule with a fixed
+minute and hour (`30 2 * * *`) ticks once a day: right after a gap that skips its time, and only the first time if that
+time occurs twice. A schedule whose minute or hour begins with `*` follows elapsed time.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING
 
 from raftq.queues.features.schedules.schedules import Schedule
 
-if TYPE_CHECKING:  # few nodes have schedules, and these libraries take memory
+if TYPE_CHECKING:  # cronsim and zoneinfo are imported lazily, because they use memory and few nodes have schedules.
     from cronsim import CronSim
 
 #: Maximum length of a cron expression.
 CHARACTERS_MAX = 200
 _FIELDS = "minute, hour, day of month, month and day of week"
-#: Name of each field in an error of cronsim, and the values that it takes.
+#: Name of each cron field as cronsim's errors spell it -> the values that the field accepts.
 _VALUES = {
     "minute": "0 to 59",
     "hour": "0 to 23",
@@ -31,11 +31,12 @@ _VALUES = {
     "month": "1 to 12, or JAN to DEC",
     "day-of-week": "0 to 7, or MON to SUN",
 }
-#: Number of values of each field. With a longer step, cronsim uses only the first value: */90 is every hour.
+#: Largest step per cron field, which is its number of values. With a larger step, cronsim uses only the first value:
+#: */90 is every hour.
 _STEPS_MAX = (60, 24, 31, 12, 7)
-#: Dashes of word processors.
+#: Unicode dashes that word processors substitute for "-". They are accepted as hyphens.
 _DASHES = re.compile(r"[\u2010-\u2015\u2212]")
-#: Names for five fields, as in Debian's cron.
+#: Shorthand names for cron expressions, as in Debian's cron.
 _ALIASES = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -48,9 +49,10 @@ _ALIASES = {
 
 
 def normalize(cron: str) -> str:
-    """Return the five fields of `cron`, which may be a name such as @daily. Raises ValueError.
+    """Validate `cron`, which may be an alias such as @daily, and return it as five fields. Raises ValueError.
 
-    The log holds only fields, because leaders of older versions know no names."""
+    The log stores only the five fields, because leaders of older versions do not know the aliases.
+    """
     if (name := cron.strip().lower()).startswith("@"):
         if name == "@reboot":
             raise ValueError(
@@ -66,7 +68,8 @@ def normalize(cron: str) -> str:
             "characters, or a name such as @daily"
         )
     expression = _DASHES.sub("-", cron.strip())
-    expression = re.sub(r"(?i)-sun$", "-7", expression)  # a range must end after its start, and Sunday is both 0 and 7
+    # A range must end after its start. Sunday is both 0 and 7, so use 7 at the end of a range.
+    expression = re.sub(r"(?i)-sun$", "-7", expression)
     _parse(expression, datetime.now(UTC))
     for field, step_max in zip(expression.split(), _STEPS_MAX, strict=True):
         for step in re.findall(r"/(\d+)", field):
@@ -93,7 +96,7 @@ def _parse(cron: str, after: datetime) -> CronSim:
 def load_zone(name: str) -> tzinfo:
     """Return a time zone of the IANA database. Raises ValueError."""
     if name == "UTC":
-        return UTC  # several times faster in cronsim
+        return UTC  # cronsim is several times faster with datetime.UTC than with ZoneInfo("UTC").
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     try:
@@ -103,7 +106,7 @@ def load_zone(name: str) -> tzinfo:
 
 
 def check_zone(name: str) -> None:
-    """Raises ValueError for a time zone that a new schedule cannot have."""
+    """Raise ValueError unless a new schedule may use this time zone."""
     if name == "localtime":
         raise ValueError("'localtime' may differ from node to node: give one such as Europe/Berlin, or UTC")
     load_zone(name)
@@ -119,7 +122,8 @@ def next_after(schedule: Schedule, after_ms: int) -> int | None:
     start = datetime.fromtimestamp(after_ms // 1000, load_zone(schedule.time_zone))
     for candidate in _parse(schedule.cron, start):
         candidate_ms = int(candidate.timestamp()) * 1000
-        # When clocks are set back, cronsim finds the times of the first of the two equal hours again.
+        # When clocks are set back and an hour repeats, cronsim yields the times of its first occurrence again. Skip
+        # those.
         if candidate_ms > after_ms:
             return candidate_ms
     return None

@@ -1,6 +1,6 @@
 """The commands that pause and resume a schedule without changing the rest of its definition.
 
-A pause made here survives later definitions: `schedules.define` keeps it.
+Such a pause survives later redefinitions of the schedule: `schedules.define` preserves it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftq.replication.state_machine import Meta
 
 
 class PauseSchedule(QueueCommand, tag=76):
-    """Stop the ticks until `ResumeSchedule`."""
+    """Stop the schedule's ticks until `ResumeSchedule`."""
 
     since = 11
     feature_name = "Pauses of schedules"
@@ -29,15 +29,18 @@ class PauseSchedule(QueueCommand, tag=76):
 
 
 class ResumeSchedule(QueueCommand, tag=77):
-    """Lift a pause, also one that a definition made. A schedule that is not paused keeps its next tick."""
+    """Resume a schedule, also one that was paused by its definition.
+
+    A schedule that is not paused keeps its next tick.
+    """
 
     since = 11
     feature_name = "Pauses of schedules"
 
     schedule: ScheduleKey
-    #: `Schedule.times` from which `next_ms` was calculated. The command is refused if they have changed since.
+    #: The `Schedule.times` from which `next_ms` was calculated. The command is refused if they have changed since.
     times: tuple[str | None, str, int | None]
-    #: Wall time of the next tick. None: never.
+    #: Wall time of the next tick. None: the schedule never ticks again.
     next_ms: int | None
 
 

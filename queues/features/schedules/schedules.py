@@ -1,11 +1,13 @@
-"""The commands define schedule and delete schedule, and tick, which enqueues a schedule's message.
+"""Schedules in the state machine: the commands that define and delete a schedule, and `Tick`, which enqueues its
+message.
 
-The state machine knows neither cron nor time zones. The leader calculates the first tick, and with each tick the next
-one. A tick contains the time that it is for, and takes effect only if that is the schedule's next tick. So each tick
-takes effect once, even if several leaders propose it.
+The state machine knows neither cron nor time zones. The leader calculates the time of the first tick, and with each
+tick the time of the next. A `Tick` carries its due time, and takes effect only if that is the schedule's next tick. So
+ticks are idempotent, even if several leaders propose the same one.
 
-Owns the tables SCHEDULE, TICK, RUNS and SCHEDULE_PAUSE. Invariants: a schedule has a moment in TICK exactly while it
-has a next tick. A schedule that has ended has none. A schedule with a record in SCHEDULE_PAUSE is paused.
+Owns the tables SCHEDULE, TICK, REPEAT_LIMIT and SCHEDULE_PAUSE. Invariants: a schedule has a timer in TICK exactly
+while it has a next tick. A schedule that has reached its repeat limit has none. A schedule with a record in
+SCHEDULE_PAUSE is paused.
 """
 
 from __future__ import annotations
@@ -31,40 +33,41 @@ from raftq.queues.state import State
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Meta
 
-#: schedule key -> ScheduleRecord
+#: Table of schedules: schedule key -> ScheduleRecord.
 SCHEDULE = table(b"y")
-#: wall_ms key in y -> (empty): wall time of the next tick of a schedule
+#: Timers for the next tick of each schedule: (wall_ms, the schedule's key in SCHEDULE) -> (empty).
 TICK = table(b"Y")
-#: schedule key -> RunsRecord: how many ticks a schedule has that ends
+#: Schedule key -> RepeatLimitRecord, for schedules that stop after a number of ticks.
 REPEAT_LIMIT = table(b"8")
-#: schedule key -> Pause: an operator paused the schedule, and definitions do not resume it
+#: Schedule key -> Pause: an operator paused the schedule, and redefining it does not resume it.
 SCHEDULE_PAUSE = table(b"\x93")
 
 #: From this machine version on, a tick whose message is a duplicate counts as skipped.
 DUPLICATES_SKIPPED_VERSION = 11
 
-#: The leader must be able to tick all schedules at midnight.
+#: Maximum number of schedules in a cluster. The leader must be able to tick all of them at once, as at midnight.
 SCHEDULES_MAX = 10_000
-#: Maximum number of ticks of a schedule that ends.
+#: Maximum value of a schedule's `repeat`, the number of ticks after which it stops.
 REPEAT_MAX = 1_000_000_000
-#: Maximum size of a schedule's message, packed.
+#: Maximum size of a schedule's message in its stored encoding.
 SCHEDULE_BYTES_MAX = message_format.BLOB_BYTES_MAX
-#: Like the key of a queue: `default/reports`.
+#: Namespace and name of a schedule, like a queue key: `default/reports`.
 ScheduleKey = str
 
 
 class Schedule(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False, frozen=True):
-    """Definition of a schedule."""
+    """The definition of a schedule: when it ticks, and which message it sends where."""
 
-    #: Five fields of cron, in the time zone, which is a name of the IANA database. None: the schedule has an interval.
+    #: Cron expression with five fields, evaluated in `time_zone` (an IANA name). None: the schedule has an interval
+    #: instead.
     cron: str | None
     time_zone: str
-    #: At least 1.
+    #: Milliseconds between two ticks, at least 1. None: the schedule has a cron expression instead.
     interval_ms: int | None
-    #: Target of the message, in the schedule's namespace. Exactly one of the two is set.
+    #: The queue or topic that receives the message, in the schedule's namespace. Exactly one of the two is set.
     queue: QueueKey | None
     topic: TopicKey | None
-    #: Exactly one message.
+    #: The message that each tick sends. The part contains exactly one message.
     part: EnqueuePart
     #: How to treat ticks that were missed, usually because the cluster was down: skip them, or tick once for all.
     missed: Literal["skip", "one"] = "one"
@@ -76,12 +79,12 @@ class Schedule(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=F
         return self.cron, self.time_zone, self.interval_ms
 
 
-#: Attributes that a tick adds to its message.
+#: Names of the attributes that a tick adds to the schedule's message.
 TICK_ATTRIBUTES = ("schedule", "tick", "tick_at_ms")
 
 
 class DefineSchedule(QueueCommand, tag=24):
-    """Create the schedule, or change an existing one, which keeps its counts."""
+    """Create the schedule, or change an existing one, which keeps its tick counters."""
 
     schedule: ScheduleKey
     definition: Schedule
@@ -90,8 +93,11 @@ class DefineSchedule(QueueCommand, tag=24):
 
 
 class DefineScheduleWithRepeat(DefineSchedule, tag=49):
-    """Like `DefineSchedule`, for a schedule that ends after `repeat` ticks. A definition with the same number does not
-    begin again, so a program may define its schedules at each start."""
+    """Like `DefineSchedule`, for a schedule that stops after `repeat` ticks.
+
+    Redefining it with the same `repeat` does not restart the count, so a program may define its schedules at each
+    start.
+    """
 
     since = 10
     feature_name = "Schedules with repeat"
@@ -104,69 +110,70 @@ class DeleteSchedule(QueueCommand, tag=25):
 
 
 class Tick(QueueCommand, tag=26):
-    """Enqueue the message of a schedule.
+    """Enqueue or publish the message of a schedule.
 
-    The leader proposes it when `Machine.schedules_due` says so. It has no effect unless `due_ms` is the time of the
-    schedule's next tick.
+    The leader proposes this command for the schedules that `Machine.schedules_due` returns. It has no effect unless
+    `due_ms` is the time of the schedule's next tick.
     """
 
     schedule: ScheduleKey
-    #: Wall time, like the other times here.
+    #: The time of the schedule's next tick, as the leader saw it. All times in this command are wall time.
     due_ms: int
-    #: Time of the tick after this one. None: never.
+    #: Time of the tick after this one. None: the schedule never ticks again.
     next_ms: int | None
-    #: The tick to apply. None: all ticks before `next_ms` were missed and are skipped.
+    #: Scheduled time of the tick whose message is sent. None: all ticks before `next_ms` were missed and are skipped.
     at_ms: int | None
     #: Number of missed ticks from `due_ms` on that are skipped.
     skipped: int = 0
 
 
 class ScheduleState(msgspec.Struct, array_like=True, gc=False):
-    """The state of a schedule. All times are wall time."""
+    """The tick counters and tick times of a schedule. All times are wall time."""
 
     #: Time of the next tick. None: the schedule is paused, or has no more ticks.
     next_ms: int | None = None
     #: Scheduled time of the last tick that was applied or failed.
     last_ms: int | None = None
-    #: Ticks that enqueued or published a message.
+    #: Number of ticks that enqueued or published a message.
     ticks: int = 0
-    #: Ticks that were missed, or that sent nothing because the message of an earlier tick still holds the dedup id.
+    #: Number of ticks that were missed, or that sent nothing because the message of an earlier tick still holds the
+    #: dedup id.
     skipped: int = 0
-    #: Ticks that were refused, for example because the queue was full.
+    #: Number of ticks whose message was refused, for example because the queue was full.
     failed: int = 0
     #: Reason why the last tick failed, or "".
     failure: str = ""
 
     @property
     def passed(self) -> int:
-        """Number of the last tick."""
+        """The number of ticks so far, whether sent, skipped or failed. This is also the number of the last tick."""
         return self.ticks + self.skipped + self.failed
 
 
 class ScheduleDefined(Reply, tag=16):
     created: bool
-    #: The state after the command, or before a deletion.
+    #: The schedule's state after the command. For `DeleteSchedule`, its state before the deletion.
     state: ScheduleState
 
 
 class ScheduleWithRepeatDefined(ScheduleDefined, tag=29):
-    #: Number of ticks until the schedule ends.
+    #: Number of ticks left until the schedule reaches its repeat limit.
     left: int = 0
 
 
 class Ticked(Reply, tag=17):
-    #: Number of the tick, counted from 1. 0: it was applied before, or the schedule does not exist.
+    #: Number of the tick, counted from 1. 0: the tick was applied before, or the schedule does not exist.
     number: int
 
 
 class RepeatLimitRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
     repeat: int
-    #: `ticks` of the schedule when it ends.
+    #: The value of `ScheduleState.ticks` at which the schedule stops.
     last: int
 
 
 class ScheduleChanged(ScheduleDefined, tag=75):
-    """The whole schedule, for commands that do not determine all of its definition."""
+    """A reply with the whole schedule, for commands that do not determine all of its definition, such as a pause."""
 
     definition: Schedule
     repeat_limit: RepeatLimitRecord | None
@@ -194,19 +201,25 @@ class Schedules(Feature):
         return None if value is None else decode_schedule(value)
 
     def try_count_new(self) -> bool:
-        """Count a schedule that will be put. Return False if there are too many."""
+        """Add a new schedule to the cluster's count, before it is stored.
+
+        Return False if there are SCHEDULES_MAX already.
+        """
         if self._cluster.schedules >= SCHEDULES_MAX:
             return False
         self._cluster.schedules += 1
         return True
 
     def repeat_limit(self, key: str) -> RepeatLimitRecord | None:
-        """Return when the schedule ends. None: never."""
+        """Return the schedule's repeat limit, or None if it repeats forever."""
         value = self._txn.get(repeat_limit_key(key))
         return None if value is None else decode_repeat_limit(value)
 
     def set_repeat_limit(self, schedule: ScheduleRecord, repeat: int | None) -> None:
-        """Let the schedule end after so many ticks from now on, unless it has the same limit already."""
+        """Let the schedule stop after `repeat` more ticks, unless it already has this same limit.
+
+        None removes the limit.
+        """
         existing = self.repeat_limit(schedule.key)
         if repeat is None and existing is not None:
             self._txn.delete(repeat_limit_key(schedule.key))
@@ -216,7 +229,7 @@ class Schedules(Feature):
             )
 
     def put_pause(self, key: str) -> None:
-        """Let the pause of the schedule survive later definitions."""
+        """Record that an operator has paused the schedule, so that the pause survives redefinitions."""
         self._txn.put(SCHEDULE_PAUSE + key.encode(), records.encode(Pause()))
 
     def has_pause(self, key: str) -> bool:
@@ -228,7 +241,9 @@ class Schedules(Feature):
             self._txn.delete(SCHEDULE_PAUSE + key.encode())
 
     def put(self, schedule: ScheduleRecord, next_ms: int | None) -> None:
-        """Store the schedule and the time of its next tick, unless it has ended."""
+        """Store the schedule, and set the timer of its next tick to `next_ms` unless it has reached its
+        repeat limit.
+        """
         repeat_limit = self.repeat_limit(schedule.key)
         if repeat_limit is not None and schedule.state.ticks >= repeat_limit.last:
             next_ms = None
@@ -252,11 +267,11 @@ class Schedules(Feature):
             self._ticks.remove(schedule.state.next_ms, key)
 
     def next_ms(self) -> int | None:
-        """Return the wall time of the next tick of all schedules."""
+        """Return the wall time of the earliest next tick over all schedules."""
         return self._ticks.earliest()
 
     def due(self, now_ms: int, limit: int) -> list[ScheduleRecord]:
-        """Return the schedules with a tick due at that wall time, the earliest first."""
+        """Return up to `limit` schedules that have a tick due at the wall time `now_ms`, earliest first."""
         earliest = self._ticks.earliest()
         if earliest is None or earliest > now_ms:
             return []
@@ -271,7 +286,10 @@ def unknown_schedule(key: str) -> Refused:
 
 @handles(DefineSchedule, DefineScheduleWithRepeat)
 def define(state: State, meta: Meta, command: DefineSchedule) -> tuple[ScheduleDefined | Refused, list[Effect]]:
-    """Create or change the schedule. If its times did not change, its next tick stays. So does an operator's pause."""
+    """Create or change the schedule.
+
+    Its next tick stays if its times did not change, and an operator's pause always stays.
+    """
     definition, next_ms = command.definition, command.next_ms
     refusal = _check(state, command)
     if refusal is not None:
@@ -344,8 +362,8 @@ def tick(state: State, meta: Meta, command: Tick) -> tuple[Ticked | Refused, lis
         if isinstance(reply, Refused):
             progress.failed += 1
             progress.last_ms = command.at_ms
-            # This text is stored in the tables, where nodes with older code must have the same. So never change the
-            # text of a refusal that a tick can get.
+            # This text is stored in the tables, and nodes with older code must store the same bytes. So never change
+            # the text of a refusal that a tick can get.
             progress.failure = f"{reply.reason}: {reply.detail}"
         elif state.cluster.version >= DUPLICATES_SKIPPED_VERSION and _is_duplicate(reply):
             progress.skipped += 1
@@ -371,21 +389,23 @@ def _enqueue(
 
 
 def _is_duplicate(reply: Enqueued | Published) -> bool:
-    """Return whether no queue took the message of a tick because it already had the dedup id."""
+    """Return whether a tick's message was stored nowhere, because its target queues already had its dedup id."""
     if isinstance(reply, Published):
         return any(reply.duplicates) and not any(reply.queues)
     return all(duplicate for *_, duplicate in reply.messages())
 
 
 def _with_tick_attributes(part: EnqueuePart, key: str, number: int, at_ms: int) -> EnqueuePart:
-    """Return the schedule's message with attributes that say which tick it is from."""
-    # The name needs no JSON escapes.
+    """Return the schedule's message with added attributes for the schedule's name, the tick's number and the tick's
+    time.
+    """
+    # Schedule names contain no characters that need escaping in JSON.
     attributes = b'"schedule":"%b","tick":%d,"tick_at_ms":%d' % (key.partition("/")[2].encode(), number, at_ms)
     return msgspec.structs.replace(part, blob=message_format.with_more_attributes(part.blob, attributes))
 
 
 class ScheduleReads(Reads):
-    """Reads of schedules."""
+    """The methods of `View` that read schedules."""
 
     __slots__ = ()
 
@@ -393,13 +413,13 @@ class ScheduleReads(Reads):
         return self._state.component(Schedules).find(key)
 
     def schedule_repeat_limit(self, key: str) -> RepeatLimitRecord | None:
-        """Return when the schedule ends. None: never."""
+        """Return the schedule's repeat limit, or None if it repeats forever."""
         return self._state.component(Schedules).repeat_limit(key)
 
     def schedules(
         self, namespace: str | None, prefix: str = "", limit: int = 100, cursor: str | None = None
     ) -> tuple[list[ScheduleRecord], str | None]:
-        """Return a page of schedules, like `queues`."""
+        """Return a page of schedules sorted by key, and the cursor of the next page (None after the last page)."""
         namespace_prefix = "" if namespace is None else f"{namespace}/"
         low = schedule_key(f"{namespace_prefix}{prefix}")
         high = low + b"\xff"

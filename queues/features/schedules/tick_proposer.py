@@ -1,10 +1,10 @@
-"""Proposes the ticks of schedules that are due, on the leader.
+"""Builds the `Tick` commands that the leader proposes for schedules that are due.
 
-A tick is missed when the cluster cannot take it within `MISSED_MS` of its time, usually because it was down. So a
-change of leaders misses none, however short the interval. Missed ticks are skipped, or the last one is taken for all of
-them (the schedule's setting `missed`). Skipped ticks are counted.
+A tick is missed when the cluster cannot apply it within `MISSED_MS` of its time, usually because the cluster was down.
+So a leader change misses no tick, however short the interval. Depending on the schedule's setting `missed`, missed
+ticks are all skipped, or only the last of them is sent. Skipped ticks are counted.
 
-One call works for some milliseconds at most, whatever was missed. The next call continues.
+One call runs for a few milliseconds at most, however many ticks were missed. The next call continues the work.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from raftq.replication.entries import Clocks
 
 _log = structlog.get_logger("raftq.schedules")
 
-#: Milliseconds of wall time after which a tick counts as missed.
+#: A tick counts as missed when it is overdue by more than this many milliseconds of wall time.
 MISSED_MS = 60_000
-#: Maximum number of ticks proposed at once, and of missed ticks of one schedule skipped at once.
+#: Maximum number of ticks proposed per call, and of missed cron ticks that one `Tick` command skips.
 TICKS_MAX, STEPS_MAX = 20, 20
-#: Time after which a schedule that this node cannot evaluate is tried again.
+#: Time after which this node retries a schedule whose cron expression or time zone it could not evaluate.
 _RETRY_MS = 60_000
 
 
 def build_tick(schedule: ScheduleRecord, now_ms: int) -> Tick:
-    """Return the next tick of a schedule that is due. Raises ValueError for an unknown time zone."""
+    """Return the `Tick` command for a schedule that is due. Raises ValueError for an unknown time zone."""
     definition, due_ms = schedule.definition, schedule.state.next_ms
     assert due_ms is not None, schedule
     first_ms = now_ms - MISSED_MS
@@ -53,7 +53,10 @@ class TickProposer:
         self._failed: dict[str, int] = {}
 
     def due(self, schedules: Callable[[int, int], list[ScheduleRecord]], clocks: Clocks) -> list[Tick]:
-        """Return the next ticks. `schedules(wall_ms, count)` returns at most `count` schedules that are due."""
+        """Return the ticks to propose now.
+
+        `schedules(wall_ms, count)` must return at most `count` schedules that are due.
+        """
         self._failed = {key: until for key, until in self._failed.items() if until > clocks.lease_ms}
         ticks: list[Tick] = []
         for schedule in schedules(clocks.wall_ms, TICKS_MAX + len(self._failed)):

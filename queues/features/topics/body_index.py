@@ -1,7 +1,7 @@
-"""An index of a JSON body, which all filters that read this body share.
+"""A columnar index of a message's JSON body, shared by all subscription filters that read this body.
 
-A body may have arrays with tens of thousands of objects, and a topic many filters. So each level of the body is
-traversed once, when the first filter needs it. After that, a filter works on sets of values and of rows.
+A body may have arrays with tens of thousands of objects, and a topic may have many filters. So each nesting level of
+the body is traversed once, when the first filter needs it. After that, a filter works on sets of values and of rows.
 """
 
 from __future__ import annotations
@@ -13,30 +13,33 @@ from typing import Any, Final
 
 from raftq.queues.features.topics.conditions import Conditions, ValueSet, comparable
 
-#: Up to this many values are tested one by one, which is faster than indexing them.
+#: A column with up to this many values is tested value by value, which is faster than indexing it.
 _UNINDEXED_MAX: Final = 8
 
 
 class Level:
-    """The objects at one path of a body. A row is the position of an object among them."""
+    """All JSON objects at one path of a body, treated as a table. A row is the index of an object in that list."""
 
     __slots__ = ("_columns", "_fields", "_objects", "_rows")
 
     def __init__(self, objects: list[dict[str, Any]]) -> None:
         self._objects = objects
         self._rows: set[int] | None = None
-        #: Field name -> the rows that have the field.
+        #: Field name -> the rows that have the field. Built on first use.
         self._fields: dict[str, list[int]] | None = None
         self._columns: dict[str, Column] = {}
 
     def rows(self) -> set[int]:
-        """Return all rows. Do not change the set."""
+        """Return the set of all row numbers. The set is cached, so the caller must not modify it."""
         if self._rows is None:
             self._rows = set(range(len(self._objects)))
         return self._rows
 
     def column(self, name: str) -> Column:
-        """Return the values of a field. A dot in its name may stand for one more level."""
+        """Return the values of a field over all rows.
+
+        A dot in `name` may also separate nested fields: "a.b" includes the field `b` of `a`.
+        """
         column = self._columns.get(name)
         if column is None:
             column = self._columns[name] = self._read(name)
@@ -57,7 +60,9 @@ class Level:
         return Column(rows, values)
 
     def _child_level(self, field: str) -> tuple[list[int], Level]:
-        """Return the objects in the field with exactly this name, as `Column.objects` does."""
+        """Return the nested objects in the field with exactly this name, dots included, in the form of
+        `Column.objects`.
+        """
         if "." not in field:
             return self.column(field).objects()
         rows = self._index()[field]
@@ -73,7 +78,10 @@ class Level:
 
 
 class Column:
-    """The values of one field, each with the row that it belongs to. Arrays are replaced by their elements."""
+    """The values of one JSON field, each with the row of the object that it belongs to.
+
+    Arrays are replaced by their elements.
+    """
 
     __slots__ = (
         "_objects",
@@ -96,11 +104,14 @@ class Column:
         self._scalars: tuple[list[int], list[Any]] | None = None
         self._value_set: ValueSet | None = None
         self._rows_by_value: dict[Any, list[int]] | None = None
-        #: The rows that have any scalar.
+        #: Cache of the rows that have at least one scalar value.
         self._rows_with_scalar: set[int] | None = None
 
     def objects(self) -> tuple[list[int], Level]:
-        """Return the row of each value, and the values as the next level. One that is no object has no fields."""
+        """Return the row of each value, and the values as the next nesting level.
+
+        A value that is not an object becomes an empty object.
+        """
         if self._objects is None:
             values = self.values
             if self._types != {dict}:
@@ -109,7 +120,7 @@ class Column:
         return self._objects
 
     def scalars(self) -> tuple[list[int], list[Any]]:
-        """Return the rows and the values, without objects."""
+        """Return the rows and the values of the column's scalars, leaving out nested objects."""
         if self._scalars is None:
             self._scalars = self.rows, self.values
             if dict in self._types:
@@ -118,7 +129,10 @@ class Column:
         return self._scalars
 
     def select(self, conditions: Conditions) -> set[int]:
-        """Return the rows that have a value which meets the conditions. Do not change the set."""
+        """Return the rows that have a value which meets the conditions.
+
+        The set may be cached, so the caller must not modify it.
+        """
         rows, values = self.scalars()
         if len(values) <= _UNINDEXED_MAX:
             return {row for row, value in zip(rows, values, strict=True) if conditions.matches(value)}
@@ -141,7 +155,10 @@ class Column:
 
 
 def _flatten(rows: list[int], values: list[Any]) -> tuple[list[int], list[Any]]:
-    """Replace arrays by their elements, at any depth. An empty array becomes an empty object: neither has a value."""
+    """Replace arrays by their elements, at any depth.
+
+    An empty array becomes an empty object, since neither has a value to match.
+    """
     flat_rows: list[int] = []
     flat: list[Any] = []
 

@@ -1,6 +1,7 @@
-"""Conditions on one value: an attribute of a message, or a field of its body. See `filters`.
+"""Evaluates a filter's conditions on one value: an attribute of a message, or a field of its body. `filters` has the
+syntax.
 
-A condition gives the same result on every node, whichever Python it runs on.
+A condition gives the same result on every node, whichever Python version the node runs.
 """
 
 from __future__ import annotations
@@ -15,26 +16,31 @@ from typing import Any, Final, NamedTuple
 
 from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
 
-#: Machine version of the conditions on texts after `suffix`, of null, and of filters on more than attributes.
+#: The machine version that added the conditions `equals_ignore_case`, `wildcard`, `cidr` and null, and filters with
+#: `$or` or `$body`.
 BODY_VERSION: Final = 10
 
-#: Stands for a value that the message does not have.
+#: Sentinel for an attribute or field that the message does not have.
 ABSENT: Final = object()
-#: Stand for true and false in comparisons, because in Python 1 == True.
+#: Sentinels for JSON's true and false in comparisons, because in Python 1 == True.
 _TRUE, _FALSE = object(), object()
 _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
-#: A position among the numbers: `(x, 0)` is directly before all numbers equal to x, `(x, 1)` directly after them.
+#: A bound of a numeric interval: `(x, 0)` sorts directly before all numbers equal to x, and `(x, 1)` directly after
+#: them.
 _Edge = tuple[float, int]
 _LOWEST_EDGE, _HIGHEST_EDGE = (float("-inf"), 0), (float("inf"), 1)
-#: Latin, Greek and Cyrillic letters. Versions of Python differ in letters that were added to Unicode later.
+#: Lowercase mapping for Latin, Greek and Cyrillic letters only. Python versions differ on letters that were added to
+#: Unicode later.
 _LOWER: Final = {at: chr(at).lower() for at in range(0x530)}
 
-#: An IP address: its version and its number.
+#: An IP address as (IP version, integer value).
 _Address = tuple[int, int]
 
 
 class ValueSet:
-    """Many different values in the form of `comparable`, with indexes that are built when a condition needs them."""
+    """A set of distinct JSON scalars, normalized by `comparable`, with indexes that are built when a condition first
+    needs them.
+    """
 
     def __init__(self, values: set[Any]) -> None:
         self.all = values
@@ -73,25 +79,30 @@ class ValueSet:
         return [text[::-1] for text in _with_prefix(self._reversed, suffix[::-1])]
 
     def count_below(self, edge: _Edge) -> int:
-        """Return how many numbers are before the edge."""
+        """Return how many of the set's numbers sort before the interval bound `edge`."""
         return (bisect_right if edge[1] else bisect_left)(self.numbers, edge[0])
 
 
 def _with_prefix(texts: list[str], prefix: str) -> list[str]:
-    """Return those of the sorted texts that start with the prefix."""
+    """Return the strings in the sorted list `texts` that start with `prefix`."""
     return texts[bisect_left(texts, prefix) : bisect_right(texts, prefix, key=lambda text: text[: len(prefix)])]
 
 
 class _TextTest(NamedTuple):
-    """A condition on texts, in two forms that agree."""
+    """A condition on strings, in two equivalent forms: `passes` tests one string, and `select` searches
+    a `ValueSet`.
+    """
 
     passes: Callable[[str], bool]
-    #: Returns the texts that pass.
+    #: Returns all strings of a `ValueSet` that meet the condition.
     select: Callable[[ValueSet], Iterable[str]]
 
 
 class Conditions:
-    """The conditions on one value, merged by kind. So the cost of a test hardly depends on their number."""
+    """The alternative conditions on one attribute or field.
+
+    They are merged by kind, so the cost of a test hardly depends on their number.
+    """
 
     __slots__ = (
         *("absent", "but", "but_prefixes", "but_tests", "edges", "equal"),
@@ -99,27 +110,28 @@ class Conditions:
     )
 
     def __init__(self) -> None:
-        #: Whether the value may be absent, and whether it may be any value.
+        #: `absent`: a missing value matches (`exists: false`). `present`: every value that exists matches
+        #: (`exists: true`).
         self.absent = self.present = False
         self.equal: set[Any] = set()
         #: Values that every `anything_but` condition excludes. None: there is no such condition.
         self.excluded: set[Any] | None = None
         self.prefixes: tuple[str, ...] = ()
         self.suffixes: tuple[str, ...] = ()
-        #: A text that starts with all of these meets no `anything_but` with a prefix.
+        #: The prefixes of `anything_but` conditions. A value matches unless it starts with all of them.
         self.excluded_prefixes: tuple[str, ...] = ()
-        #: Tests of texts. One of the first must pass, or one of the second fail.
+        #: Other conditions on strings. A string matches if it passes one of `tests`, or fails one of `excluded_tests`.
         self.tests: tuple[_TextTest, ...] = ()
         self.excluded_tests: tuple[_TextTest, ...] = ()
-        #: The first machine version that has these conditions.
+        #: The first machine version that supports all of these conditions.
         self.since = 1
-        #: Intervals of numbers (low, high), and the edges of their union. A number with an odd count of edges before it
-        #: is inside.
+        #: The (low, high) intervals of `numeric` conditions, and the sorted bounds of their union. A number is inside
+        #: the union if an odd number of bounds sorts before it.
         self.intervals: list[tuple[_Edge, _Edge]] = []
         self.edges: list[_Edge] = []
 
     def matches(self, value: Any) -> bool:
-        """value: a list stands for its elements, of which one must meet the conditions."""
+        """Return whether `value` meets at least one condition. A list matches if one of its elements does."""
         if value is ABSENT:
             return self.absent
         if type(value) is list:
@@ -140,7 +152,10 @@ class Conditions:
         return key is value and value is not None and bisect_right(self.edges, (value, 0)) % 2 == 1
 
     def select(self, values: ValueSet) -> set[Any]:
-        """Return the values for which `takes` is true, without testing each. Do not change the set."""
+        """Return the values for which `matches` is true, using indexes instead of testing each.
+
+        The caller must not modify the set.
+        """
         if self.present:
             return values.all
         found = self.equal & values.all
@@ -159,7 +174,7 @@ class Conditions:
         return found
 
     def add(self, where: str, condition: Any) -> None:
-        """Raises ValueError."""
+        """Parse one condition of a filter and add it. Raises ValueError, with `where` as the location in the filter."""
         if condition is None:
             self.since = BODY_VERSION
             self.equal.add(None)
@@ -239,7 +254,10 @@ def _equals_ignore_case(wanted: str) -> _TextTest:
 
 
 def _wildcard(pattern: str) -> _TextTest:
-    """Return a test whose time grows with the text alone: it looks for each part after the one before."""
+    """Return a test for a pattern with `*`.
+
+    It searches for each literal part after the previous one, so it never backtracks.
+    """
     first, *rest = pattern.split("*")
     if not rest:
         return _TextTest(first.__eq__, lambda values: values.all & {first})
@@ -275,7 +293,10 @@ def _address(text: str) -> _Address | None:
 
 
 def _cidr(text: str) -> _TextTest:
-    """Raises ValueError."""
+    """Return a test for IP addresses within the network `text`, such as 10.0.0.0/24.
+
+    Raises ValueError for an invalid network.
+    """
     if "%" in text:
         raise ValueError(f"{text!r} has a zone")
     network = ip_network(text, strict=False)
@@ -294,7 +315,7 @@ def _suffix(wanted: str) -> _TextTest:
 
 _TESTS: Final = {"cidr": _cidr, "equals_ignore_case": _equals_ignore_case, "suffix": _suffix, "wildcard": _wildcard}
 _OPERATORS = ("<", "<=", "=", ">=", ">")
-#: Kind of a condition -> what it takes.
+#: Kind of condition -> description of the operand that it accepts, for error messages.
 OPERANDS: Final = {
     "prefix": "a text",
     "exists": "true or false",
@@ -311,7 +332,7 @@ OPERANDS: Final = {
 
 
 def _checked_value(where: str, value: Any) -> Any:
-    """Check a value given in a filter, and return it in the form that is compared."""
+    """Validate a literal value in a filter, and return it normalized by `comparable`."""
     if not isinstance(value, str | int | float):
         type_name = "null" if value is None else "an array" if isinstance(value, list) else "an object"
         raise ValueError(f"{where}: an attribute is a text, a number, true or false, not {type_name}")
@@ -321,5 +342,5 @@ def _checked_value(where: str, value: Any) -> Any:
 
 
 def comparable(value: Any) -> Any:
-    """Return the value in the form that is compared."""
+    """Normalize a JSON scalar for comparison: true and false become sentinels, so that they do not equal 1 and 0."""
     return _TRUE if value is True else _FALSE if value is False else value

@@ -1,7 +1,8 @@
-"""Subscriptions that stay when their queue is deleted, as those of SNS do.
+"""Durable subscriptions, which survive the deletion of their queue, like subscriptions in Amazon SNS.
 
-They have notes: texts that clients keep with them. While there is no queue, their messages go to the queue that the
-note `DEAD_LETTERS` names, or nowhere. When the queue is created again, it gets the messages again.
+A durable subscription has metadata: strings that clients store with it. While its queue does not exist, its messages go
+to the queue named in the metadata entry `DEAD_LETTERS`, or nowhere. When the queue is created again, it receives the
+messages again.
 """
 
 from __future__ import annotations
@@ -26,20 +27,25 @@ from raftq.replication.state_machine import Meta
 
 
 class SubscribeDurable(Subscribe, tag=60):
-    """Subscribe a queue that may not exist, or change the subscription. It stays when its queue is deleted."""
+    """Create or change a durable subscription.
+
+    Its queue need not exist, and the subscription stays when the queue is deleted.
+    """
 
     since = 10
     feature_name = "Subscriptions with a dead-letter queue or a filter on the body"
-    #: Notes to change. None removes a note. A lasting subscription has at least one.
+    #: Metadata entries to change. None removes an entry. A durable subscription must have at least one entry.
     metadata: dict[str, str | None] = {}
-    #: False: change a subscription that exists.
+    #: If false, only change an existing subscription, and refuse the command if there is none.
     create: bool = True
-    #: Change the filter of a subscription that exists.
+    #: Whether `filter` replaces the filter of an existing subscription.
     replaces_filter: bool = True
 
 
 class Target(NamedTuple):
-    """A queue that gets the messages of a topic, for a subscription with these notes."""
+    """A queue that receives a topic's messages, with the subscription that routes them there and that subscription's
+    metadata.
+    """
 
     queue: QueueKey
     subscription: SubscriptionRecord
@@ -47,7 +53,7 @@ class Target(NamedTuple):
 
 
 def targets(state: State, topic: TopicKey) -> list[Target]:
-    """Return the queues that get the messages of the topic, sorted by the names of the subscribed queues."""
+    """Return the queues that receive the topic's messages, sorted by the names of the subscribed queues."""
     found = []
     table = state.component(Topics)
     for queue, subscription in table.subscriptions(topic):
@@ -80,7 +86,7 @@ def subscribe(state: State, meta: Meta, command: SubscribeDurable) -> tuple[Topi
 
 
 class DurableSubscriptionReads(Reads):
-    """Reads of the notes of subscriptions."""
+    """The methods of `View` that read the metadata of durable subscriptions."""
 
     __slots__ = ()
 

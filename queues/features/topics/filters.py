@@ -37,16 +37,18 @@ from raftq.queues.features.topics.body_index import Level
 from raftq.queues.features.topics.conditions import ABSENT, BODY_VERSION, OPERANDS, Conditions
 
 ATTRIBUTES_MAX = 10
-#: Maximum of conditions in one filter. Each value of an `anything_but` counts as one.
+#: Maximum number of values and conditions in one filter. Each value of an `anything_but` counts as one.
 VALUES_MAX = 150
-#: The same if all plain values of an array count as one, as do those of an `anything_but`: they take one look-up.
+#: Maximum number of conditions in one filter, where an array's plain values count as one, as do the values of an
+#: `anything_but`: each such set takes one lookup.
 CONDITIONS_MAX = 50
-#: Maximum size of the JSON text.
+#: Maximum size of a filter's JSON text.
 BYTES_MAX = 8 * 1024
-#: Machine version of filters with more values or bytes than these.
+#: The machine version needed for filters that exceed _EARLIER_VALUES_MAX or _EARLIER_BYTES_MAX.
 MANY_VALUES_VERSION: Final = 11
 _EARLIER_VALUES_MAX, _EARLIER_BYTES_MAX = 50, 4 * 1024
-#: Maximum nesting of a filter on the body, and of a body that it can match. Python's own limit differs between nodes.
+#: Maximum nesting depth of a filter, and of a body that a filter can match. Python's own recursion limit differs
+#: between nodes.
 FILTER_DEPTH_MAX, BODY_DEPTH_MAX = 16, 100
 _OR, _BODY = "$or", "$body"
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{}"'))
@@ -57,19 +59,22 @@ _decode_attributes = msgspec.json.Decoder(dict[str, Any]).decode
 
 
 class _Fields:
-    """Conditions for the fields of an object in the body."""
+    """The conditions of a `$body` filter on the fields of one JSON object in the message body."""
 
     __slots__ = ("alternatives", "fields", "matches_empty")
 
     def __init__(self) -> None:
         self.fields: dict[str, Conditions | _Fields] = {}
-        #: Each of these lists has one that must match.
+        #: The `$or` clauses. In each clause, at least one alternative must match.
         self.alternatives: list[list[_Fields]] = []
-        #: Whether an object without fields matches. A missing object counts as one.
+        #: Whether an empty object matches these conditions. A missing object is treated as empty.
         self.matches_empty = False
 
     def select(self, level: Level) -> set[int]:
-        """Return the rows of the objects that match. Do not change the set."""
+        """Return the rows of the objects in `level` that match.
+
+        The set may be cached, so the caller must not modify it.
+        """
         found = None
         for rows in self._rows_per_condition(level):
             found = rows if found is None else found & rows
@@ -95,13 +100,13 @@ class Filter:
     __slots__ = ("_alternatives", "_attributes", "_body", "since", "text")
 
     def __init__(self, text: bytes, attributes: dict[str, Conditions]) -> None:
-        #: The filter as compact JSON, for storing and showing it.
+        #: The filter as compact JSON, for storing and displaying it.
         self.text = text
         self._attributes = attributes
-        #: Each of these lists has a filter that must match.
+        #: The `$or` clauses. In each clause, at least one filter must match.
         self._alternatives: list[list[Filter]] = []
         self._body: _Fields | None = None
-        #: The first machine version that has all its conditions.
+        #: The first machine version that supports all conditions of this filter.
         self.since = max([conditions.since for conditions in attributes.values()], default=1)
 
     @property
@@ -113,12 +118,11 @@ class Filter:
         return self._body is not None or any(item.reads_body for options in self._alternatives for item in options)
 
     def matches(self, attributes: bytes, body: bytes = b"") -> bool:
-        """Return whether the filter matches a message with these attributes, given as JSON text or b"", and body."""
+        """Return whether the filter matches a message. `attributes` is JSON text, or b"" for no attributes."""
         return self.matches_parsed(parse_attributes(attributes), parse_body(body) if self.reads_body else None)
 
     def matches_parsed(self, attributes: dict[str, Any], body: Level | None = None) -> bool:
-        """Return whether the filter matches these attributes, given as returned by `values`, and the body, given as
-        returned by `parse_body`."""
+        """Like `matches`, for a message that was already parsed with `parse_attributes` and `parse_body`."""
         if not all(conditions.matches(attributes.get(name, ABSENT)) for name, conditions in self._attributes.items()):
             return False
         if not all(any(item.matches_parsed(attributes, body) for item in options) for options in self._alternatives):
@@ -127,7 +131,7 @@ class Filter:
 
 
 def parse_attributes(attributes: bytes) -> dict[str, Any]:
-    """Return the attributes by name. Text that is not a JSON object has none."""
+    """Decode a message's attributes from JSON. Text that is not a JSON object gives no attributes."""
     if not attributes:
         return {}
     try:
@@ -137,9 +141,10 @@ def parse_attributes(attributes: bytes) -> dict[str, Any]:
 
 
 def parse_body(body: bytes) -> Level | None:
-    """Return the object in a JSON body, or in the JSON that a text contains. None: there is no object.
+    """Parse a message body that is a JSON object, or a JSON string that contains one. Return None for any other body.
 
-    Pass the same result to all filters: they share its indexes."""
+    Pass the same result to all filters, so that they share its indexes.
+    """
     try:
         found = _decode(body) if _is_within_depth_limit(body) else None
         if isinstance(found, str):
@@ -151,9 +156,10 @@ def parse_body(body: bytes) -> Level | None:
 
 
 def _is_within_depth_limit(text: bytes) -> bool:
-    """Return whether JSON is nested at most BODY_DEPTH_MAX deep."""
+    """Return whether the JSON text is nested at most BODY_DEPTH_MAX deep, without parsing it."""
     structure = text.replace(rb"\\", b"").replace(rb"\"", b"").translate(_BRACES_TO_BRACKETS, _NOT_STRUCTURE)
-    # Removing adjacent quotes changes no bracket from inside a text to outside, and leaves few texts to split off.
+    # Keep only the brackets outside JSON strings. Removing adjacent quotes first moves no bracket into or out of a
+    # string, and leaves few strings to split off.
     brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
     for _ in range(BODY_DEPTH_MAX):
         if not brackets:
@@ -184,7 +190,7 @@ class _Parser:
         self.values = self._conditions_count = 0
 
     def filter(self, source: dict[str, Any], depth: int) -> Filter:
-        """Raises ValueError."""
+        """Build a `Filter` from its decoded JSON object, at nesting level `depth`. Raises ValueError."""
         if len(source) > ATTRIBUTES_MAX:
             raise ValueError(f"a filter can have at most {ATTRIBUTES_MAX} attributes, this one has {len(source)}")
         has_or, body = has_or_clause(source), isinstance(source.get(_BODY), dict)
@@ -236,7 +242,10 @@ def _deeper(depth: int) -> int:
 
 
 def has_or_clause(source: dict[str, Any]) -> bool:
-    """Return whether `$or` has filters. Otherwise it is the name of an attribute, as it was before there was `$or`."""
+    """Return whether `$or` contains a list of filters.
+
+    Otherwise `$or` is a plain attribute name, as it was before the operator existed.
+    """
     options = source.get(_OR)
     if not isinstance(options, list) or len(options) < 2:
         return False

@@ -1,7 +1,8 @@
-"""The commands publish: store messages in the queues that are subscribed to a topic.
+"""The publish commands, which fan messages out to the queues that are subscribed to a topic.
 
-Every subscribed queue whose filter matches a message gets a copy, as if it had been enqueued there, with the queue's
-own delay and dedup window. All queues get their copies, or none does: everything is checked first.
+Every subscribed queue whose filter matches a message gets a copy, as if the message had been enqueued there, with the
+queue's own delay and dedup window. A publish is atomic: everything is checked first, so all queues get their copies or
+none does.
 """
 
 from __future__ import annotations
@@ -37,23 +38,25 @@ from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Limits of one publish: the weighted number of copies, where 1 is about 3 µs, and its bytes times subscriptions.
+#: Limits of one publish: the total cost of its copies, where a plain copy costs 1 (about 3 µs), and its bytes times the
+#: number of subscriptions.
 COPIES_MAX = 10_000
 COPIED_BYTES_MAX = 16 * 1024 * 1024
-#: Extra weight of a message for each subscription with a filter.
+#: Extra cost of a message for each subscription that has a filter.
 FILTER_COST = 1
-#: Extra weight of a copy with a dedup id or a replace key, and of one in a queue with a group limit or partitions.
+#: Extra cost of a copy that has a dedup id, has a replace key, goes to a queue with a group limit, or goes to a
+#: partitioned queue.
 DEDUP_ID_COST, REPLACE_KEY_COST, GROUP_LIMIT_COST, PARTITION_COST = 1, 5, 2, 10
-#: The same for a copy whose id a feature keeps.
+#: Extra cost of a copy whose dedup id is managed by a feature (`dedup_until`), instead of DEDUP_ID_COST.
 HELD_ID_COST = 6
-#: Weight of each part after the first, for each subscription: it needs a batch of its own. And of each option.
+#: Cost per subscription of each `EnqueuePart` after the first, which needs its own block, and of each message option.
 EXTRA_PART_COST, OPTION_COST = 2, 6
 
 
 class Publish(QueueCommand, tag=23):
     """Enqueue the messages into every subscribed queue whose filter matches them, or into none.
 
-    The size is limited by messages and bytes times subscriptions, see `COPIES_MAX`.
+    The number of messages and their bytes, each times the number of subscriptions, are limited: see `COPIES_MAX`.
     """
 
     topic: TopicKey
@@ -69,40 +72,43 @@ class Publish(QueueCommand, tag=23):
 
 
 class PublishStripped(Publish, tag=34):
-    """A publish that removes attributes from the copies in some of the queues."""
+    """A publish that removes some attributes from the copies that go to certain queues."""
 
     since = 7
     retry_of = Publish
-    #: Name of a note. Queues that have it get the messages without `attribute` and those that follow it.
+    #: If a queue or its subscription has a metadata entry of this name, its copies lack `attribute` and all attributes
+    #: after it.
     metadata_name: str = ""
     attribute: str = ""
 
 
 class PublishWithOptions(PublishStripped, tag=46):
-    """A publish whose messages have options, in each queue, or attributes that filters see in another form."""
+    """A publish whose messages have options, which apply in each queue, or attributes that filters see with other
+    values.
+    """
 
     since = 10
     feature_name = EnqueueWithOptions.feature_name
     options: list[AppliedOption] = []
-    #: Position of a message -> JSON object with attributes that filters see in place of the stored ones.
+    #: Index of a message in the request -> JSON object with attributes that filters see instead of the stored ones.
     filter_attributes: dict[int, bytes] = {}
 
 
 class Published(Reply, tag=15):
     #: For each message in request order: the number of queues that it was enqueued into.
     queues: list[int]
-    #: For each message: the number of queues that already had its dedup id. Empty if there are none.
+    #: For each message: the number of queues that already had its dedup id. Empty if there were no duplicates.
     duplicates: list[int]
     repeated: bool = False
 
 
 class _Copy(NamedTuple):
-    """The messages for one queue."""
+    """The messages of a publish that go to one queue."""
 
     queue: QueueRecord
     parts: list[EnqueuePart]
     counts: list[int]
-    #: Position of each message in the publish, over all parts.
+    #: Index of each copied message within the publish, counted over all its parts.
     positions: list[int]
 
 
@@ -110,7 +116,7 @@ def _weight(state: State, command: Publish) -> int:
     targets = durable_subscriptions.targets(state, command.topic)
     filtering = sum([1 + count_packed(part) // 8 for part in command.parts])
     weight = 1 + sum([filtering + weight_of_parts(state, queue, command.parts) for queue, _, _ in targets])
-    # Filters on the body parse and index it, at about 512 bytes for each unit of weight.
+    # Filters on the body must parse and index it, which costs one unit of weight for about 512 bytes.
     indexing = sum([len(part.blob) for part in command.parts]) // 512
     if indexing and any(topics.cached_filter(subscription.filter).reads_body for _, subscription, _ in targets):
         weight += indexing
@@ -175,7 +181,10 @@ def publish(state: State, meta: Meta, command: Publish) -> tuple[Published | Ref
 
 
 def _split_by_partition(state: State, record: PartitionedRecord, copy: _Copy, copies: list[_Copy]) -> bool:
-    """Add the copies for each partition. Return whether any message goes to the partition in turn."""
+    """Split `copy` by partition, and append the results to `copies`.
+
+    Return whether any message was assigned round robin.
+    """
     found, uses_round_robin = split_by_partition(record, copy.parts, record.next_enqueue_partition)
     for partition, parts, positions in found:
         queue = state.queues.get(record.partitions[partition])
@@ -185,7 +194,7 @@ def _split_by_partition(state: State, record: PartitionedRecord, copy: _Copy, co
 
 
 def _cost(copy: _Copy, *, partitioned: bool) -> int:
-    """Return the extra weight of these copies."""
+    """Return the extra cost of these copies, which counts against COPIES_MAX."""
     grouped = copy.queue.settings.max_leased_per_group is not None
     cost = (GROUP_LIMIT_COST * grouped + PARTITION_COST * partitioned) * len(copy.positions)
     for part in copy.parts:
@@ -204,20 +213,24 @@ def too_large(subscriptions: int) -> Refused:
     detail = (
         f"the topic has {subscriptions} subscriptions: over all of them one publish makes at most {COPIES_MAX:,} "
         f"copies and {COPIED_BYTES_MAX:,} bytes. A message counts 1, or {1 + FILTER_COST} where there is a filter; "
-        f"{DEDUP_ID_COST} more with a dedup_id, {HELD_ID_COST} with dedup_until, {REPLACE_KEY_COST} with a replace_key, {GROUP_LIMIT_COST} in a "
-        f"queue with max_leased_per_group, {PARTITION_COST} in one with partitions; each further priority or delay counts "
+        f"{DEDUP_ID_COST} more with a dedup_id, {HELD_ID_COST} with dedup_until, "
+        f"{REPLACE_KEY_COST} with a replace_key, {GROUP_LIMIT_COST} in a queue with max_leased_per_group, "
+        f"{PARTITION_COST} in one with partitions; each further priority or delay counts "
         f"{EXTRA_PART_COST}, and each expires_seconds {OPTION_COST}. "
         "Publish fewer at once"
     )
     return Refused("too_large", detail)
 
 
-#: The attributes of a message, and the value of its body if a filter needs it.
+#: What a filter needs of one message: its decoded attributes, and its parsed body if any filter reads bodies.
 _FilterInput = tuple[dict[str, Any], Any]
 
 
 def _filter_inputs(command: Publish, reads_body: bool) -> list[list[_FilterInput]]:
-    """Return what filters see of the messages, by part."""
+    """Decode the attributes, and optionally the bodies, of the published messages for the filters.
+
+    Return one list per part.
+    """
     found: list[list[_FilterInput]] = []
     at = counting()
     for part in command.parts:
@@ -232,10 +245,10 @@ def _filter_inputs(command: Publish, reads_body: bool) -> list[list[_FilterInput
 
 
 def _strip_attributes(part: EnqueuePart, attribute: str) -> EnqueuePart:
-    """Return the part with messages that lack this attribute and those that follow it."""
+    """Return the part with `attribute`, and all attributes after it, removed from each message."""
     found = []
     for message in message_format.unpack(part.blob):
-        # A JSON text has these bytes only where the name of the attribute is: it escapes quotes in texts.
+        # `"name":` can occur in the JSON only as the attribute's key, because quotes inside strings are escaped.
         before, name, _ = message_format.unpack_message(message).attributes.partition(b'"%b":' % attribute.encode())
         kept = before[:-1] + b"}" if len(before) > len(b"{") else b""
         found.append(message_format.with_attributes(message, kept) if name else message)
@@ -262,7 +275,10 @@ def _filter_messages(
 
 
 def _merge_by_queue(copies: list[_Copy]) -> Iterable[_Copy]:
-    """Join the copies for each queue. A topic can have both a partitioned queue and one of its partitions."""
+    """Merge the copies that go to the same queue.
+
+    That happens if both a partitioned queue and one of its partitions are subscribed.
+    """
     found: dict[int, _Copy] = {}
     for copy in copies:
         merged = found.setdefault(copy.queue.number, _Copy(copy.queue, [], [], []))

@@ -1,8 +1,9 @@
-"""Topics and their subscriptions. See `publishing` for their messages.
+"""Topics and their subscriptions: commands, records and tables. `publishing` delivers the messages.
 
-Owns the tables TOPIC, SUBSCRIPTION, TOPIC_NOTES and SUBSCRIPTION_NOTES. Each subscription has two records: one under
-its topic, for publishing, and one under its queue, so that deleting the queue finds it. A topic's number comes from the
-counter of queue numbers: its requests are stored under that number and removed like the remains of a deleted queue.
+Owns the tables TOPIC, SUBSCRIPTION, TOPIC_METADATA and SUBSCRIPTION_METADATA. Each subscription has two records: one
+under its topic, for publishing, and one under its queue, so that deleting the queue finds it. A topic's number comes
+from the counter of queue numbers. Its reply cache is stored under that number, and is cleaned up like the records of a
+deleted queue.
 """
 
 from __future__ import annotations
@@ -28,30 +29,31 @@ from raftq.queues.records import QueueKey
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: topic key -> TopicRecord
+#: Table of topics: topic key -> TopicRecord.
 TOPIC = table(b"t")
-#: topic key \0 queue name -> SubscriptionRecord
-#: \0 queue key \0 topic name -> (empty): the same, by queue
+#: Table of subscriptions: topic key \0 queue name -> SubscriptionRecord. It also has the reverse index by queue: \0
+#: queue key \0 topic name -> (empty).
 SUBSCRIPTION = table(b"v")
-#: topic key -> notes: texts that clients keep with a topic
+#: Topic key -> metadata: strings that clients store with a topic.
 TOPIC_METADATA = table(b"M")
-#: topic key \0 queue name -> notes: texts that clients keep with a subscription. See `lasting`
+#: Topic key \0 queue name -> metadata that clients store with a subscription. See `durable_subscriptions`.
 SUBSCRIPTION_METADATA = table(b"0")
 
 TOPICS_MAX = 100_000
 #: Maximum number of subscriptions of one topic, and of one queue.
 SUBSCRIPTIONS_MAX = 64
 
-#: Name of the note with the queue that gets the messages of a subscription while its own queue does not exist.
+#: Name of a subscription's metadata entry that names the queue for its messages while the subscribed queue does not
+#: exist.
 DEAD_LETTERS = "dead_letters"
 
-#: Parse a filter, or return it from the cache.
+#: Parses a filter's JSON text, with an LRU cache.
 cached_filter = lru_cache(1024)(filters.parse)
-#: Why a filter waits for its machine version.
+#: Error message for a filter whose conditions the cluster's machine version does not support yet.
 FILTER_NEEDS_UPGRADE = "some of its conditions need a newer version on every node"
 
 
-#: Like the key of a queue: `default/prices`.
+#: Namespace and name of a topic, like a queue key: `default/prices`.
 TopicKey = str
 
 
@@ -59,22 +61,23 @@ class DefineTopic(QueueCommand, tag=19):
     """Create the topic if it does not exist."""
 
     topic: TopicKey
-    #: Number of partitions of queues that later subscriptions create, 1 to 64. None: no change, at first plain queues.
+    #: Number of partitions (1 to 64) for the queues that later subscriptions create. None: no change; a new topic
+    #: creates unpartitioned queues.
     partitions: int | None = None
 
 
 class DefineTopicWithMetadata(DefineTopic, tag=33):
-    """Create the topic with notes, or change the notes of a topic.
+    """Create a topic with metadata, or change the metadata of a topic.
 
-    Notes are texts that clients keep with a topic.
+    Metadata consists of named strings that clients store with the topic.
     """
 
     since = 7
     feature_name = "Attributes of topics"
-    #: Notes to change. None removes a note.
+    #: Metadata entries to change. None removes an entry.
     metadata: dict[str, str | None] = {}
-    #: True: create the topic if it does not exist, and leave its notes as they are if it has any. False: change the
-    #: notes of a topic that exists.
+    #: True: create the topic if it does not exist, and leave its metadata unchanged if it has any. False: change the
+    #: metadata of an existing topic.
     create: bool = True
 
 
@@ -88,9 +91,9 @@ class Subscribe(QueueCommand, tag=21):
     """Subscribe the queue, or change the filter of its subscription. The queue is created if it does not exist."""
 
     topic: TopicKey
-    #: In the topic's namespace.
+    #: The queue to subscribe, which must be in the topic's namespace.
     queue: QueueKey
-    #: JSON text, see `filters`.
+    #: The subscription's filter as JSON text (see `filters`). `{}` matches every message.
     filter: bytes = b"{}"
 
 
@@ -100,38 +103,39 @@ class Unsubscribe(QueueCommand, tag=22):
 
 
 class TopicDefined(Reply, tag=14):
-    """The reply for a topic or a subscription."""
+    """The reply to a command that defines a topic or a subscription."""
 
     created: bool
-    #: For a topic: number of messages published so far.
+    #: Number of messages published to the topic so far. Not set in the reply for a subscription.
     published: int = 0
-    #: For a topic: number of partitions of queues that subscriptions create.
+    #: Number of partitions of the queues that the topic's subscriptions create. Not set in the reply for a
+    #: subscription.
     partitions: int | None = None
 
 
 class TopicDefinedWithMetadata(Reply, tag=23):
-    #: The topic's notes after the command.
+    #: The topic's metadata after the command.
     metadata: dict[str, str]
 
 
 class TopicDeleted(Reply, tag=18):
-    #: Number of removed subscriptions, 1 for an unsubscribe.
+    #: Number of removed subscriptions. Always 1 in the reply to `Unsubscribe`.
     subscriptions: int
 
 
 class TopicRecord(msgspec.Struct, array_like=True, gc=False):
     key: str
-    #: Taken from the counter of queue numbers. The topic's requests are stored under it.
+    #: Taken from the counter of queue numbers. The topic's reply cache is stored under this number.
     number: int
     created_index: int
-    #: Messages published, whether or not a queue took them.
+    #: Number of messages published to the topic, whether or not any queue received them.
     published: int = 0
-    #: Number of partitions of queues that a subscription creates. None: plain queues.
+    #: Number of partitions of the queues that a subscription creates. None: they are not partitioned.
     partitions: int | None = None
 
 
 class SubscriptionRecord(msgspec.Struct, array_like=True, gc=False):
-    #: JSON text, see `filters`.
+    #: The subscription's filter as JSON text (see `filters`).
     filter: bytes
     created_index: int
 
@@ -157,7 +161,7 @@ class Topics(Feature):
         self._txn.put(_key(topic.key), records.encode(topic))
 
     def create(self, key: str, index: int) -> TopicRecord | None:
-        """Return None if there are too many topics."""
+        """Create and store a topic at the log index `index`. Return None if there are TOPICS_MAX topics already."""
         cluster = self._cluster
         if cluster.topics >= TOPICS_MAX:
             return None
@@ -168,7 +172,7 @@ class Topics(Feature):
         return topic
 
     def delete(self, topic: TopicRecord) -> int:
-        """Return the number of subscriptions it had."""
+        """Delete the topic and its subscriptions. Return the number of subscriptions that it had."""
         self._cluster.topics -= 1
         subscribed = [queue for queue, _ in self.subscriptions(topic.key)]
         for queue in subscribed:
@@ -181,7 +185,7 @@ class Topics(Feature):
         return None if value is None else decode_subscription(value)
 
     def subscriptions(self, topic: str) -> Iterator[tuple[str, SubscriptionRecord]]:
-        """Yield (queue key, subscription), sorted by queue name."""
+        """Yield (queue key, subscription) for each subscription of the topic, sorted by queue name."""
         for key, value in self._txn.scan(*_subscription_key_range(topic)):
             yield subscribed_key(key), decode_subscription(value)
 
@@ -211,8 +215,10 @@ class Topics(Feature):
 
 
 def target_queue(state: State, topic: str, queue: str) -> str | None:
-    """Return the queue that gets the messages of a subscription. Without its own queue, that may be the one for dead
-    letters, or none."""
+    """Return the key of the queue that receives a subscription's messages.
+
+    If the queue of a durable subscription does not exist, this is the subscription's dead-letter queue, or None.
+    """
     metadata = state.component(Topics).subscription_metadata(topic, queue)
     if not metadata or state.queues.get(state.first_queue_key(queue)) is not None:
         return queue
@@ -221,8 +227,11 @@ def target_queue(state: State, topic: str, queue: str) -> str | None:
 
 
 def prune_subscriptions(state: State, topic: str) -> None:
-    """If the topic has all its subscriptions, remove those that have no queue left. Programs may create and delete a
-    queue at each start."""
+    """If the topic has the maximum number of subscriptions, remove the durable ones that no longer have any target
+    queue.
+
+    These accumulate when a program creates and deletes a queue at each start.
+    """
     topics = state.component(Topics)
     subscribed = [queue for queue, _ in topics.subscriptions(topic)]
     if len(subscribed) >= SUBSCRIPTIONS_MAX:
@@ -236,7 +245,10 @@ def _same_namespace(topic: str, queue: str) -> bool:
 
 
 def checked_filter(state: State, text: bytes) -> filters.Filter:
-    """Return the filter of a command. Raises ValueError, also while the machine version lacks one of its conditions."""
+    """Parse the filter of a command.
+
+    Raises ValueError if it is invalid, or if the machine version lacks one of its conditions.
+    """
     message_filter = cached_filter(text)
     if message_filter.since > state.cluster.version:
         raise ValueError(FILTER_NEEDS_UPGRADE)
@@ -299,7 +311,7 @@ def subscribe(state: State, meta: Meta, command: Subscribe) -> tuple[TopicDefine
 
 
 def check_subscribe(state: State, command: Subscribe) -> Refused | None:
-    """Return why the queue cannot be subscribed to the topic with this filter."""
+    """Return a refusal if the queue cannot be subscribed to the topic with this filter, and None otherwise."""
     topics, topic, queue = state.component(Topics), command.topic, command.queue
     if not _same_namespace(topic, queue):
         return Refused("invalid", "topic and queue must be in the same namespace")
@@ -349,7 +361,7 @@ def define_with_metadata(
 
 
 class TopicReads(Reads):
-    """Reads of topics."""
+    """The methods of `View` that read topics and subscriptions."""
 
     __slots__ = ()
 
@@ -357,13 +369,13 @@ class TopicReads(Reads):
         return self._state.component(Topics).find(key)
 
     def topic_metadata(self, key: str) -> Metadata:
-        """Return the texts that clients keep with the topic."""
+        """Return the metadata that clients have stored with the topic."""
         return self._state.component(Topics).metadata.get(key)
 
     def topics(
         self, namespace: str, prefix: str = "", limit: int = 100, cursor: str | None = None
     ) -> tuple[list[TopicRecord], str | None]:
-        """Return a page of topics, like `queues`."""
+        """Return a page of topics sorted by name, and the cursor of the next page (None after the last page)."""
         low = _key(f"{namespace}/{prefix}")
         high = low + b"\xff"
         if cursor is not None:
@@ -374,7 +386,7 @@ class TopicReads(Reads):
         return found[:limit], found[limit - 1].key.partition("/")[2]
 
     def subscriptions(self, topic: str) -> list[tuple[str, SubscriptionRecord]]:
-        """Return (queue key, subscription) of a topic, sorted by queue name."""
+        """Return (queue key, subscription) for each subscription of the topic, sorted by queue name."""
         return list(self._state.component(Topics).subscriptions(topic))
 
     def subscription(self, topic: str, queue: str) -> SubscriptionRecord | None:
@@ -386,9 +398,10 @@ def _key(key: str) -> bytes:
 
 
 def _subscription_key(topic: str, queue: str) -> bytes:
-    """Return the key of a subscription under its topic.
+    """Return the table key of a subscription under its topic.
 
-    The queue's namespace is left out: it is the topic's, and two whole keys could be too long.
+    The queue's namespace is left out, because it equals the topic's, and two whole keys could exceed the maximum key
+    length.
     """
     return SUBSCRIPTION + _pair(topic, queue).encode()
 
@@ -402,7 +415,7 @@ def reverse_subscription_key(queue: str, topic: str) -> bytes:
 
 
 def _subscription_key_range(topic: str) -> tuple[bytes, bytes]:
-    """Return the bounds of the topic's subscriptions."""
+    """Return the lower and upper bound of the table keys of the topic's subscriptions."""
     low = b"%b%b\0" % (SUBSCRIPTION, topic.encode())
     return low, low[:-1] + b"\1"
 
@@ -413,9 +426,9 @@ def reverse_subscription_key_range(queue: str) -> tuple[bytes, bytes]:
 
 
 def subscribed_key(key: bytes) -> str:
-    """Return the queue key in a key made by `subscription`.
+    """Return the queue key from a table key made by `_subscription_key`.
 
-    For a key made by `reverse_subscription_key`, without its first byte, return the topic key.
+    For a table key made by `reverse_subscription_key`, without its first byte, return the topic key.
     """
     owner, _, name = key[1:].decode().partition("\0")
     return f"{owner.partition('/')[0]}/{name}"
