@@ -1,7 +1,8 @@
-"""`BackgroundLoop`: an event loop in a thread, which other threads call.
+"""Runs an asyncio event loop in a background thread, so that the blocking `Client` can call coroutines from any thread.
 
-A signal handler, a log handler or a destructor can interrupt a caller at any point, and call again. So the thread never
-waits for a lock that a caller may hold, and no caller waits for another one.
+A signal handler, a log handler or a destructor can interrupt a calling thread at any point and call the client again.
+To avoid deadlocks, the loop's thread never waits for a lock that a caller may hold, and no caller waits for another
+caller.
 """
 
 from __future__ import annotations
@@ -25,41 +26,41 @@ from raftq.client.log import LogForwarder
 T = TypeVar("T")
 Shutdown = Callable[[], Coroutine[Any, Any, None]]
 
-#: A waiting thread wakes up this often, to notice that the loop is blocked, or a Ctrl-C that came just before it began
-#: to wait or that another thread received.
+#: Poll interval of a thread that waits for its call. It wakes up to detect a blocked loop, and to notice a Ctrl-C that
+#: arrived just before the wait or was delivered to another thread.
 WAKE_SECONDS = 0.5
 
-#: The loops that run. They end after the program's own exit handlers, which may still use their clients.
+#: All running loops. They are stopped after the program's own exit handlers, which may still use their clients.
 _running: set[BackgroundLoop] = set()
 
 
 class BackgroundLoop:
-    """The thread starts with the first call. Threads do not survive a fork: if it has started before, calls raise
-    RuntimeError in the new process.
+    """An event loop whose thread starts lazily, with the first call. Threads do not survive a fork: if the thread was
+    started before a fork, calls in the child process raise RuntimeError.
 
-    silent_seconds: how long a caller waits for a loop that is blocked.
-    at_exit: the last coroutine in the loop when the program ends.
+    blocked_timeout_seconds: how long a caller waits for a loop that is blocked.
+    at_exit: returns the last coroutine to run in the loop when the program exits.
     """
 
     def __init__(self, blocked_timeout_seconds: float, at_exit: Shutdown) -> None:
         self._blocked_timeout_seconds, self._at_exit = blocked_timeout_seconds, at_exit
         self._log = LogForwarder()
-        #: Calls that the loop has not begun.
+        #: Submitted calls that the loop has not started yet.
         self._calls: deque[_Call[Any]] = deque()
         self._threads: list[RealThread] = []
-        #: Held by the one thread that runs the loop.
+        #: Held by the thread that runs the loop, so that only one of several started threads does.
         self._runner_lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopped: asyncio.Event
         self._shutdown_task: asyncio.Task[None] | None = None
-        #: Id of the process in which the thread was started.
+        #: Id of the process in which the loop's thread was started.
         self._pid: int | None = None
-        #: The program ends: calls run in the threads of their callers, one at a time.
+        #: True once the program is exiting. Calls then run in their callers' threads, one at a time.
         self._is_exiting = False
         self._inline_lock = threading.RLock()
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run the coroutine and return its result. Ctrl-C cancels it."""
+        """Run the coroutine in the background loop and return its result. Ctrl-C cancels the coroutine."""
         try:
             self._start_if_needed()
         except BaseException:
@@ -79,15 +80,18 @@ class BackgroundLoop:
                 self._cancel(call)
 
     def stop_soon(self, shutdown: Shutdown) -> None:
-        """End the loop after this coroutine. This does not wait, since the garbage collector may call it anywhere."""
+        """Run `shutdown`, then stop the loop.
+
+        Does not block, since the garbage collector may call this method anywhere.
+        """
         if self._is_running:
             self._add(_Call(self._shut_down(shutdown)))
 
     def stop(self, shutdown: Shutdown) -> None:
-        """End the loop after this coroutine, and wait for the end of the thread."""
+        """Run `shutdown`, stop the loop, and wait until its thread has exited."""
         if self._is_running:
             self._refuse_own_thread()
-            with suppress(RuntimeError):  # another thread has just ended it
+            with suppress(RuntimeError):  # another thread has just stopped the loop
                 self.call(self._shut_down(shutdown))
             for thread in self._threads:
                 thread.join(self._blocked_timeout_seconds)
@@ -100,7 +104,7 @@ class BackgroundLoop:
 
     @property
     def _is_running(self) -> bool:
-        """The thread was started in this process, and has not ended."""
+        """Whether the loop's thread was started in this process and has not exited."""
         has_ended = self._loop is not None and self._loop.is_closed()
         return self._pid == os.getpid() and self._runner_lock.locked() and not has_ended
 
@@ -122,19 +126,20 @@ class BackgroundLoop:
         except RuntimeError:
             if threading.main_thread().is_alive():
                 raise
-            self._is_exiting = True  # Python 3.12 and later start no thread then
+            self._is_exiting = True  # Python 3.12 and later cannot start threads during interpreter shutdown
 
     def _add(self, call: _Call[Any]) -> None:
         self._calls.append(call)
-        if self._loop is not None:  # else it begins all calls when it starts
+        if self._loop is not None:  # otherwise the loop starts all queued calls as soon as it runs
             self._call_soon(self._begin_calls)
 
     def _check_responsive(self, call: _Call[Any]) -> None:
-        """Raises OutcomeUnknown if the loop is blocked."""
+        """Send a heartbeat through the loop. Raises OutcomeUnknown if the loop has been blocked for too long."""
         call.missed_heartbeats += 1
         if call.missed_heartbeats * WAKE_SECONDS >= self._blocked_timeout_seconds:
             raise OutcomeUnknown(
-                f"it may have happened or not: the client's thread has been blocked for {self._blocked_timeout_seconds:g} s"
+                "it may have happened or not: the client's thread has been blocked for "
+                f"{self._blocked_timeout_seconds:g} s"
             )
         self._start_if_needed()
         if self._loop is not None:
@@ -152,12 +157,12 @@ class BackgroundLoop:
             self._calls.remove(call)
         if self._loop is None:
             call.coroutine.close()
-        else:  # it may have begun it
+        else:  # the loop may already have started the call
             with suppress(RuntimeError):
                 self._call_soon(call.cancel)
 
     def _run(self) -> None:
-        """Run the loop, unless another thread does."""
+        """Run the event loop in this thread, unless another thread already runs it."""
         if not self._runner_lock.acquire(blocking=False):
             return
         _running.add(self)
@@ -165,7 +170,7 @@ class BackgroundLoop:
         try:
             with self._log:
                 _run_loop(self._run_until_stopped())
-        except Exception as failure:  # for example, no file descriptor is left
+        except Exception as failure:  # for example, the process is out of file descriptors
             error = failure
         _running.discard(self)
         while self._calls:
@@ -184,7 +189,7 @@ class BackgroundLoop:
             self._calls.popleft().begin()
 
     async def _shut_down(self, shutdown: Shutdown) -> None:
-        """Several threads may do this at once."""
+        """Run `shutdown` once, then stop the loop. Several threads may request this concurrently."""
         self._shutdown_task = self._shutdown_task or asyncio.create_task(shutdown())
         try:
             await asyncio.shield(self._shutdown_task)
@@ -193,7 +198,7 @@ class BackgroundLoop:
 
 
 class _Call(Generic[T]):
-    """One call. Its caller waits for a lock that the loop releases."""
+    """One coroutine submitted to the loop. The calling thread waits on a lock that the loop releases on completion."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
         self.coroutine, self._context = coroutine, copy_context()
@@ -201,7 +206,7 @@ class _Call(Generic[T]):
         self._error: Exception | None = None
         self._waiting = threading.Lock()
         self._waiting.acquire()
-        #: How often in a row the caller woke up without a sign of the loop.
+        #: Number of consecutive times that the caller woke up without a heartbeat from the loop.
         self.missed_heartbeats = 0
 
     def begin(self) -> None:
@@ -215,7 +220,7 @@ class _Call(Generic[T]):
             self._task.cancel()
 
     def fail(self, error: Exception) -> None:
-        """End a call that has not begun."""
+        """Fail a call that the loop has not started."""
         self.coroutine.close()
         self._error = error
         self._waiting.release()
@@ -224,7 +229,7 @@ class _Call(Generic[T]):
         self.missed_heartbeats = 0
 
     def is_done(self, seconds: float) -> bool:
-        """Wait this time at most."""
+        """Wait up to `seconds` for the call to complete, and return whether it did."""
         return self._waiting.acquire(timeout=seconds)
 
     @property
@@ -242,7 +247,10 @@ class _Call(Generic[T]):
 
 
 class _Executor(ThreadPoolExecutor):
-    """Looks up host names. When the program ends and no thread can start, it does so in the thread of the loop."""
+    """The loop's executor, used for DNS lookups.
+
+    During interpreter shutdown no thread can start, so it then runs the function inline, in the loop's thread.
+    """
 
     def submit(self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         try:
@@ -264,7 +272,8 @@ def _run_loop(main: Coroutine[Any, Any, T]) -> T:
         return runner.run(main)
     finally:
         main.close()
-        with suppress(RuntimeError):  # it cannot start a thread that waits for the others
+        # during interpreter shutdown, `close` cannot start the thread that joins the executor's threads
+        with suppress(RuntimeError):
             runner.close()
 
 
@@ -273,11 +282,11 @@ class RealThread(Protocol):
 
 
 def start_real_thread(work: Callable[[], None], name: str) -> RealThread:
-    """Call `work` in a new daemon thread, also if gevent has replaced threads by greenlets. Raises RuntimeError if that
-    is impossible, as with eventlet.
+    """Call `work` in a new daemon OS thread, even if gevent has replaced threads with greenlets. Raises RuntimeError if
+    that is impossible, as with eventlet.
 
-    asyncio knows one running event loop for each thread of the system. If it ran in a greenlet, all other greenlets
-    would seem to run in the loop, too: Django, for example, would refuse to use its database there.
+    asyncio tracks one running event loop per OS thread. If the loop ran in a greenlet, all other greenlets would appear
+    to run inside the loop too, and Django, for example, would refuse database access there.
     """
     patcher: Any = sys.modules.get("eventlet.patcher")
     if patcher is not None and patcher.is_monkey_patched("thread"):
@@ -293,7 +302,7 @@ def start_real_thread(work: Callable[[], None], name: str) -> RealThread:
 class _NativeThread:
     def __init__(self, work: Callable[[], None], start_new_thread: Callable[..., object]) -> None:
         self._work, self._hub = work, sys.modules["gevent"].get_hub
-        self._hub()  # gevent can wait forever for an import if two threads create their first hubs at once
+        self._hub()  # gevent can deadlock on an import if two threads create their first hubs concurrently
         self._running = threading.Lock()
         self._running.acquire()
         start_new_thread(self._run, ())

@@ -1,4 +1,4 @@
-"""Saves a backup that a node sends, into a path or into an open file."""
+"""Downloads a backup from a node and saves it to a path or an open file."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from raftq.client.errors import Unavailable
 from raftq.client.models import BackedUp
 from raftq.client.transport import Response
 
-#: Passes each piece of the backup to a function. Returns the URL of the node, and its answer without the body.
+#: Downloads a backup and passes each chunk to a callback. Returns the node's URL, and its response without the body.
 Download = Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[tuple[str, Response]]]
 
 
 async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
-    """Write a backup durably to a path, or to a file object. A path stays unchanged after an error."""
+    """Write a backup durably to a path, or to a file object. After an error, the file at the path is unchanged."""
     if not isinstance(target, Path):
         return await _save(target, download)
     replaced = _resolve_target(target)
@@ -33,7 +33,7 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
         part.replace(replaced)
     except BaseException as error:
         part.unlink(missing_ok=True)
-        if isinstance(error, OSError):  # errors of a write do not name the file
+        if isinstance(error, OSError):  # an OSError from `write` does not include the file name
             error.filename = error.filename or str(target)
         raise
     await asyncio.to_thread(sync_folder, replaced.parent)
@@ -41,13 +41,18 @@ async def save_backup(target: Path | BinaryIO, download: Download) -> BackedUp:
 
 
 def copy_mode(replaced: Path, new: Path) -> None:
-    """Give a new file the mode of the file that it will replace, if there is one and the file system has modes."""
+    """Copy the permissions of the file `replaced`, if it exists and the file system supports them, to
+    the file `new`.
+    """
     with suppress(FileNotFoundError, PermissionError):
         shutil.copymode(replaced, new)
 
 
 def sync_folder(folder: Path) -> None:
-    """Make the new name of a file durable. Some file systems cannot."""
+    """Fsync a folder to make a rename in it durable.
+
+    Errors are ignored, since some file systems do not support this.
+    """
     with suppress(OSError):
         descriptor = os.open(folder, os.O_RDONLY)
         try:
@@ -57,7 +62,7 @@ def sync_folder(folder: Path) -> None:
 
 
 def _resolve_target(target: Path) -> Path:
-    """Return the file that a backup replaces: behind a symbolic link, the file that it leads to."""
+    """Return the path of the file that the backup will replace, with symbolic links resolved."""
     if target.exists() and not (target.is_file() or target.is_dir()):
         line = "a device or a pipe, which a backup would replace: pass it as an open file"
         raise FileExistsError(errno.EEXIST, line, str(target))
@@ -87,7 +92,7 @@ async def _save(file: BinaryIO, download: Download) -> BackedUp:
 
 
 class _WriteFailed(Exception):
-    """Wraps an OSError of the file, so that it is not taken for an error of the connection."""
+    """Wraps an OSError from writing the file, so that it is not mistaken for a connection error."""
 
     def __init__(self, error: OSError) -> None:
         super().__init__(str(error))

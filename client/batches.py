@@ -1,4 +1,8 @@
-"""`Batch`: messages that belong together, and what is sent when all of them are done."""
+"""The client's `Batch`: a workflow of many messages (parts), with follow-up messages that are sent when all parts are
+done.
+
+This module also has the long polls that wait for the completion of a batch or of jobs.
+"""
 
 from __future__ import annotations
 
@@ -22,27 +26,27 @@ from raftq.client.validation import check_seconds, queue_name
 T = TypeVar("T")
 E = TypeVar("E", Job, BatchState)
 
-#: Prefix of the attributes with which handlers mark their messages.
+#: Prefix of the marker attributes that raftq adds to the messages of handlers.
 _MARK_PREFIX = "raftq_"
-#: Maximum time that one request waits for the end of a message or a batch.
+#: Maximum duration of one long poll for the completion of a message or a batch.
 WAIT_SECONDS = 20.0
-#: Number of results that one request reads.
+#: Number of batch results that are read per request.
 PAGE_SIZE = 500
-#: Number of messages that one request names: longer URLs are refused.
+#: Maximum number of message ids per request. Nodes refuse longer URLs.
 IDS_MAX = 150
 
 
 class SendRequest(Protocol):
-    """Sends a request, with the value as its body, and decodes the answer."""
+    """Sends a request with `value` as its body, and decodes the response as `kind`."""
 
     def __call__(self, call: ApiRequest, kind: type[T], value: Any = None, /) -> Awaitable[T]: ...
 
 
 class Batch:
-    """A batch of a client: see `AsyncClient.batch`.
+    """A handle of one batch: see `AsyncClient.batch`.
 
-    `async with client.batch(...) as batch:` creates it, and closes it at the end of the block. If the block raises, the
-    batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
+    `async with client.batch(...) as batch:` creates the batch, and closes it at the end of the block. If the block
+    raises, the batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
     """
 
     name: str
@@ -56,14 +60,17 @@ class Batch:
         return f"Batch({self.name!r})"
 
     async def create(self) -> BatchState:
-        """Create the batch, or continue the one that was created with the same arguments. Raises Refused if the name is
-        taken."""
+        """Create the batch, or continue an existing batch that was created with the same arguments.
+
+        Raises Refused if a different batch has this name.
+        """
         try:
             return await self._create(self._definition)
         except Refused as error:
             if error.fields.get("reason") != "batch_exists" or not _has_marks(self._definition["then"]):
                 raise
-        # The job may have run first with raftq 0.4.0 or older, whose handlers made the same messages without marks.
+        # An earlier attempt may have created the batch with raftq 0.4.0 or older, whose handlers built the same
+        # messages without marker attributes.
         return await self._create({**self._definition, "then": _without_marks(self._definition["then"])})
 
     async def _create(self, definition: Mapping[str, Any]) -> BatchState:
@@ -73,12 +80,16 @@ class Batch:
             stored = error.fields.get("encoded_bodies")
             if not stored or not self._coding.is_used:
                 raise
-        # A codec may encrypt a body differently each time. With the stored bytes, the node can compare the definitions.
+        # A codec may encrypt the same body to different bytes each time. Resend the bytes that the node has stored, so
+        # that it can compare the two definitions.
         then = self._with_stored_bodies(definition["then"], iter(stored))
         return await self._put({**definition, "then": then})
 
     async def _put(self, definition: Mapping[str, Any]) -> BatchState:
-        """Send the definition with the current trace, unless the node is too old for that."""
+        """Send the batch definition with the current trace context.
+
+        Retry without the trace if the node is too old for it.
+        """
         request = ApiRequest("PUT", self._path, idempotent=True)
         if definition["then"] and (trace := outgoing_attributes()):
             try:
@@ -89,7 +100,10 @@ class Batch:
         return await self._exchange(request, BatchState, definition)
 
     def _with_stored_bodies(self, then: Sequence[NextMessage], stored: Iterator[str | None]) -> list[NextMessage]:
-        """stored: in base64, the body of each message and then those of its own `then`."""
+        """Return the `then` messages with their bodies encoded exactly as the node has stored them.
+
+        stored: the stored bodies in base64, depth first: each message, then the messages in its own `then`.
+        """
         messages = []
         for message in then:
             text = next(stored, None)
@@ -99,21 +113,29 @@ class Batch:
         return messages
 
     async def close(self) -> BatchState:
-        """Let the batch end as soon as all of its parts have ended. Until then, more parts can be added."""
+        """Close the batch, so that it completes as soon as all of its parts have completed.
+
+        Until then, more parts can be added.
+        """
         return await self._exchange(ApiRequest("POST", f"{self._path}/close", idempotent=True), BatchState, {})
 
     async def wait(self, wait_seconds: float | None = None) -> BatchState:
-        """Return the state of the batch once it has ended, or after this time; None: no limit. Raises NotFound."""
+        """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
+
+        Raises NotFound.
+        """
         timeout = math.inf if wait_seconds is None else wait_seconds
         return await wait_for_completion(self._exchange, self._path, BatchState, timeout)
 
     async def pending(self) -> PendingParts:
-        """Return up to 10 parts that the batch waits for, with their queues and workers. Raises NotFound."""
+        """Return up to 10 parts that the batch is waiting for, with their queues and workers. Raises NotFound."""
         return await self._exchange(ApiRequest("GET", f"{self._path}/pending", idempotent=True), PendingParts)
 
     async def results(self) -> list[Any]:
-        """Return what the work on each part has returned, in the order of the parts: None if it was nothing. Raises
-        Refused until the batch is done."""
+        """Return the result of each part, in the order of the parts, with None for a part without a result.
+
+        Raises Refused until the batch is done.
+        """
         found: list[Any] = []
         cursor: str | None = "0"
         while cursor is not None:
@@ -135,14 +157,14 @@ class Batch:
 
 
 async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], wait_seconds: float) -> E:
-    """Read a message or a batch once it has ended, or after this time."""
+    """Long-poll a message or a batch until it has completed or `wait_seconds` have passed, and return its state."""
     check_seconds(wait_seconds=wait_seconds)
 
     def build_request(wait_seconds: float) -> tuple[str, None]:
         return f"{path}?wait={wait_seconds:.3f}", None
 
     deadline = monotonic() + wait_seconds
-    while True:  # a node that stops answers early
+    while True:  # poll again if needed: a node that is shutting down responds early
         wait = min(max(deadline - monotonic(), 0.0), WAIT_SECONDS)
         request = ApiRequest("GET", *build_request(wait), idempotent=True, wait_seconds=wait, for_retry=build_request)
         found = await exchange(request, kind)
@@ -151,7 +173,7 @@ async def wait_for_completion(exchange: SendRequest, path: str, kind: type[E], w
 
 
 async def wait_for_jobs(exchange: SendRequest, path: str, ids: Sequence[str], wait_seconds: float) -> list[Job]:
-    """Read many messages once all of them have ended, or after this time."""
+    """Long-poll many messages until all have completed or `wait_seconds` have passed, and return their states."""
     check_seconds(wait_seconds=wait_seconds)
     deadline, found, pending = monotonic() + wait_seconds, dict[str, Job](), list(dict.fromkeys(ids))
 

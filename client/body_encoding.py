@@ -1,7 +1,7 @@
-"""Encodes messages and results.
+"""Serializes message bodies and job results, and prepares new messages for sending.
 
-Both are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums and pydantic models, which are
-recognised by their method `model_dump`.
+Bodies and results are JSON values. They may contain dataclasses, dates, Decimal, UUID, enums and pydantic models, which
+are recognised by their `model_dump` method.
 """
 
 from __future__ import annotations
@@ -21,16 +21,19 @@ from raftq.requests import DELAY_SECONDS_MAX
 
 M = TypeVar("M", bound=NewMessage)
 
-#: Nodes refuse JSON that is nested deeper.
+#: Maximum nesting depth of JSON that nodes accept.
 DEPTH_MAX = 64
-#: Nodes refuse messages with more attributes, or with longer ones as JSON.
+#: Maximum number of attributes per message that nodes accept, and their maximum total size as JSON.
 ATTRIBUTES_MAX, ATTRIBUTES_BYTES_MAX = 64, 8192
-#: Nodes refuse more messages in one `then`.
+#: Maximum number of follow-up messages in one `then` list that nodes accept.
 THEN_MAX = 10
 
 
 class DecodedText(str):
-    """Text that a codec has decoded, and that itself begins like an encoded value."""
+    """Text that a codec has decoded, but that itself starts with the prefix of encoded values.
+
+    The type marks it as plaintext.
+    """
 
     __slots__ = ()
 
@@ -42,8 +45,11 @@ class DecodedBytes(bytes):
 
 
 def encode_hook(value: Any) -> Any:
-    """Convert a value that msgspec does not support. Raises TypeError, and ValueError for any error of the program's
-    own conversion. SystemExit would end the event loop."""
+    """msgspec's `enc_hook`: convert a value that msgspec does not support.
+
+    Raises TypeError for an unsupported type. Any error in the program's own `model_dump` becomes a ValueError, since a
+    SystemExit would stop the event loop.
+    """
     if isinstance(value, DecodedText | DecodedBytes):
         return str(value) if isinstance(value, str) else bytes(value)
     try:
@@ -59,7 +65,10 @@ _encode = msgspec.msgpack.Encoder(enc_hook=encode_hook).encode
 
 
 def encode_limited(value: Any, bytes_max: int) -> bytes:
-    """Return a result or a progress as msgpack. Raises TypeError and ValueError for all that cannot be kept."""
+    """Encode a job result or progress report as msgpack.
+
+    Raises TypeError or ValueError if a node could not store the value.
+    """
     try:
         return _encode_limited(value, bytes_max)
     except (RecursionError, MemoryError) as error:
@@ -70,7 +79,7 @@ def _encode_limited(value: Any, bytes_max: int) -> bytes:
     text = msgspec.json.encode(value, enc_hook=encode_hook)
     if len(text) > bytes_max:
         raise ValueError(f"it has {len(text):,} bytes as JSON, and may have {bytes_max:,}")
-    if b"null" in text:  # msgspec writes NaN and infinity so
+    if b"null" in text:  # msgspec encodes NaN and infinity as null, so check for them with `json`
         json.dumps(msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True), allow_nan=False)
     decoded = msgspec.json.decode(text)
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX and is_too_deep(decoded):
@@ -93,10 +102,10 @@ def is_too_deep(value: Any) -> bool:
 
 
 def encode(request: Any) -> bytes:
-    """Return a request or a message as msgpack. Raises TypeError and ValueError for values that cannot be sent."""
+    """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
     try:
         return _encode(request)
-    except OverflowError:  # an integer of more than 64 bits
+    except OverflowError:  # msgpack cannot represent integers of more than 64 bits
         try:
             return _encode(_with_json_text_bodies(request))
         except OverflowError:
@@ -104,7 +113,7 @@ def encode(request: Any) -> bytes:
 
 
 def _with_json_text_bodies(value: Any) -> Any:
-    """Replace bodies that msgpack cannot represent by JSON texts."""
+    """Replace each body that msgpack cannot represent with its JSON text."""
     if isinstance(value, list | tuple):
         return [_with_json_text_bodies(item) for item in value]
     if not isinstance(value, dict | msgspec.Struct):
@@ -130,7 +139,10 @@ def _fits_msgpack(body: Any) -> bool:
 
 
 def as_new_message(message: NewMessage, queue: str) -> NewMessage:
-    """Return a message of a handler as one that is sent now. Raises ValueError if it has to follow another."""
+    """Convert a message from `handler.message()` into a `NewMessage` for immediate sending.
+
+    Raises ValueError if it is only valid as a follow-up message.
+    """
     if not isinstance(message, NextMessage):
         return message
     if message.queue != queue:
@@ -141,20 +153,25 @@ def as_new_message(message: NewMessage, queue: str) -> NewMessage:
 
 
 def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
-    """Return new messages as the API takes them: with a delay instead of a time, and with the current trace, if they
-    have none of their own, and room for it."""
-    has_eta = any(getattr(message, "eta", None) for message in messages)  # a mapping has none
+    """Prepare new messages for the API: convert `eta` into a delay, and add the current trace context to each message
+    that has no trace of its own and has room for more attributes.
+    """
+    # a message given as a mapping has no `eta` attribute
+    has_eta = any(getattr(message, "eta", None) for message in messages)
     messages = [_eta_to_delay(message) for message in messages] if has_eta else messages
     trace = outgoing_attributes()
     return [_with_trace(message, trace) for message in messages] if trace else messages
 
 
 def _eta_to_delay(message: NewMessage) -> NewMessage:
-    """Return the message with the time left until its `eta`, by the clock of this computer. Raises ValueError."""
+    """Replace the message's `eta` with the time that is left until then, by the local clock.
+
+    Raises ValueError if that is too long.
+    """
     eta = getattr(message, "eta", None)
     if eta is None:
         return message
-    # A difference of two datetimes with one time zone would ignore its changes to and from daylight saving time.
+    # Subtract timestamps: subtracting two datetimes of the same time zone would ignore daylight saving changes.
     delay = max(eta.timestamp() - time.time(), 0.0)
     if delay > DELAY_SECONDS_MAX:
         raise ValueError(f"eta is too far ahead ({eta}): a message can wait for {DELAY_SECONDS_MAX // 86_400} days")
@@ -162,7 +179,7 @@ def _eta_to_delay(message: NewMessage) -> NewMessage:
 
 
 def _with_trace(message: M, trace: Mapping[str, str]) -> M:
-    """Return the message with the trace, also in all messages that follow it."""
+    """Add the trace context to the attributes of the message and of all its follow-up messages."""
     if message.then:
         message = structs.replace(message, then=[_with_trace(follower, trace) for follower in following(message.then)])
     if "traceparent" in message.attributes:
@@ -181,7 +198,7 @@ def _within_attribute_limits(attributes: Mapping[str, Any]) -> bool:
 
 
 class JsonText:
-    """One JSON value in one line. Digits and escapes are not changed."""
+    """One JSON value as a single line of text. The digits of numbers and the escapes in strings are preserved."""
 
     def __init__(self, text: str | bytes) -> None:
         """Raises msgspec.DecodeError if the text is not JSON."""
@@ -189,7 +206,7 @@ class JsonText:
 
 
 def encode_json(value: Any) -> bytes:
-    """Encode a value that may contain JsonText."""
+    """Encode a value as JSON. Any `JsonText` in it is inserted verbatim."""
     return msgspec.json.encode(value, enc_hook=_raw)
 
 

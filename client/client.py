@@ -1,4 +1,4 @@
-"""`AsyncClient`, which programs create, and `Queue`, its handle of one queue."""
+"""The entry points of the asyncio client: `AsyncClient` for a cluster, and `Queue`, a handle of one queue."""
 
 from __future__ import annotations
 
@@ -51,18 +51,18 @@ from raftq.urls import node_urls
 class AsyncClient(Operations):
     """A client of one cluster.
 
-    urls: one or more nodes, as a list or as text with commas. The client finds the other nodes and the leader. None:
-    the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE, as far as the other arguments are
-    not given, read at the first operation. Without RAFTQ_URL it is http://127.0.0.1:7701.
-    namespace: None: that of the token, else `default`.
-    token: sent only to these nodes, and to nodes that they name as members of their cluster.
-    ca_file: CA certificates of the nodes, in PEM; None: those of the system.
+    urls: one or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the leader.
+    With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are read at the first
+    operation, for all arguments that are not given. Without RAFTQ_URL, the URL is http://127.0.0.1:7701.
+    namespace: the namespace to use; None: the token's namespace, or else `default`.
+    token: sent only to these nodes, and to nodes that they list as members of their cluster.
+    ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
     batching: how `Queue.enqueue` combines calls into requests.
-    codec: encrypts bodies, results, progress and reasons of failures, so that only programs with its key can read them.
+    codec: encrypts bodies, results, progress and failure reasons, so that only programs with its key can read them.
 
     All operations raise Refused, Unavailable or OutcomeUnknown (`raftq.client.errors`), and ValueError for an invalid
-    name. The constructor raises ValueError for an invalid URL, token or CA file, and the first operation for one that
-    the environment has.
+    name. An invalid URL, token or CA file raises ValueError in the constructor, or at the first operation if it comes
+    from the environment.
     """
 
     def __init__(
@@ -95,8 +95,10 @@ class AsyncClient(Operations):
 
     @cached_property
     def _access(self) -> dict[str, Any]:
-        """URLs, namespace, token and CA file. The environment is read when they are needed first: a test may set it
-        after its program has made the client."""
+        """The URLs, namespace, token and CA file.
+
+        The environment is read lazily, because a test may set it after the program under test has created its client.
+        """
         if self._constructor_arguments["urls"] is not None:
             return self._constructor_arguments
         found = {"urls": environment.urls(), **environment.access()._asdict()}
@@ -109,7 +111,9 @@ class AsyncClient(Operations):
 
     @property
     def arguments(self) -> dict[str, Any] | None:
-        """Arguments for another client of the same cluster. None: the program has given a transport."""
+        """The constructor arguments for another client of the same cluster, or None if this client has a custom
+        transport.
+        """
         if self._custom_transport is not None:
             return None
         return {**self._access, "patience": self._patience, "codec": self._coding.codec}
@@ -120,14 +124,14 @@ class AsyncClient(Operations):
 
     @cached_property
     def _caller(self) -> RequestSender:  # type: ignore[override] # mypy takes it for read-only
-        """Raises ValueError for an invalid URL, token or CA file."""
+        """The request sender, created at first use. Raises ValueError for an invalid URL, token or CA file."""
         token = self._access["token"]
         seeds = node_urls(self._access["urls"], secure=token is not None or self._access["ca_file"] is not None)
         checked = None if token is None else checked_token(token)
         return RequestSender(self._loop, seeds, self._transport, self._patience or Patience(), self.namespace, checked)
 
     def _on_new_loop(self) -> None:
-        """Create everything that belongs to one event loop."""
+        """Create the parts of the client that are bound to the running event loop."""
         self._caller.begin()
         timeout_seconds = self._caller.patience.timeout_seconds
         self._producer = Producer(self._enqueue_encoded, self._batching, timeout_seconds, self._coding.encode)
@@ -137,7 +141,10 @@ class AsyncClient(Operations):
         return await self.batch(batch).results()
 
     def _start_guard(self) -> LeaseGuard | None:
-        """Return None if the program sends its requests in a way of its own."""
+        """Start the lease guard process.
+
+        Return None if the client has a custom transport, which that process cannot use.
+        """
         transport = self._transport
         if type(transport) is not AiohttpTransport:
             return None
@@ -145,13 +152,13 @@ class AsyncClient(Operations):
 
     @property
     def producer(self) -> Producer:
-        """Combines the messages of `Queue.enqueue` into requests."""
+        """The producer that coalesces calls of `Queue.enqueue` into bulk requests."""
         self._loop.enter()
         return self._producer
 
     @property
     def leases(self) -> Leases:
-        """Extends and settles the leases of `Queue.consume`."""
+        """The object that extends and settles the leases of `Queue.consume`."""
         self._loop.enter()
         return self._leases
 
@@ -163,8 +170,9 @@ class AsyncClient(Operations):
         await self.close()
 
     async def close(self) -> None:
-        """Send the messages of `Queue.enqueue`, release the messages of `Queue.consume` that were not handled, and
-        close the connections. Later operations raise RuntimeError."""
+        """Flush the pending messages of `Queue.enqueue`, release the unhandled messages of `Queue.consume`, and close
+        the connections. Later operations raise RuntimeError.
+        """
         if not self._loop.is_closed and not self._loop.has_ended():
             self._loop.enter()
             try:
@@ -188,13 +196,15 @@ class AsyncClient(Operations):
         result_seconds: float | None = None,
         dead: Literal["wait", "count"] = "wait",
     ) -> Batch:
-        """Return a batch: `async with client.batch("import-7", then=publish.message(7)) as batch:` creates it. Messages
-        that are enqueued with `batch=batch` are its parts. When all of them are done, the cluster sends `then`.
+        """Return a handle of a batch. `async with client.batch("import-7", then=publish.message(7)) as batch:` creates
+        the batch. Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster
+        sends `then`.
 
-        then: messages that handlers make, at most 10.
+        then: up to 10 follow-up messages, each made with `handler.message()`.
         open_seconds: the batch fails unless it is closed within this time; None: an hour.
-        result_seconds: how long the results of the parts are kept after the end; None: a day.
-        dead: "wait": a dead letter keeps the batch open until it is redriven or removed. "count": it is a lost part.
+        result_seconds: how long the results of the parts are stored after the batch has completed; None: a day.
+        dead: with "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed. With
+        "count", it counts as a lost part.
         """
         definition = {
             "then": following(then),
@@ -207,8 +217,10 @@ class AsyncClient(Operations):
 
     @asynccontextmanager
     async def stream(self) -> AsyncIterator[Stream]:
-        """Open one connection for many operations at once, and for subscriptions to which messages are pushed. Raises
-        Refused and Unavailable."""
+        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes messages.
+
+        Raises Refused or Unavailable.
+        """
         stream = Stream(await self._caller.connect("/v1/stream", PROTOCOL), self._coding)
         try:
             yield stream
@@ -216,8 +228,10 @@ class AsyncClient(Operations):
             await stream.close()
 
     async def _enqueue_encoded(self, queue: str, messages: list[msgspec.Raw], deadline: float) -> list[EnqueuedMessage]:
-        """Enqueue encoded messages for the producer. `deadline` is a time of the loop. If it is infinite, the client's
-        `Patience` decides."""
+        """Enqueue already encoded messages for the producer.
+
+        `deadline` is in event loop time. If it is infinite, the timeout of the client's `Patience` applies.
+        """
         body = {"messages": messages, **request_fields()}
         request = ApiRequest(
             "POST",
@@ -231,9 +245,9 @@ class AsyncClient(Operations):
 
 
 class Queue:
-    """One queue of a client. Creating this object sends no request, and the queue need not exist.
+    """A handle of one queue. Creating the handle sends no request, and the queue need not exist.
 
-    Raises ValueError for an invalid name. The operations raise the same errors as those of the client.
+    Raises ValueError for an invalid name. Its operations raise the same errors as the client's operations.
     """
 
     name: str
@@ -263,17 +277,18 @@ class Queue:
     ) -> EnqueuedMessage:
         """Enqueue one message. When this returns, a majority of the nodes has it on disk.
 
-        You can call it many times at once: calls that come while a request is under way share the next one, and
-        messages are stored in the order of the calls. Raises TypeError if the body is neither bytes nor a JSON value.
-        The attributes also carry the current trace (`raftq.client.tracing`).
+        You can call this concurrently: calls that arrive while a request is in flight share the next request, and
+        messages are stored in call order. Raises TypeError if the body is neither bytes nor a JSON value. The current
+        trace context is added to the attributes (`raftq.client.tracing`).
 
-        delay_seconds: how long it is delayed; None: as its queue says.
-        eta: instead of a delay, when it is ready: a datetime with a time zone. A time that has passed means at once.
-        dedup_until: `done` or `leased`: until then, the same `dedup_id` does not add another message. None: the queue's
-        dedup window counts.
-        expires_seconds: if it is still ready after this time, it is dead-lettered or discarded.
+        delay_seconds: how long the message is delayed; None: the queue's default delay.
+        eta: instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A time in the
+        past means at once.
+        dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
+        `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+        expires_seconds: if the message is still ready after this time, it is dead-lettered or discarded.
         batch: the batch that the message is a part of.
-        then: messages that the cluster sends when this one has succeeded, or as their `when` says.
+        then: follow-up messages that the cluster sends when this message has succeeded, or as their `when` says.
         """
         message = NewMessage(
             body=body,
@@ -289,7 +304,7 @@ class Queue:
             batch=batch,
             then=then,
         )
-        if OPENTELEMETRY in sys.modules:  # other programs skip the cost of a context manager
+        if OPENTELEMETRY in sys.modules:  # fast path: programs without OpenTelemetry skip the context manager
             with producer_span(self.name):
                 enqueued = await self.client.producer.enqueue(self.name, *prepare_messages([message]))
         else:
@@ -301,29 +316,32 @@ class Queue:
     async def enqueue_many(
         self, messages: Sequence[NewMessage], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Enqueued:
-        """Enqueue all of `messages`, in this order, or none. By default, nodes accept up to 1,000.
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_id: an id of your own makes it safe to repeat the call after OutcomeUnknown, or from another program.
-        request_seconds: how long the node keeps the first answer for that; None: the node's default.
+        request_id: your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or from
+        another program.
+        request_seconds: how long the node remembers the response for that key; None: the node's default.
         """
         return await self.client.enqueue(self.name, messages, request_id=request_id, request_seconds=request_seconds)
 
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None
     ) -> Consumer:
-        """Iterate over messages as they come: `async for delivery in queue.consume(): async with delivery: ...`. Many
+        """Iterate over messages as they arrive: `async for delivery in queue.consume(): async with delivery: ...`. Many
         tasks may share one iterator.
 
         prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a
-        tenth of a second. So quick work is fast, and messages with long work stay in the queue for other workers.
-        lease_seconds: how long others wait for a message if this program dies. The work may take longer.
-        groups: only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        tenth of a second, so that short jobs are fast and long jobs stay in the queue for other workers.
+        lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take
+        longer.
+        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
         """
         return Consumer(self.client, self.name, prefetch=prefetch, lease_seconds=lease_seconds, groups=groups)
 
     async def stats(self, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the counts of the queue: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
-        `rates`. Raises NotFound."""
+        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
+        `rates`. Raises NotFound.
+        """
         return await self.client.stats(self.name, consistency=consistency)
 
     async def peek(
@@ -341,10 +359,10 @@ class Queue:
     async def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
-        """Create the queue, or replace all of its settings. Settings that are left out get their defaults. Messages
-        stay, so a program may call this at every start. Returns all settings.
+        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
+        not affected, so a program may call this at every start. Returns all settings.
 
-        settings: a QueueSettings. Or give each one as an argument: `define(max_failures=5)`.
+        settings: a QueueSettings. Alternatively, pass each setting as a keyword argument: `define(max_failures=5)`.
         if_missing: leave an existing queue unchanged, and return its settings.
         """
         if settings is not None and given:
@@ -360,16 +378,18 @@ class Queue:
         return await self.client.change_queue(self.name, changes)
 
     async def delete(self) -> None:
-        """Delete the queue with its messages. Raises NotFound, except after a lost answer: the first attempt may have
-        deleted it."""
+        """Delete the queue with its messages.
+
+        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        """
         await self.client.delete_queue(self.name)
 
     async def pause(self) -> QueueState:
-        """Let no more messages be leased until `resume`. Raises NotFound."""
+        """Pause the queue: no messages can be leased until `resume`. Raises NotFound."""
         return await self.client.pause(self.name)
 
     async def resume(self) -> QueueState:
-        """Let messages be leased again. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again. Raises NotFound."""
         return await self.client.resume(self.name)
 
     async def purge(self) -> int:
@@ -385,11 +405,11 @@ class Queue:
         max_redrives: int | None = None,
         limit: int | None = None,
     ) -> Redrive:
-        """Start to move dead letters back to the queues that they come from, or all messages to the queue `to`. The
-        cluster continues by itself: see `redrive_state`.
+        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
+        continues in the background: see `redrive_state`.
 
         filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were redriven this often.
+        max_redrives: skip messages that were already redriven this many times.
         limit: maximum number of messages to move.
         """
         return await self.client.redrive(
@@ -406,5 +426,8 @@ class Queue:
         return await self.client.redrive_state(self.name)
 
     async def cancel_redrive(self) -> Redrive:
-        """End the redrive. Messages that were moved stay there. Raises NotFound if there was none."""
+        """Cancel the running redrive.
+
+        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        """
         return await self.client.cancel_redrive(self.name)

@@ -1,8 +1,10 @@
-"""`Codec`: the program's own functions that encode what a client sends, so that only its holders can read it.
+"""Client-side encryption: a program's `Codec` encodes the payloads that its client sends, so that only key holders can
+read them.
 
-`PayloadCodec` applies them to the values in requests and answers: bodies, results, progress, and reasons of failures. A node
-stores what it gets, so the same text comes back from dead letters, following messages and backups. An encoded value
-begins with MARK. All others are returned as they are: they were sent before the program had a codec.
+`PayloadCodec` applies the codec to the payloads in requests and responses: bodies, results, progress and failure
+reasons. A node stores what it receives, so the same encoded value comes back from dead letters, follow-up messages and
+backups. An encoded value begins with MARK. Any other value is returned unchanged: it was sent before the program had a
+codec.
 """
 
 from __future__ import annotations
@@ -25,35 +27,36 @@ T = TypeVar("T")
 MARK = CODEC_MARK
 _BYTES_MARK = MARK.encode()
 LOOKS_ENCODED = f"it begins with {MARK!r}, so workers would take it for an encrypted value: put it into a dict or list"
-#: A reason is in hexadecimal digits: nodes count reasons that differ only in such numbers as one. A node may have added
-#: text before it.
+#: Matches an encoded failure reason. Reasons are hex-encoded, because nodes group reasons that differ only in such
+#: numbers. A node may have prefixed the reason with its own text.
 _REASON = re.compile(rf"{MARK}([0-9a-f]+)")
 _ENCODED_TEXT = re.compile(rf"{MARK}(?=.)(?:[A-Za-z0-9+/]{{4}})*+(?:[A-Za-z0-9+/]{{2}}==|[A-Za-z0-9+/]{{3}}=)?")
-#: Begins a binary body. Other values are JSON text, which never begins so.
+#: First byte of a serialized binary body. All other values are serialized as JSON text, which never begins with it.
 _BINARY = b"\0"
-#: Fields of requests and answers that the program has chosen, but not as values to encode.
+#: Fields of requests and responses that hold the program's data but are never encoded.
 _PLAINTEXT_FIELDS = ("attributes", "filter")
 
 
 class Codec(Protocol):
-    """Encodes all bodies, results, progress and reasons of failures that a client sends, and decodes those that it
-    gets. Both functions should be quick, since the client waits for them. If `decode` raises, the value stays encoded,
-    and workers leave the message in its queue."""
+    """Encodes all bodies, results, progress and failure reasons that a client sends, and decodes them when the client
+    receives them. Both methods should be fast, since they block the client. If `decode` raises, the value stays
+    encoded, and workers leave the message in its queue.
+    """
 
     def encode(self, data: bytes, /) -> bytes: ...
     def decode(self, data: bytes, /) -> bytes: ...
 
 
 class _PreEncoded(NamedTuple):
-    """A body that is already encoded."""
+    """A body that is already encoded and must be sent unchanged."""
 
     data: bytes
 
 
 class PayloadCodec:
-    """codec: None: requests and answers stay as they are."""
+    """Applies a `Codec` to the payloads in requests and responses. Without a codec, they pass through unchanged."""
 
-    #: A `Recorder` shows what the program enqueues.
+    #: True while a `Recorder` is active, so that tests see the plaintext of what the program enqueues.
     is_suspended = False
 
     def __init__(self, codec: Codec | None = None) -> None:
@@ -67,11 +70,14 @@ class PayloadCodec:
         return self.codec is not None and not self.is_suspended
 
     def encode(self, request: Any) -> bytes:
-        """Return a request or a message as msgpack. Raises TypeError and ValueError for values that cannot be sent."""
+        """Encode a request or a message as msgpack. Raises TypeError or ValueError for values that cannot be sent."""
         return body_encoding.encode(self._with_encoded(request) if self.is_used else request)
 
     def encode_limited(self, value: Any, bytes_max: int) -> bytes:
-        """Return a result or a progress as msgpack. Raises TypeError and ValueError for all that cannot be kept."""
+        """Encode a job result or progress report as msgpack.
+
+        Raises TypeError or ValueError if a node could not store the value.
+        """
         data = body_encoding.encode_limited(value, bytes_max)
         if not self.is_used or value is None:
             return data
@@ -81,29 +87,33 @@ class PayloadCodec:
         return msgspec.msgpack.encode(text)
 
     def encode_result(self, value: Any, *, is_needed: bool) -> bytes:
-        """Like `small`, for a result. is_needed: another message takes it."""
+        """Like `encode_limited`, for a job result.
+
+        `is_needed` is true if a batch or a follow-up message uses the result.
+        """
         if is_needed and not self.is_used and is_encoded(value) and isinstance(value, str):
             raise ValueError(LOOKS_ENCODED)
         return self.encode_limited(value, RESULT_BYTES_MAX)
 
     def reuse_encoding(self, body: Any, stored: bytes) -> Any:
-        """Return what to send so that `body` is encoded as `stored`, although the codec may return other bytes each
-        time. If `stored` decodes to another value, return the body itself."""
+        """Return a stand-in for `body` that is sent as exactly the `stored` bytes, since the codec may produce
+        different bytes each time. If `stored` decodes to a different value, return `body` itself.
+        """
         assert self.codec is not None
         try:
             is_same = self.codec.decode(stored.removeprefix(_BYTES_MARK)) == _serialize(body)
-        except Exception:  # for example, it has another key
+        except Exception:  # for example, the stored body was encrypted with another key
             is_same = False
         return _PreEncoded(stored) if is_same else body
 
     def decode(self, response: T) -> T:
-        """Decode all values of an answer, in place. Those that the codec refuses stay encoded."""
+        """Decode all payloads of a response, in place. Values that the codec cannot decode stay encoded."""
         if self.is_used:
             self._decode_fields(response)
         return response
 
     def decode_error(self, value: Any) -> str | None:
-        """Return why a value of an answer is still encoded. None: it is not."""
+        """Return why a received value could not be decoded, or None if it is not encoded."""
         if not is_encoded(value):
             return None
         if not self.is_used:
@@ -115,7 +125,10 @@ class PayloadCodec:
         return None
 
     def _encode_value(self, value: Any) -> bytes:
-        """Raises ValueError if the codec fails, and like `bodies.encode`."""
+        """Serialize a value and pass it through the codec.
+
+        Raises ValueError if the codec fails, and the errors of `body_encoding.encode`.
+        """
         assert self.codec is not None
         plain = _serialize(value)
         try:
@@ -130,7 +143,7 @@ class PayloadCodec:
         return MARK + b64encode(self._encode_value(value)).decode()
 
     def _encode_reason(self, text: str) -> str:
-        """Return as much of the text as fits when it is encoded."""
+        """Encode a failure reason, truncated so that the encoded form fits into REASON_BYTES_MAX."""
         while True:
             encoded = MARK + self._encode_value(text).hex()
             if len(encoded) <= REASON_BYTES_MAX or not text:
@@ -138,7 +151,10 @@ class PayloadCodec:
             text = text[: len(text) * 3 // 4]
 
     def _with_encoded(self, value: Any) -> Any:
-        """Return a part of a request with all of its values encoded. Raises TypeError for what it cannot look into."""
+        """Return a request, or a nested part of it, with all payloads encoded.
+
+        Raises TypeError for a value that cannot be traversed.
+        """
         if isinstance(value, list | tuple):
             return [self._with_encoded(item) for item in value]
         if not isinstance(value, Mapping | msgspec.Struct):
@@ -165,7 +181,9 @@ class PayloadCodec:
         return {**value, **changed} if isinstance(value, Mapping) else structs.replace(value, **changed)
 
     def _encode_result_field(self, value: Any) -> Any:
-        """`small` has encoded those of deliveries already."""
+        """Encode a result or progress field of a request, unless `encode_limited` has already encoded it for a
+        delivery.
+        """
         if isinstance(value, msgspec.Raw):
             value = msgspec.msgpack.decode(value)
             if is_encoded(value):
@@ -173,7 +191,9 @@ class PayloadCodec:
         return None if value is None else self._encode_as_text(value)
 
     def _decode_value(self, value: str | bytes) -> Any:
-        """Raises any error of the codec, and ValueError for what is not its work."""
+        """Decode one encoded value. Raises any error of the codec, and ValueError for data that the codec did not
+        produce.
+        """
         assert self.codec is not None
         if isinstance(value, str):
             return _deserialize(self.codec.decode(b64decode(value.removeprefix(MARK), validate=True)))
@@ -183,7 +203,7 @@ class PayloadCodec:
         try:
             return self._decode_value(value) if is_encoded(value) else value
         except Exception:
-            return value  # see `obstacle`
+            return value  # the value stays encoded; `decode_error` reports why
 
     def _decode_reason(self, found: re.Match[str]) -> str:
         assert self.codec is not None
@@ -221,14 +241,17 @@ class PayloadCodec:
 
 
 def require_decoded(result: Any) -> Any:
-    """Return the result of a message. Raises ValueError if the client could not decode it."""
+    """Return a job result unchanged.
+
+    Raises ValueError if it is still encoded because the client could not decode it.
+    """
     if is_encoded(result):
         raise ValueError("the result is encoded: give this client the codec and the key of the worker")
     return result
 
 
 def is_encoded(value: Any) -> bool:
-    """Return whether a client takes the value for the output of a codec."""
+    """Return whether the value looks like the output of a codec."""
     if isinstance(value, bytes):
         return value.startswith(_BYTES_MARK) and not isinstance(value, body_encoding.DecodedBytes)
     return (
@@ -240,25 +263,25 @@ def is_encoded(value: Any) -> bool:
 
 
 def _body(body: Any, encoding: str | None) -> Any:
-    """Return the body of a message that may be in the form for JSON."""
+    """Return the actual body of a message whose `encoding` field may say that it is JSON text or base64."""
     if encoding is None:
         return body
     return json.loads(body) if encoding == "json" else b64decode(body, validate=True)
 
 
 def _serialize(value: Any) -> bytes:
-    """Return the input of the codec. Raises TypeError and ValueError."""
+    """Serialize a value to the bytes that the codec encodes. Raises TypeError or ValueError."""
     return _BINARY + bytes(value) if isinstance(value, bytes | bytearray | memoryview) else _json(value)
 
 
 def _json(value: Any) -> bytes:
-    """Return the value as a node would store it. Raises TypeError and ValueError."""
+    """Serialize the value to JSON, as a node would store it. Raises TypeError or ValueError."""
     plain = msgspec.to_builtins(value, enc_hook=body_encoding.encode_hook)
     return json.dumps(plain, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
 
 
 def _deserialize(data: bytes) -> Any:
-    """Return the value that `_encoded` was given."""
+    """Convert the bytes that the codec has decoded back into a value: the inverse of `_serialize`."""
     value = data[1:] if data.startswith(_BINARY) else json.loads(data)
     if is_encoded(value):
         return body_encoding.DecodedText(value) if isinstance(value, str) else body_encoding.DecodedBytes(value)

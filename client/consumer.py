@@ -1,8 +1,8 @@
-"""`Consumer`: an async iterator over the messages of a queue, which many tasks may share.
+"""`Consumer`: an async iterator over the messages of a queue, with prefetching. Many tasks may share it.
 
-Its prefetcher leases messages before the tasks ask for them. It has one lease request under way at a time, for as many
-messages as there is room. The request keeps its id until it is answered. So messages that a lost answer contained are
-found again, and are not leased to nobody.
+The prefetcher leases messages before the tasks ask for them. It has one lease request in flight at a time, sized to the
+free space in its buffer. Retries use the same request id until a response arrives. So the messages of a lost response
+are returned again, instead of staying leased with no one working on them.
 """
 
 from __future__ import annotations
@@ -21,21 +21,24 @@ from raftq.client.models import LeasedMessage
 from raftq.client.settlements import REQUEST_SECONDS
 from raftq.client.validation import check_list, check_seconds, queue_name
 
-#: Messages of one lease request.
+#: Maximum number of messages per lease request.
 MESSAGES_MAX = 1000
-#: How long a lease request waits for messages: at most this share of the lease, which counts from the request on.
+#: Duration of a long poll: WAIT_SECONDS, but at most WAIT_FRACTION of the lease, because the client counts the lease
+#: from when it sent the request.
 WAIT_SECONDS = 20.0
 WAIT_FRACTION = 0.3
-#: After this share of the lease, an answer is late: its leases are extended before anyone gets the messages.
+#: A response that arrives after this fraction of the lease is late: its leases are extended before any task gets the
+#: messages.
 LATE_FRACTION = 0.5
-#: The pace of the tasks is measured over at least PACE_SECONDS. Prefetched messages last for about AHEAD_SECONDS.
+#: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
+#: PREFETCH_SECONDS of messages at that rate.
 RATE_WINDOW_SECONDS = 0.05
 PREFETCH_SECONDS = 0.1
-#: If no task takes a message for this time, those that wait here go back to the queue.
+#: If no task takes a message for this long, the prefetched messages are released to the queue.
 IDLE_SECONDS = 2.0
-#: Delay of a message that the client's codec cannot decode.
+#: Redelivery delay of a message that the client's codec cannot decode.
 UNDECODABLE_DELAY_SECONDS = 30.0
-#: Pauses between attempts after the client has given up: the first one, and the longest. Each is twice the last one.
+#: Initial and maximum backoff after a lease request has timed out. The pause doubles each time.
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 0.2, 5.0
 
 _log = RateLimitedLog(Log("raftq.client"))
@@ -52,19 +55,19 @@ class LeasingClient(Protocol):
 
 
 class Consumer:
-    """The messages of one queue, as they come: `async for delivery in consumer`.
+    """The messages of one queue, as they arrive: `async for delivery in consumer`.
 
     prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a tenth
-    of a second at their present pace. So quick work is fast, and messages with long work stay in the queue for other
-    workers. Those that no task takes within 2 s return there. Prefetched leases are extended, too. Nothing is
-    prefetched from a queue with a rate limit, so the work keeps to it. Messages that were not handled are released when
-    the iteration ends: when this object is dropped, as after `break`, or when it or the client is closed.
-    `async with` waits for that.
-    lease_seconds: how long others wait for a message if this program dies. The work may take longer.
-    groups: only messages with one of these group keys. The queue needs `max_leased_per_group`.
+    of a second at their current rate, so that short jobs are fast and long jobs stay in the queue for other workers.
+    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended too.
+    Nothing is prefetched from a queue with a rate limit, so that the work stays within the limit. Unhandled messages
+    are released when the iteration ends: when this object is garbage collected, as after `break`, or when it or the
+    client is closed. `async with` waits for the release.
+    lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take longer.
+    groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
 
-    The iteration continues when leaders change and connections break. If a node refuses a request, the iteration ends
-    and raises the error: NotFound, Unauthorized, Forbidden.
+    The iteration continues across leader changes and broken connections. If a node refuses a request, the iteration
+    ends and raises the error: NotFound, Unauthorized or Forbidden.
     """
 
     def __init__(
@@ -103,18 +106,22 @@ class Consumer:
         return delivery
 
     def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
-        """Name the work on the messages. A worker calls this.
+        """Called by a worker to set the name and timeout of the handler that processes the messages.
 
-        is_shared: the tasks may be busy with messages of other consumers, so this one returns all that would wait."""
+        is_shared: the tasks may be busy with messages from other consumers, so this consumer releases all prefetched
+        messages that would have to wait.
+        """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
 
     async def close(self) -> None:
-        """End the iteration, and release messages that were not handled. Deliveries that tasks already have stay leased
-        until they are settled."""
+        """End the iteration and release the prefetched messages.
+
+        Deliveries that tasks already have stay leased until they are settled.
+        """
         await asyncio.shield(self.close_soon())
 
     def close_soon(self) -> asyncio.Task[None]:
-        """Like `close`, without waiting."""
+        """Start `close` in a task, and return the task without waiting for it."""
         self._loop = None
         return self._prefetcher.close_soon()
 
@@ -125,22 +132,25 @@ class Consumer:
         await self.close()
 
     def __del__(self) -> None:
-        """End the iteration after a `break`. Python may drop the object in any thread."""
+        """Close the consumer after a `break`. The garbage collector may call this in any thread."""
         loop = getattr(self, "_loop", None)
         if loop is not None:
-            with suppress(RuntimeError):  # the loop is closed
+            with suppress(RuntimeError):  # the event loop is already closed
                 loop.call_soon_threadsafe(self._prefetcher.close_soon)
 
 
 class _Request(NamedTuple):
-    #: Arguments of `AsyncClient.lease`, with the id of the request.
+    #: Arguments of `AsyncClient.lease`, including the request id.
     arguments: dict[str, Any]
-    #: Time of the loop. The leases last at least from then on.
+    #: Event loop time at which the request was first sent. Its leases begin no earlier than this.
     sent_at: float
 
 
 class _Prefetcher:
-    """Does the work of a Consumer. It must not refer to the Consumer, so that Python can drop that after a `break`."""
+    """Leases and buffers messages for a `Consumer`.
+
+    It must not refer to the `Consumer`, so that the `Consumer` is garbage collected after a `break`.
+    """
 
     def __init__(
         self,
@@ -153,30 +163,35 @@ class _Prefetcher:
         self._client, self._queue = client, queue
         self._lease_seconds, self._groups = lease_seconds, groups
         self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
-        #: Number of messages to prefetch. None: follow the pace of the tasks.
+        #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
-        #: The same for now: 0 until an answer has said whether the queue has a rate limit.
+        #: Current prefetch size, and whether the queue has a rate limit. The size is 0 until a response has reported
+        #: the latter.
         self._prefetch_target, self._is_rate_limited = 0, False
-        #: Messages that tasks got, and the same number when the pace was last measured, with the time of that.
+        #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
+        #: measurement.
         self._taken, self._measured, self._measured_at = 0, 0, 0.0
-        #: A call of `_return_idle` is due.
+        #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
-        #: Prefetched messages. At the end there is None, or the error that ended the iteration.
+        #: Buffer of prefetched messages. After the iteration has ended, it holds None or the error that ended it.
         self._ready: asyncio.Queue[Delivery | Exception | None] = asyncio.Queue()
         #: Number of tasks that wait for a message.
         self._waiting = 0
         self._needs_messages = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
-        #: The lease request under way.
+        #: The lease request in flight, if any.
         self._request: _Request | None = None
 
     async def next(self) -> Delivery | None:
-        """Return None after the end. Raises the error that ended the iteration."""
+        """Wait for the next delivery.
+
+        Return None once the consumer is closed. Raises the error that ended the iteration.
+        """
         while True:
             self._waiting += 1
             try:
-                if self._request is None:  # else `_run` checks for room after the answer
+                if self._request is None:  # otherwise `_run` checks the buffer when the response arrives
                     self._fetch_if_needed()
                 item = await self._ready.get() if self._ready.empty() else self._ready.get_nowait()
             finally:
@@ -186,7 +201,7 @@ class _Prefetcher:
                     self._taken += 1
                     return item
                 continue
-            self._ready.put_nowait(item)  # for the next call
+            self._ready.put_nowait(item)  # put the end marker back for the next caller
             if item is not None:
                 raise item
             return None
@@ -203,9 +218,9 @@ class _Prefetcher:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-        with suppress(Exception):  # then the messages come again after their leases have expired
+        with suppress(Exception):  # on failure, the messages are redelivered after their leases expire
             async with asyncio.timeout(CLOSE_SECONDS):
-                if self._request is not None:  # its answer may contain messages, which must be released
+                if self._request is not None:  # the cancelled request may have leased messages, which must be released
                     await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
         left = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
         self._ready.put_nowait(None)
@@ -214,8 +229,10 @@ class _Prefetcher:
         self._client.leases.close_consumers.discard(self.close)
 
     def _fetch_if_needed(self) -> None:
-        """Start a request if at least half of the prefetched messages are taken, or if a task waits. Small requests are
-        inefficient."""
+        """Trigger a lease request if the prefetch buffer is at least half empty or a task is waiting.
+
+        Smaller requests would be inefficient.
+        """
         free = self._free_capacity()
         if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
             self._needs_messages.set()
@@ -224,8 +241,9 @@ class _Prefetcher:
                 self._task = asyncio.create_task(self._run())
 
     def _adapt_prefetch(self) -> None:
-        """Prefetch what the tasks take within a moment: many messages with short work, and none with long work, which
-        another program could start."""
+        """Set the prefetch size to what the tasks consume in PREFETCH_SECONDS: many messages if jobs are short, and
+        none if jobs are long, since another worker could start them.
+        """
         now = asyncio.get_running_loop().time()
         if now - self._measured_at > RATE_WINDOW_SECONDS:
             self._prefetch_target = int((self._taken - self._measured) * PREFETCH_SECONDS / (now - self._measured_at))
@@ -248,7 +266,7 @@ class _Prefetcher:
             self._ready.put_nowait(error)
 
     async def _fetch(self, count: int) -> None:
-        """Repeat one request until it is answered. Raises Refused."""
+        """Lease up to `count` messages, retrying with the same request id until a node responds. Raises Refused."""
         arguments = {
             "max": count,
             "lease_seconds": self._lease_seconds,
@@ -275,8 +293,10 @@ class _Prefetcher:
         return await self._client.lease(self._queue, wait_seconds=wait_seconds, **request.arguments)
 
     async def _buffer(self, request: _Request, messages: Sequence[LeasedMessage]) -> None:
-        """Make the messages available to the tasks. After a late answer, their leases may have expired, or be about to:
-        then they are extended first."""
+        """Add leased messages to the prefetch buffer.
+
+        If the response was late, the leases may have expired or be about to, so they are extended first.
+        """
         leases, now = self._client.leases, asyncio.get_running_loop().time()
         is_late = now - request.sent_at > self._lease_seconds * LATE_FRACTION
         until = (now if is_late else request.sent_at) + self._lease_seconds
@@ -302,10 +322,13 @@ class _Prefetcher:
             self._start_idle_timer()
 
     def _release_undecodable(self, delivery: Delivery, decode_error: str) -> None:
-        """Leave a message that this program cannot read to others, without a failure."""
+        """Release a message that this client cannot decode, so that another consumer can take it.
+
+        No failure is counted.
+        """
         _log.warning(
-            f"cannot decode messages of {self._queue}: {decode_error}. They stay in the queue, and are tried again every "
-            f"{UNDECODABLE_DELAY_SECONDS:g} s: give this program the codec and the key with which they were sent"
+            f"cannot decode messages of {self._queue}: {decode_error}. They stay in the queue, and are tried again "
+            f"every {UNDECODABLE_DELAY_SECONDS:g} s: give this program the codec and the key with which they were sent"
         )
         self._client.leases.release([delivery], UNDECODABLE_DELAY_SECONDS)
 
@@ -314,14 +337,17 @@ class _Prefetcher:
         asyncio.get_running_loop().call_later(IDLE_SECONDS, self._release_idle, self._taken)
 
     def _release_idle(self, taken: int) -> None:
-        """Release messages that no task has taken for a while: another program may be free. Keep those that `prefetch`
-        asks for. If the tasks are shared, keep only as many as they took in that time."""
+        """Release prefetched messages that no task has taken for IDLE_SECONDS, since another worker may be free.
+
+        Keep as many as an explicit `prefetch` asks for. If the tasks are shared with other consumers, keep only as many
+        as they took in that time.
+        """
         self._idle_timer_set = False
         newly_taken, left = self._taken - taken, self._ready.qsize()
         if self._closing is not None or not left:
             return
         if self._waiting or (newly_taken and not (self.is_shared and newly_taken < left)):
-            self._start_idle_timer()  # a waiting task takes the messages in the next pass of the loop
+            self._start_idle_timer()  # a waiting task will take the messages in the next loop iteration
             return
         keep_count = newly_taken if self.is_shared else 0 if self._prefetch is None else self._prefetch_target
         waiting = [self._ready.get_nowait() for _ in range(left)]

@@ -1,4 +1,4 @@
-"""The message whose handler runs in the current task or thread."""
+"""A context variable with the delivery whose handler is running in the current task or thread."""
 
 from __future__ import annotations
 

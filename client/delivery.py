@@ -1,4 +1,4 @@
-"""`Delivery`: one leased message, until it is settled or its lease is lost."""
+"""`Delivery`: a leased message in the hands of a program, with the methods to ack, nack, release or reject it."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
 from raftq.requests import PROGRESS_BYTES_MAX, REASON_BYTES_MAX
 
-#: How long the ack of a worker waits for others.
+#: How long a worker's ack waits for further acks, so that they share a request.
 LINGER_SECONDS = 0.01
 
 
@@ -26,12 +26,12 @@ class Delivery:
     """A leased message, with methods to settle it.
 
     `async with delivery:` acks the message at the end of the block. If the block raises, the message is nacked with the
-    error as the reason, and the error is raised. If the task is cancelled, the message is released. A message that the
-    block has settled itself is left alone.
+    error as the reason, and the error propagates. If the task is cancelled, the message is released. Nothing is done if
+    the block has settled the message itself.
 
-    The lease is extended automatically while this object exists. If the lease is lost all the same, the block is
-    cancelled and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block
-    raises LeaseLost at the end.)
+    The lease is extended automatically while this object exists. If the lease is lost anyway, the block is cancelled
+    and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block raises
+    LeaseLost at the end.)
     """
 
     queue: str
@@ -41,28 +41,31 @@ class Delivery:
     attributes: dict[str, Attribute]
     group: str | None
     priority: int
-    #: Number of leases, including this one.
+    #: Number of times the message was delivered, including this delivery.
     deliveries: int
-    #: Number of earlier leases that ended with a nack or expired.
+    #: Number of earlier deliveries that were nacked or whose lease expired.
     failures: int
     enqueued_at_ms: int
-    #: Only for a message that came from another queue as a dead letter.
+    #: Where the message came from and why, if it is a dead letter from another queue. Otherwise None.
     dead_letter: DeadLetter | None
-    #: Why it failed last, if that nack gave a reason.
+    #: The reason of the last nack, if it gave one.
     nack_reason: str | None
-    #: How far an earlier attempt was, by its last `report`. None: there was none.
+    #: The last progress that an earlier attempt sent with `report`, or None.
     progress: Any
-    #: Grows with every lease: a store that remembers the highest one can refuse late workers.
+    #: Fencing token. It increases with every lease, so a store that remembers the highest value can refuse stale
+    #: workers.
     fence: int
-    #: The batch that the message is a part of. Give it to `enqueue` to add more parts.
+    #: Name of the batch that the message is a part of. Pass it to `enqueue` to add more parts.
     batch: str | None
-    #: A batch or a following message needs the result of the work. A worker always sends it then.
+    #: True if a batch or a follow-up message needs the job's result. A worker then always sends the result with the
+    #: ack.
     needs_result: bool
-    #: `ack` or `transact` has acked the message without a result. For the worker.
+    #: True after `ack` or `transact` has acked the message without a result. Only the worker reads this.
     acked_without_result = False
-    #: The program has the message and its lease, and nothing that may settle it was done yet.
+    #: True while the program holds the message and has done nothing that might settle it. Used to warn of unsettled
+    #: messages.
     _is_open = False
-    #: Set by a worker, which rejects a message that is nacked after its last retry.
+    #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
     _nack_interceptor: Callable[[str | None], Awaitable[bool]] | None = None
 
     def __init__(self, message: LeasedMessage, leases: Leases, queue: str, lease_seconds: float, until: float) -> None:
@@ -73,35 +76,40 @@ class Delivery:
         self.enqueued_at_ms, self.dead_letter = message.enqueued_at_ms, message.dead_letter
         self.nack_reason, self.progress, self.fence = message.nack_reason, message.progress, message.fence
         self.batch, self.needs_result = message.batch, message.needs_result
-        #: Same as `receipt`, for the client itself.
+        #: The receipt, for internal use. Unlike reading `receipt`, reading this does not disable the warning about an
+        #: unsettled message.
         self.own_receipt = message.receipt
-        #: Length of the lease, and the time of the loop at which it may expire.
+        #: Length of the lease, and the earliest event loop time at which it may expire.
         self.lease_seconds, self.until = lease_seconds, until
         self._leases = leases
         self.place: GuardSlot | None = None
         self._settling = False
-        #: A node has confirmed the settlement.
+        #: True once a node has confirmed the settlement.
         self._settled = False
         self._lost: str | None = None
-        #: Task of the innermost `async with` block.
+        #: The task that runs the innermost `async with delivery` block.
         self._task: asyncio.Task[Any] | None = None
-        #: How often others had cancelled that task before the block, and whether the loss of the lease cancelled it.
+        #: The task's `cancelling()` count when it entered the block, and whether `lose` has cancelled the task since.
         self._cancelling, self._cancelled = 0, False
-        #: Task and count of the outer blocks: a handler may use a block within that of its worker.
+        #: Task and `cancelling()` count of each enclosing block: a handler may open its own block inside the worker's
+        #: block.
         self._outer_blocks: list[tuple[asyncio.Task[Any] | None, int]] = []
 
     def __repr__(self) -> str:
         return f"<Delivery {self.id} of {self.queue}, number {self.deliveries}>"
 
     def __del__(self) -> None:
-        """Warn if the program has dropped the message without settling it. Python may call this in any thread."""
+        """Warn if the program has dropped the message without settling it.
+
+        The garbage collector may call this in any thread.
+        """
         if self._is_open:
             self._leases.report_unsettled(self.queue, self.id)
         if (place := getattr(self, "place", None)) is not None:
             self._leases.abandon(place)
 
     def take(self, work: WorkSpec) -> bool:
-        """Called when the program gets the delivery. Return False if it is too late to work on it."""
+        """Called when the delivery is handed to the program. Return False if its lease is already lost."""
         self._is_open = self._lost is None and self._leases.take(self, work)
         return self._is_open
 
@@ -113,39 +121,48 @@ class Delivery:
 
     @property
     def parts(self) -> Parts | None:
-        """How the parts have ended that this message follows. None if it follows none."""
+        """The outcome counts of the batch, or of the single message, that this message follows.
+
+        None if it is not a follow-up message.
+        """
         given: dict[str, Any] = self.attributes
         if "batch_acked" not in given:
             return None
         return Parts(given.get("batch"), *[given.get(f"batch_{end}", 0) for end in ("acked", "cancelled", "lost")])
 
     async def results(self) -> list[Any]:
-        """Return what the work on each part of the batch that this message follows has returned, in the order of the
-        parts. Raises ValueError if it follows none."""
+        """Return the result of each part of the batch that this message follows, in the order of the parts.
+
+        Raises ValueError if it follows no batch.
+        """
         if self.parts is None or self.parts.batch is None:
             raise ValueError(f"message {self.id} of {self.queue} follows no batch")
         return await self._leases.results(self.parts.batch)
 
     @property
     def lost(self) -> bool:
-        """The lease has expired, or may have: another program may have the message."""
+        """Whether the lease has expired or may have expired, so that another program may have the message."""
         return self._lost is not None
 
     @property
     def settling(self) -> bool:
-        """An ack, nack, release or reject was called."""
+        """Whether `ack`, `nack`, `release` or `reject` was called."""
         return self._settling
 
     async def ack(self, *, result: Any = None) -> None:
         """Ack the message: its work is done. Raises LeaseLost if another program may have the message, Unavailable, and
         OutcomeUnknown.
 
-        result: what the work has returned: a JSON value of up to 64 KiB, which a queue with `result_seconds` keeps."""
+        result: the job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+        """
         await self._ack(result)
         self.acked_without_result = result is None
 
     async def ack_with_others(self, *, result: Any = None) -> None:
-        """Like `ack`, when nothing waits for the answer: acks of several messages then share a request."""
+        """Like `ack`, but wait briefly so that the acks of several messages share a request.
+
+        Use it when latency does not matter.
+        """
         await self._ack(result, LINGER_SECONDS)
 
     async def _ack(self, result: Any, linger_seconds: float = 0.0) -> None:
@@ -156,25 +173,29 @@ class Delivery:
         return self._leases.coding.encode_result(result, is_needed=self.needs_result)
 
     async def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
-        """Return the message to the queue and count a failure. It is ready again after the delay; None: after the
-        queue's `backoff`. It keeps the first 1,024 bytes of the reason until it fails again. Raises the same errors as
-        `ack`."""
+        """Return the message to the queue and count a failure.
+
+        It becomes ready after `delay_seconds`; None: after the queue's `backoff`. The first 1,024 bytes of the reason
+        are stored with the message until its next failure. Raises the same errors as `ack`.
+        """
         check_seconds(delay_seconds=delay_seconds)
         if (interceptor := self._nack_interceptor) is not None and not self._settling:
-            # While the interceptor waits, the worker must not ack the message.
+            # Set `_settling` first, so that the worker does not ack the message while the interceptor runs.
             self._nack_interceptor, self._settling = None, True
             try:
                 if await interceptor(reason):
                     return
-            except Refused:  # nothing was settled
+            except Refused:  # the request was refused, so the message is still unsettled
                 self._settling = False
                 raise
         options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _truncate_reason(reason)}
         await self._settle("nack", options)
 
     async def release(self, *, delay_seconds: float | None = None) -> None:
-        """Return the message to the queue without counting a failure. It is ready again after the delay. Raises the
-        same errors as `ack`."""
+        """Return the message to the queue without counting a failure.
+
+        It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
+        """
         check_seconds(delay_seconds=delay_seconds)
         await self._settle("release", {"delay_seconds": delay_seconds})
 
@@ -184,26 +205,30 @@ class Delivery:
         await self._settle("reject", {"reason": None if reason is None else _truncate_reason(reason)})
 
     async def extend(self) -> None:
-        """Extend the lease now. The client does this regularly: call it only to be sure of the lease before an
-        important step. Raises the same errors as `ack`."""
+        """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
+        important step. Raises the same errors as `ack`.
+        """
         await self._leases.extend([self])
         if self._lost is not None:
             raise LeaseLost(self._lost)
 
     async def report(self, progress: Any) -> None:
-        """Say how far the work is: a JSON value of up to 1 KiB. `job` of the client shows it, and the next attempt gets
-        it as `progress`. It extends the lease. Raises LeaseLost if the message was cancelled, and the same errors as
-        `ack`."""
+        """Report the job's progress, a JSON value of up to 1 KiB, and extend the lease.
+
+        The client's `job` method shows the value, and the next attempt gets it as `progress`. Raises LeaseLost if the
+        message was cancelled, and the same errors as `ack`.
+        """
         await self._leases.extend([self], self._leases.coding.encode_limited(progress, PROGRESS_BYTES_MAX))
         if self._lost is not None:
             raise LeaseLost(self._lost)
 
     async def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
-        """Ack the message and do the operations, all or none: `await delivery.transact([Enqueue("invoices",
-        [NewMessage(body=1)])])`. Raises the same errors as `ack`, and Refused if an operation is not possible. Then the
-        message is not settled.
+        """Ack the message and apply the operations in one atomic transaction: `await
+        delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])`. Raises the same errors as `ack`. Raises Refused
+        if an operation is not possible, and the message then stays unsettled.
 
-        result: as for `ack`."""
+        result: as for `ack`.
+        """
         check_list("operations", operations, '[Enqueue("invoices", [NewMessage(body=1)])]')
         results = {} if result is None else {"results": [msgspec.Raw(self._encode_result(result))]}
         self._settling, self._is_open = True, False
@@ -212,7 +237,7 @@ class Delivery:
             response = await self._leases.transact([ack, *operations])
         except OutcomeUnknown:
             raise
-        except Exception as error:  # nothing was settled
+        except Exception as error:  # the transaction was not applied, so the message is still unsettled
             self._settling = False
             if _is_too_late(error):
                 raise LeaseLost(self._too_late_message("ack")) from error
@@ -225,7 +250,7 @@ class Delivery:
         self._settling, self._is_open = True, False
         try:
             status = await self._leases.settle(self, verb, options, linger_seconds)
-        except Refused:  # nothing was settled
+        except Refused:  # the request was refused, so the message is still unsettled
             self._settling = False
             raise
         self._leases.drop(self)
@@ -246,7 +271,10 @@ class Delivery:
             self._task.cancel()
 
     def work_in(self, task: asyncio.Task[Any] | None) -> None:
-        """Called by a worker in its block: cancel this task if the lease is lost. Blocks within that one are over."""
+        """Called by a worker inside its `async with` block, to set the task that is cancelled if the lease is lost.
+
+        Any nested blocks are discarded.
+        """
         self._task, self._cancelling, self._cancelled = task, 0, False
         del self._outer_blocks[1:]
 
@@ -269,7 +297,8 @@ class Delivery:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if not self._outer_blocks:
-            raise LeaseLost(self._too_late_message("ack")) from error  # the worker has abandoned this block
+            # the worker has abandoned the task that runs this block
+            raise LeaseLost(self._too_late_message("ack")) from error
         task, cancelling = self._task, self._cancelling
         assert task is not None
         self._task, self._cancelling = self._outer_blocks.pop()
@@ -277,10 +306,12 @@ class Delivery:
             await self._settle_on_exit(error, task, cancelling)
         finally:
             if self._task is None:
-                self._leases.drop(self)  # if it could not be settled, it comes again after its lease has expired
+                self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
 
     async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
-        """Settle the message at the end of a block of `task`, unless that was done or an outer block will do it."""
+        """Settle the message when `task` leaves an `async with` block, unless it is already settled or an outer block
+        will settle it.
+        """
         if self._lost is not None:
             by_others = (task.uncancel() if self._cancelled else task.cancelling()) > cancelling
             self._cancelled = False
@@ -291,24 +322,24 @@ class Delivery:
         elif error is None:
             await self._ack(None)
         elif self._task is not None:
-            return  # the outer block settles it
+            return  # the error propagates to the outer block, which settles the message
         elif isinstance(error, Exception):
             try:
                 await self.nack(reason=one_line(error))
             except RaftqError as lost:
                 error.add_note(f"The message was not nacked. It comes again after its lease has expired: {lost}")
         else:
-            # A cancelled task must not wait for the answer.
+            # The task was cancelled, so release the message without waiting for the response.
             self._settling = True
             self._leases.release([self])
 
 
 def _truncate_reason(reason: str) -> str:
-    """Return as much of the text as a message keeps."""
+    """Truncate a nack or reject reason to the number of bytes that a node stores."""
     return reason.encode(errors="replace")[:REASON_BYTES_MAX].decode(errors="ignore")
 
 
 def _is_too_late(error: Exception) -> bool:
-    """Return whether a transaction was refused because its first operation, the ack, came too late."""
+    """Return whether a transaction was refused because the lease of its first operation, the ack, was gone."""
     refusals = error.fields.get("operations", []) if isinstance(error, Refused) else []
     return any(refusal.get("operation") == 0 and refusal.get("type") == "gone" for refusal in refusals)

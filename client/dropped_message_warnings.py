@@ -1,4 +1,6 @@
-"""Warns of messages that the cluster accepts and then drops, where the program hardly means that."""
+"""Logs warnings about messages that the cluster accepts and then drops, in cases that the program probably did not
+intend.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import EnqueuedMessage, NewMessage, Published
 from raftq.client.settings import SubscriptionState
 
-#: Time between two checks of a topic's subscriptions, and how long a check may delay a publish.
+#: Interval between checks of a topic's subscription filters, and how long a check may delay a publish.
 CHECK_INTERVAL_SECONDS = 300.0
 CHECK_TIMEOUT_SECONDS = 1.0
 
@@ -23,12 +25,14 @@ Subscriptions = Callable[[str], Awaitable[Sequence[SubscriptionState]]]
 
 _log = Log("raftq.client")
 _limited_log = RateLimitedLog(_log)
-#: Queues for which this process has warned of a job that is its own duplicate.
+#: Queues for which this process has already logged the warning of `warn_of_own_duplicate`.
 _warned_queues: set[str] = set()
 
 
 def warn_of_own_duplicate(queue: str, messages: Iterable[EnqueuedMessage]) -> None:
-    """Warn, once for each queue, if a new message was dropped as a duplicate of the job that has enqueued it."""
+    """Warn, once per queue, if a running job enqueued a message that was dropped as a duplicate of the job's own
+    message.
+    """
     job = current_delivery.get()
     if job is None or job.queue != queue or queue in _warned_queues:
         return
@@ -43,9 +47,12 @@ def warn_of_own_duplicate(queue: str, messages: Iterable[EnqueuedMessage]) -> No
 
 
 def warn_of_duplicate_parts(queue: str, messages: Iterable[NewMessage], responses: Iterable[EnqueuedMessage]) -> None:
-    """Warn if a part was dropped because an earlier message, which may be no part, holds its `dedup_until` id."""
+    """Warn if a batch part was dropped as a duplicate under `dedup_until`.
+
+    The earlier message with that dedup id may not belong to the batch.
+    """
     for message, response in zip(messages, responses, strict=False):
-        # Programs may pass plain mappings instead of messages.
+        # Programs may pass plain mappings instead of `NewMessage` objects.
         if response.duplicate and isinstance(message, NewMessage) and message.batch and message.dedup_until:
             _limited_log.warning(
                 f"a message for {queue} is a duplicate, so it was not added to the batch {message.batch}. Unless the "
@@ -60,14 +67,19 @@ def on_part_enqueued(queue: str, message: NewMessage, response: asyncio.Future[E
 
 
 class BodyFilterCheck:
-    """Warns, once for each topic, of subscriptions whose filter cannot read the bodies that a codec has encoded."""
+    """Warns, once per topic, about subscriptions with a `$body` filter, which cannot match bodies that a codec has
+    encoded.
+    """
 
     def __init__(self) -> None:
         #: Topic -> monotonic time of its next check.
         self._due: dict[str, float] = {}
 
     async def after_publish(self, topic: str, published: Published, subscriptions: Subscriptions) -> None:
-        """Raises no RaftqError, since the publish has succeeded."""
+        """Check the topic's filters if a check is due.
+
+        Never raises RaftqError, since the publish has already succeeded.
+        """
         if monotonic() < self._due.get(topic, 0.0):
             return
         self._due[topic] = monotonic() + CHECK_INTERVAL_SECONDS

@@ -1,6 +1,7 @@
-"""Default cluster of a program, from the environment: RAFTQ_URL, RAFTQ_NAMESPACE, RAFTQ_TOKEN and RAFTQ_CA.
+"""Reads the client's default connection settings from the environment: RAFTQ_URL, RAFTQ_NAMESPACE, RAFTQ_TOKEN and
+RAFTQ_CA.
 
-Empty variables count as not set, since Docker Compose sets a variable without a value to an empty text.
+Empty variables count as unset, since Docker Compose sets a variable without a value to the empty string.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from raftq.urls import DEFAULT_URL
 
 
 class Access(NamedTuple):
-    """Arguments of `AsyncClient`."""
+    """The arguments of `AsyncClient` that come from the environment, other than the URLs."""
 
     namespace: str | None
     token: str | None

@@ -23,7 +23,7 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-#: Advice of a node names HTTP requests. These are the Python calls that do the same.
+#: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
     (r"PUT /v1/queues/([\w.-]*\w)", r'client.queue("\1").define()'),
     (r"PUT /v1/topics/([\w.-]*\w)", r'client.define_topic("\1")'),
@@ -42,14 +42,16 @@ IN_PYTHON = (
 
 
 def reword(text: str, words: Iterable[tuple[str, str]]) -> str:
-    """Replace HTTP requests in the advice of a node by what the user can call."""
+    """Apply the (pattern, replacement) pairs in `words`, so that a node's error text names calls that the user can make
+    instead of HTTP requests.
+    """
     for pattern, replacement in words:
         text = re.sub(pattern, replacement, text)
     return text
 
 
 def one_line(error: BaseException) -> str:
-    """Return type and text of the error in one line."""
+    """Return the type and message of an exception in one line."""
     try:
         text = " ".join(str(error).split("\n"))
     except BaseException:
@@ -70,12 +72,12 @@ class Refused(NotApplied):
 
     def __init__(self, status: int, problem: dict[str, Any]) -> None:
         self.status = status
-        #: Stable name of this kind of problem.
+        #: Stable identifier of this kind of problem.
         self.type = str(problem.get("type", "about:blank"))
         self.title = str(problem.get("title", f"HTTP {status}"))
-        #: Text of the node, which names HTTP requests. The text of this exception names Python calls instead.
+        #: The node's own text, which suggests HTTP requests. `str()` of this exception suggests Python calls instead.
         self.detail = str(problem.get("detail", ""))
-        #: The whole document, including extensions.
+        #: The whole problem document, including extension fields.
         self.fields = problem
         super().__init__(reword(self.detail or self.title, IN_PYTHON))
 
@@ -109,7 +111,7 @@ class Busy(Refused, Unavailable):
 
 
 def error_for_refusal(status: int, problem: dict[str, Any]) -> Refused:
-    """Return the exception for a refused request. For a refused WebSocket, only the status is known."""
+    """Return the exception for a refused request. For a refused WebSocket handshake, only the status is known."""
     kind = {401: Unauthorized, 403: Forbidden, 404: NotFound}.get(status, Refused)
     return kind(status, problem or ({} if kind is Refused else {"title": kind.__doc__}))
 
@@ -122,9 +124,10 @@ class JobFailed(RaftqError):
     """The work on a message has failed for good, or the message was removed, or its result could not be kept."""
 
     def __init__(self, queue: str, message_id: str, reason: str, nack_reason: str | None) -> None:
-        #: max_failures, retention, "rejected: why", cancelled, deleted, replaced, or why the result is missing.
+        #: Why there is no result: max_failures, retention, "rejected: why", cancelled, deleted, replaced, or why the
+        #: result could not be stored.
         self.reason = reason
-        #: Why its work failed last: the exception of the handler.
+        #: The reason of the message's last nack: the exception that its handler raised.
         self.nack_reason = nack_reason
         self._arguments = queue, message_id, reason, nack_reason
         why = reason if nack_reason is None else f"{reason}, last with {nack_reason}"

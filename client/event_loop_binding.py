@@ -1,7 +1,7 @@
-"""`EventLoopBinding`: the event loop in which a client works.
+"""Binds a client to one event loop, and detects its use from another loop or after a fork.
 
 Connections, tasks and futures belong to the loop that created them. In another loop they would wait forever. So every
-operation of a client enters here first.
+operation of a client calls `EventLoopBinding.enter` first.
 """
 
 from __future__ import annotations
@@ -16,14 +16,20 @@ FORKED = "the client was used before this process was forked: create one in each
 
 class EventLoopBinding:
     def __init__(self, on_new_loop: Callable[[], None]) -> None:
-        """begin: called first in each loop. It replaces everything that belonged to the previous loop."""
+        """`on_new_loop` is called when the client is first used in a loop.
+
+        It replaces all state of the previous loop.
+        """
         self._on_new_loop = on_new_loop
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pid = 0
         self.is_closed = False
 
     def enter(self) -> None:
-        """Raises RuntimeError if the client is closed, or cannot work in the running loop."""
+        """Bind the client to the running loop.
+
+        Raises RuntimeError if the client is closed, was used before a fork, or is bound to another open loop.
+        """
         if self.is_closed:
             raise RuntimeError(CLOSED)
         loop = asyncio.get_running_loop()
@@ -41,5 +47,7 @@ class EventLoopBinding:
         self._on_new_loop()
 
     def has_ended(self) -> bool:
-        """Return whether the loop is closed or was never used, so that there is nothing to close in it."""
+        """Return whether the bound loop is closed or the client was never used, so that there is nothing
+        to clean up.
+        """
         return self._loop is None or self._loop.is_closed()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def _raftq_node() -> Iterator[Server]:
-    """One process for all tests, since starting it takes longer than most tests."""
+    """One node process for the whole session, since starting it takes longer than most tests."""
     with Server() as server:
         yield server
 
@@ -31,7 +31,7 @@ def raftq_server(_raftq_node: Server) -> Server:
 @pytest.fixture
 def raftq_recorder() -> Iterator[Recorder]:
     """Records the messages that the test enqueues, instead of sending them to a cluster."""
-    from raftq.client.recorder import Recorder  # pytest imports this module at every start, so keep that quick
+    from raftq.client.recorder import Recorder  # imported lazily, since pytest loads this module at every start
 
     with Recorder() as recorder:
         yield recorder

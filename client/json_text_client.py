@@ -1,7 +1,8 @@
-"""`JsonTextClient`: an `AsyncClient` that returns JSON bodies as the text that was enqueued, and not as Python values.
+"""`JsonTextClient`: an `AsyncClient` that returns JSON bodies as the exact text that was enqueued, not as Python
+values.
 
-A JSON number may have more digits than a Python float. So answers that contain messages are requested as JSON instead
-of msgpack.
+A JSON number may have more digits than a Python float can hold. So responses that contain messages are requested as
+JSON instead of msgpack.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ JSON = "application/json"
 
 
 class JsonTextClient(AsyncClient):
-    """The body of a message may be JsonText. Returned bodies are JsonText, except for strings and bytes."""
+    """Accepts `JsonText` as a message body, and returns all bodies other than strings and bytes as `JsonText`."""
 
     async def _exchange(self, request: ApiRequest, kind: type[T], value: Any = None) -> T:
         if value is not None:
             try:
                 request = request._replace(body=msgspec.msgpack.encode(value))
-            except TypeError:  # it contains JsonText
+            except TypeError:  # the value contains `JsonText`, which msgpack cannot encode
                 request = request._replace(body=encode_json(value), content_type=JSON)
         if kind not in _WITH_RAW_BODIES:
             return await super()._exchange(request, kind)
@@ -84,7 +85,7 @@ class _RawPage(Page, kw_only=True):
     messages: Sequence[_RawMessage]  # type: ignore[assignment]
 
 
-#: Kind of an answer -> the same with undecoded bodies.
+#: Response type -> its variant that leaves message bodies as raw JSON.
 _WITH_RAW_BODIES: dict[Any, Any] = {
     Leased: _RawLeased,
     Page: _RawPage,

@@ -1,8 +1,8 @@
-"""Keeps the leases of all deliveries that a client holds: one task extends them, many at a time.
+"""Renews and settles the leases of all deliveries that a client holds. One background task extends them in bulk.
 
 The cluster counts a lease from when it handles the request. The client counts from when it SENT the request, which is
-earlier. So it never works on a message that another program may already have, even if an answer took long. A delivery
-that the program drops is no longer extended, and its lease expires.
+earlier. So the client never works on a message that another program may already have, even if a response was slow. A
+delivery that is garbage collected is no longer extended, and its lease expires.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Transacted
 from raftq.client.settlements import Action, Settle, Settlements, Verb
 
-#: Number of checks during the shortest lease. A lease is extended when less than EXTEND_AT intervals are left of it,
-#: and counts as lost when less than one is left.
+#: Number of renewal checks during the shortest lease. A lease is extended when fewer than EXTEND_AT check intervals
+#: remain, and counts as lost when less than one remains.
 CHECKS_PER_LEASE = 6
 EXTEND_AT = 4.5
-#: Number of leases for which the guard extends that of a message on which the program has not begun to work.
+#: For how many lease lengths the guard process extends the lease of a prefetched message that no task has started.
 PREFETCHED_LEASES_MAX = 10
-#: End of the message about a lost lease.
+#: Suffix of the error message about a lost lease.
 LOST_LEASE_SUFFIX = "; another program may have it"
-#: How long `close` waits until the cluster has taken messages back.
+#: How long `close` waits for the cluster to confirm pending releases and other settlements.
 CLOSE_SECONDS = 5.0
 
 _logger = Log("raftq.client")
@@ -41,10 +41,10 @@ _log = RateLimitedLog(_logger)
 
 
 class WorkSpec(NamedTuple):
-    """The work of a program on the messages of a consumer."""
+    """Describes the code that processes a consumer's messages: its name for the log, and its timeout."""
 
     name: str
-    #: Time after which the work on a message is cancelled.
+    #: Time after which a job is cancelled. None: no timeout.
     timeout_seconds: float | None = None
 
     def timeout_error(self) -> TimeoutError:
@@ -57,9 +57,9 @@ class LeaseHolder(Protocol):
     queue: str
     own_receipt: str
     lease_seconds: float
-    #: Time of the loop at which the lease may expire.
+    #: The earliest event loop time at which the lease may expire.
     until: float
-    #: Where the guard finds the lease, while the program works on the message.
+    #: The lease's record in the memory shared with the guard process, or None if it is not guarded.
     place: GuardSlot | None
 
     @property
@@ -70,11 +70,14 @@ class LeaseHolder(Protocol):
 
 
 class Leases:
-    """settle: sends one request of `Settlements`.
+    """Tracks the deliveries that a client holds, extends their leases, and sends their settlements.
+
+    settle: sends one bulk request for `Settlements`.
     transact: `AsyncClient.transact`, for deliveries that are acked in a transaction.
     results: reads the results of a batch.
-    start_guard: called before the program gets the first message.
-    coding: of the client."""
+    start_guard: starts the lease guard process. Called before the program gets its first message.
+    coding: the client's payload codec.
+    """
 
     def __init__(
         self,
@@ -87,27 +90,27 @@ class Leases:
         self.transact, self.results, self.coding = transact, results, coding
         self._settlements = Settlements(settle)
         self._held: WeakSet[LeaseHolder] = WeakSet()
-        #: Loop of the deliveries. Asking for the running one is slow.
+        #: The event loop of the deliveries, cached because `asyncio.get_running_loop` is slow.
         self.loop: asyncio.AbstractEventLoop | None = None
         self._renewal_task: asyncio.Task[None] | None = None
-        #: Length of the shortest lease that the keeper looks after.
+        #: Length of the shortest lease that the renewal task currently covers.
         self._shortest_seconds = math.inf
         self._extending: asyncio.Task[None] | None = None
-        #: How long the event loop was blocked before the last check.
+        #: How long the event loop was blocked before the last renewal check.
         self._blocked_seconds = 0.0
-        #: Functions that end the running consumers.
+        #: Callbacks that close the running consumers.
         self.close_consumers: set[Callable[[], Awaitable[None]]] = set()
-        #: Queues with a warning about messages that were dropped.
+        #: Queues for which the warning about an unsettled message has been logged.
         self._warned_queues: set[str] = set()
         self._is_closing = False
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
         self._guard: LeaseGuard | None = None
-        #: Difference between the monotonic clock, which the guard uses, and the time of the loop.
+        #: Add this to event loop time to get the monotonic time that the guard process uses.
         self._clock_offset_seconds = 0.0
-        #: Work on the messages in the guard's memory.
+        #: For each guarded lease that the program is working on, the name and timeout of that work.
         self._work: dict[GuardSlot, WorkSpec] = {}
-        #: Number of guarded lease requests.
+        #: Number of lease requests in flight that are registered with the guard process.
         self._pending_requests = 0
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
@@ -128,7 +131,7 @@ class Leases:
         self._ensure_renewal_task(min((holder.lease_seconds for holder in deliveries), default=math.inf))
 
     def _ensure_renewal_task(self, shortest: float) -> None:
-        """Let the keeper check leases of this length."""
+        """Start or restart the renewal task if it does not yet check often enough for leases of `shortest` seconds."""
         if shortest < self._shortest_seconds:
             if self._renewal_task is not None:
                 self._renewal_task.cancel()
@@ -136,7 +139,7 @@ class Leases:
             self._renewal_task = asyncio.create_task(self._renewal_loop(shortest))
 
     def take(self, delivery: LeaseHolder, work: WorkSpec) -> bool:
-        """Called when the program gets the delivery. Return False if its lease has expired."""
+        """Called when the delivery is handed to the program. Return False if its lease has expired."""
         now = asyncio.get_running_loop().time()
         if delivery.until <= now:
             self._sync_with_guard()
@@ -150,14 +153,19 @@ class Leases:
         return True
 
     def finish(self, delivery: LeaseHolder) -> None:
-        """Called, in any thread, when the work on a message has ended. Its timeout no longer limits the guard, which
-        must keep the lease if other work blocks the program before the message is settled."""
+        """Called, in any thread, when a job has returned.
+
+        Removes the job's timeout from the guard process, which must keep extending the lease if other work blocks the
+        program before the message is settled.
+        """
         if (slot := delivery.place) is not None and self._guard is not None:
             self._guard.leases.set_limit(slot, 0.0)
 
     @contextmanager
     def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
-        """Guard a lease request: if the program is blocked when its messages come, they are released."""
+        """Register a lease request with the guard process, which releases the messages if the program is blocked when
+        the response arrives.
+        """
         if self._guard is None:
             yield
             return
@@ -181,12 +189,15 @@ class Leases:
             delivery.place = None
 
     def abandon(self, slot: GuardSlot) -> None:
-        """Called when Python drops a delivery, in any thread, or in a fork, which has the same memory."""
+        """Free the guard slot of a garbage-collected delivery.
+
+        May be called in any thread. Does nothing in a forked child, which shares the memory.
+        """
         if os.getpid() == self._process:
             self._free_slot(slot)
 
     def _free_slot(self, slot: GuardSlot) -> None:
-        """Stop guarding a lease."""
+        """Remove a lease from the memory shared with the guard process."""
         self._work.pop(slot, None)
         if self._guard is not None:
             self._guard.leases.remove(slot)
@@ -194,7 +205,7 @@ class Leases:
     def report_unsettled(self, queue: str, message: str) -> None:
         """Warn that the program has dropped a message without settling it. Any thread may call this."""
         if self.loop is not None:
-            with suppress(RuntimeError):  # the loop is closed
+            with suppress(RuntimeError):  # the event loop is already closed
                 self.loop.call_soon_threadsafe(self._warn_of_unsettled, queue, message)
 
     def _warn_of_unsettled(self, queue: str, message: str) -> None:
@@ -210,7 +221,10 @@ class Leases:
     def settle(
         self, delivery: LeaseHolder, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0
     ) -> asyncio.Future[str]:
-        """Return a future of `done` or `gone`, which may raise RaftqError. The lease is extended until `drop`."""
+        """Send a settlement. Return a future of `done` or `gone`, which may raise RaftqError.
+
+        The lease is still extended until `drop`.
+        """
         fields = {name: value for name, value in options.items() if name != "result"}
         action = Action(delivery.queue, verb, tuple(fields.items()), linger_seconds)
         return self._settlements.settle(action, delivery.own_receipt, options.get("result", b""))
@@ -218,7 +232,10 @@ class Leases:
     def release(
         self, deliveries: Iterable[LeaseHolder], delay_seconds: float | None = None
     ) -> list[asyncio.Future[str]]:
-        """Return the messages to their queues, if possible. Only `close` has to wait for the answers."""
+        """Release the messages to their queues, on a best-effort basis.
+
+        Only `close` needs to await the returned futures.
+        """
         futures, options = [], () if delay_seconds is None else (("delay_seconds", delay_seconds),)
         for delivery in deliveries:
             self.drop(delivery)
@@ -226,7 +243,10 @@ class Leases:
         return futures
 
     async def extend(self, deliveries: Sequence[LeaseHolder], progress: bytes | None = None) -> None:
-        """Extend leases now, and keep the progress of their work, as msgpack. Raises RaftqError if no node answers."""
+        """Extend the leases now, optionally with a progress report in msgpack.
+
+        Raises RaftqError if no node responds.
+        """
         sent = asyncio.get_running_loop().time()
         report = () if progress is None else (("progress", progress),)
         futures, failures = [], []
@@ -236,7 +256,7 @@ class Leases:
         for delivery, future in zip(deliveries, futures, strict=True):
             try:
                 status = await future
-            except RaftqError as error:  # such as a deleted queue: the other leases go on
+            except RaftqError as error:  # for example, a deleted queue: still process the other leases
                 failures.append(error)
                 continue
             if status == "done":
@@ -247,14 +267,15 @@ class Leases:
                 continue
             elif status == "cancelled":
                 self._lose(delivery, "it was cancelled")
-                self.release([delivery])  # so that it ends at once
+                # releasing a cancelled message removes it at once, without waiting for the lease to expire
+                self.release([delivery])
             else:
                 self._lose(delivery, f"its lease has expired or was ended{LOST_LEASE_SUFFIX}")
         if failures:
             raise failures[0]
 
     async def close(self) -> None:
-        """End all consumers, release messages that were not handled, and wait for the answers to all settlements."""
+        """Close all consumers, release unhandled messages, and wait for all pending settlements."""
         self._is_closing = True
         await asyncio.gather(*(close() for close in list(self.close_consumers)))
         for delivery in [holder for holder in self._held if not holder.settling]:
@@ -268,7 +289,9 @@ class Leases:
             self._guard.close()
 
     def cause(self) -> str:
-        """Return why a lease expired, as the end of a message, if the program blocked the event loop."""
+        """Return a suffix for the error about an expired lease if the program blocked the event loop, otherwise an
+        empty string.
+        """
         if not self._blocked_seconds:
             return ""
         return (
@@ -277,7 +300,10 @@ class Leases:
         )
 
     async def _renewal_loop(self, shortest_seconds: float) -> None:
-        """Check all leases regularly, as long as there are any or may come. The guard acts if these checks stop."""
+        """Check all leases periodically, while any are held or requested.
+
+        The guard process takes over if these checks stop.
+        """
         pause, now = shortest_seconds / CHECKS_PER_LEASE, asyncio.get_running_loop().time
         try:
             while self._held or self._pending_requests:
@@ -288,12 +314,12 @@ class Leases:
                 self._check()
         except asyncio.CancelledError:
             if self._renewal_task is asyncio.current_task() and self._guard is not None:
-                self._guard.close()  # the event loop ends, and with it the work on the messages
+                self._guard.close()  # the event loop is shutting down, so nothing will process the messages
             raise
         self._shortest_seconds = math.inf
 
     def _check(self) -> None:
-        """Extend leases that are due, and give up those that may expire before the next check."""
+        """Extend the leases that are due, and mark as lost those that may expire before the next check."""
         self._sync_with_guard()
         now = asyncio.get_running_loop().time()
         due = []
@@ -308,7 +334,9 @@ class Leases:
             self._extending = asyncio.create_task(self._extend(due))
 
     def _sync_with_guard(self) -> None:
-        """Find the leases that the guard has extended, and log what has blocked the program."""
+        """Adopt the deadlines of leases that the guard process has extended, log which work blocked the program, and
+        send a heartbeat.
+        """
         if self._guard is None:
             return
         late, silent_seconds = list[str](), self._guard.leases.silent_seconds

@@ -1,4 +1,6 @@
-"""The loggers of the client, and the thread that passes on what `raftq.Client` logs."""
+"""Logging helpers of the client: loggers that survive `dictConfig`, rate-limited warnings, and a thread that calls log
+handlers.
+"""
 
 from __future__ import annotations
 
@@ -7,27 +9,28 @@ import queue
 import threading
 import time
 
-#: Time after which `RateLimitedLog` repeats a warning.
+#: Minimum interval between two identical warnings of a `RateLimitedLog`.
 REPEAT_SECONDS = 60.0
-#: Loggers that are used in a client's thread.
+#: Loggers that may be used in the blocking client's background thread.
 LOGGERS = ("raftq.client", "asyncio", "aiohttp.client", "aiohttp.internal", "py.warnings")
-#: How long a client that ends waits for the log handlers.
+#: How long a closing client waits for its queued log records to be handled.
 FLUSH_TIMEOUT_SECONDS = 5.0
 
-#: Thread -> its log. Greenlets of one thread share its id.
+#: Native id of a client's background thread -> its forwarder. All greenlets of a thread have the same id.
 _logs: dict[int, LogForwarder] = {}
 
 
 class Log(logging.LoggerAdapter[logging.Logger]):
-    """A logger of raftq, which stays enabled when the program sets up its log.
+    """A raftq logger that stays enabled when the program configures logging.
 
-    `logging.config.dictConfig` and `fileConfig` disable all loggers that exist and that they do not name. So errors of
-    jobs would not be in the log of a program that imports raftq before it calls them.
+    `logging.config.dictConfig` and `fileConfig` disable all existing loggers that they do not name. Without this class,
+    job errors would be missing from the log of a program that imports raftq before it configures logging.
     """
 
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))
-        #: Nothing is logged here. If it is disabled, so were all loggers, and the program has not chosen this one.
+        #: Never logged to. If this logger is disabled, all existing loggers were disabled wholesale, and the program
+        #: did not deliberately disable ours.
         self._canary = logging.getLogger(f"{name}.witness")
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802 - the name is that of `logging`
@@ -41,7 +44,7 @@ class RateLimitedLog:
 
     def __init__(self, log: Log) -> None:
         self._log = log
-        #: Text -> monotonic time at which it was logged, for the last minute.
+        #: Text of each warning of the last minute -> monotonic time at which it was logged.
         self._logged_at: dict[str, float] = {}
 
     def warning(self, text: str) -> None:
@@ -53,18 +56,18 @@ class RateLimitedLog:
 
 
 class LogForwarder:
-    """Passes what is logged in a client's own thread to the log handlers in another thread. Use it as the context of
-    everything that the client's thread does.
+    """Forwards log records from the client's background thread to a separate thread, which calls the log handlers. Use
+    it as a context manager around everything that the background thread does.
 
-    A log handler may wait for the client, or for a lock that a caller of the client holds. If the client's thread
-    waited for the handler, too, both would wait forever.
+    A log handler may wait for the client, or for a lock that a caller of the client holds. If the background thread
+    also waited for that handler, they would deadlock.
     """
 
     def __init__(self) -> None:
         self._records: queue.SimpleQueue[logging.LogRecord | None]
         self._thread: threading.Thread | None = None
         self._handled: logging.LogRecord | None = None
-        #: Ids of the client's thread and of the one that calls the handlers.
+        #: Native ids of the client's background thread and of the thread that calls the log handlers.
         self.threads: set[int] = set()
 
     def __enter__(self) -> None:
@@ -83,11 +86,12 @@ class LogForwarder:
         if record is self._handled:
             return True
         if self._thread is None:
-            self._records = queue.SimpleQueue()  # not before: gevent may replace this class and threads later
+            # created lazily, since gevent may patch this class and threading after the client was made
+            self._records = queue.SimpleQueue()
             thread = threading.Thread(target=self._handle, name="raftq-log", daemon=True)
             try:
                 thread.start()
-            except RuntimeError:  # the program ends
+            except RuntimeError:  # the interpreter is shutting down, so handle the record in this thread
                 return True
             self._thread = thread
         self._records.put(record)

@@ -1,4 +1,4 @@
-"""Messages and answers of the API as typed values.
+"""Typed models of the messages that the client sends and of the API's responses.
 
 Fields that a newer node adds are ignored. Fields that an older node does not send have defaults.
 """
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     #: The name of a batch, or the `Batch` itself.
     BatchName = str | _Named
-else:  # msgspec decodes names
+else:  # at run time only `str`, since msgspec must be able to decode the field
     BatchName = str
 
 
@@ -36,16 +36,17 @@ _DURATIONS = [name for name in MessageFields.__struct_fields__ if name.endswith(
 class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_only=True):
     """A message to enqueue. The body is bytes or any JSON value."""
 
-    # It has no default, since msgspec would not send a body that is equal to the default.
+    # `body` has no default, since msgspec would omit a body that equals the default.
     body: Any
     attributes: dict[str, Attribute] = msgspec.field(default_factory=dict)
     #: "json": the body is JSON text, and is stored unchanged.
     encoding: Literal["json"] | None = None
-    #: When it is ready, instead of `delay_seconds`: a datetime with a time zone. A time that has passed means at once.
+    #: When the message becomes ready, instead of `delay_seconds`: a datetime with a time zone. A time in the past means
+    #: at once.
     eta: datetime | None = None
     #: The batch that the message is a part of.
     batch: BatchName | None = None
-    #: Sent when the message has succeeded, or as their `when` says.
+    #: Follow-up messages, sent when this message has succeeded, or as their `when` says.
     then: Then = ()
 
     def __post_init__(self) -> None:
@@ -54,18 +55,22 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
             check_eta(self.eta, self.delay_seconds)
         if self.batch is not None:
             self.batch = batch_name(self.batch)
-        self.then = following(self.then) if self.then else ()  # msgspec omits only this default
+        # msgspec omits the field only if it is the default, an empty tuple
+        self.then = following(self.then) if self.then else ()
 
 
 class NextMessage(NewMessage, kw_only=True):
-    """A message that is sent when another one, or a batch, is done. A handler makes it: `handler.message(body)`. In
-    `then`, it has no eta, dedup id and replace key."""
+    """A follow-up message, which is sent when another message or a batch is done.
+
+    Create it with `handler.message(body)`. Inside `then`, it cannot have an eta, a dedup id or a replace key.
+    """
 
     queue: str
     body: Any = msgspec.UNSET
-    #: The body is the result of the message before it.
+    #: If true, the body will be the result of the preceding job.
     takes_result: bool = False
-    #: The outcome after which it is sent. None: "succeeded" after a message, and "always" after a batch.
+    #: The outcome of the preceding step that triggers this message. None: "succeeded" after a message, and "always"
+    #: after a batch.
     when: When | None = None
 
     def __post_init__(self) -> None:
@@ -74,12 +79,12 @@ class NextMessage(NewMessage, kw_only=True):
             check_when(self.when)
 
 
-#: One message, or a list.
+#: The type of `then`: one follow-up message, or a list of them.
 Then = NextMessage | Sequence[NextMessage]
 
 
 def following(then: Any) -> list[NextMessage]:
-    """Return the messages as a list. Raises TypeError for anything else."""
+    """Normalize a `then` argument to a list of follow-up messages. Raises TypeError for any other value."""
     messages = list(then) if isinstance(then, Sequence) and not isinstance(then, str) else [then]
     for message in messages:
         if not isinstance(message, NextMessage):
@@ -90,7 +95,7 @@ def following(then: Any) -> list[NextMessage]:
 
 
 class Model(msgspec.Struct):
-    """Base of all answers. `dict(answer)` works, so that a FastAPI route can return an answer."""
+    """Base class of all response models. `dict(response)` works, so that a FastAPI route can return one."""
 
     def keys(self) -> tuple[str, ...]:
         return self.__struct_fields__
@@ -101,34 +106,35 @@ class Model(msgspec.Struct):
 
 class EnqueuedMessage(Model, kw_only=True):
     id: str
-    #: The dedup id was known: `id` is that of the earlier message.
+    #: True if the message was dropped as a duplicate. `id` is then the id of the earlier message with the same dedup
+    #: id.
     duplicate: bool = False
 
 
 class Enqueued(Model, kw_only=True):
-    #: In the order of the request.
+    #: One entry per message, in the order of the request.
     messages: list[EnqueuedMessage]
     index: int
 
 
 class DeadLetter(Model, kw_only=True):
-    """Origin of a dead-lettered message."""
+    """Where a dead-lettered message came from, and why."""
 
     queue: str
-    #: Id that the message had in that queue.
+    #: Id that the message had in its source queue.
     id: str
-    #: max_failures, rejected (with ": " and the reason of the reject), or retention.
+    #: Why it was dead-lettered: max_failures, rejected (followed by ": " and the worker's reason), or retention.
     reason: str
     failures: int = 0
     deliveries: int = 0
     enqueued_at_ms: int = 0
     dead_at_ms: int = 0
-    #: Number of times that it was redriven from a dead-letter queue.
+    #: Number of times that the message was redriven from a dead-letter queue.
     redriven: int = 0
 
 
 class Message(Model, kw_only=True):
-    """A message without a lease, from `peek` and `message`."""
+    """A message that was read without a lease, as `peek` and `message` return it."""
 
     id: str
     body: Any = None
@@ -139,37 +145,38 @@ class Message(Model, kw_only=True):
     failures: int = 0
     enqueued_at_ms: int = 0
     state: str | None = None
-    #: Wall time at which a delayed message is ready.
+    #: Wall time at which a delayed message becomes ready.
     due_ms: int | None = None
-    #: Worker that has leased the message, and wall time at which it did. None if they are unknown.
+    #: The worker that has leased the message, and the wall time of the lease. None if unknown.
     worker: str | None = None
     leased_at_ms: int | None = None
-    #: Only for a message that came from another queue as a dead letter.
+    #: Set only if the message is a dead letter from another queue.
     dead_letter: DeadLetter | None = None
-    #: Why it failed last, if that nack gave a reason.
+    #: The reason of the last nack, if it gave one.
     nack_reason: str | None = None
-    #: "json": the body is JSON text with a number that Python cannot read. Otherwise None.
+    #: "json" if the body is still JSON text, because it has a number that Python cannot parse. Otherwise None.
     encoding: str | None = None
 
     def __post_init__(self) -> None:
-        if self.encoding == "json":  # msgpack has no integers of more than 64 bits
+        if self.encoding == "json":  # nodes send a body as JSON text if it has an integer beyond msgpack's 64 bits
             with suppress(ValueError):
                 self.body, self.encoding = json.loads(self.body), None
 
 
 class LeasedMessage(Message, kw_only=True):
     receipt: str
-    #: Grows with every lease: a store that remembers the highest one can refuse late workers.
+    #: Fencing token. It increases with every lease, so a store that remembers the highest value can refuse stale
+    #: workers.
     fence: int
     #: Estimated wall time at which the lease expires.
     deadline_ms: int = 0
-    #: How far an earlier attempt was, by its last report. None: there was none.
+    #: The last progress that an earlier attempt reported, or None.
     progress: Any = None
-    #: The queue has a rate limit: lease no more messages than you can begin to work on at once.
+    #: True if the queue has a rate limit: do not lease more messages than you can start at once.
     rate_limited: bool = False
     #: The batch that the message is a part of.
     batch: str | None = None
-    #: A batch or a following message needs the result of the work: give it with the ack.
+    #: True if a batch or a follow-up message needs the job's result: pass it with the ack.
     needs_result: bool = False
 
 
@@ -189,7 +196,7 @@ class Settled(Model, kw_only=True):
     #: `gone`: the lease has expired, or the message was settled in another way.
     status: Literal["done", "gone"] | str
     detail: str | None = None
-    #: The message was cancelled: stop its work. Only after an extension.
+    #: True if the message was cancelled, so the job should stop. Set only in the response to an extend.
     cancelled: bool = False
 
 
@@ -204,22 +211,22 @@ class Results(Model, kw_only=True):
 
 
 class Job(Message, kw_only=True):
-    """Where a message is, or how it has ended. A queue keeps ends for its `result_seconds`."""
+    """The current state of a message, or its final outcome. A queue stores outcomes for its `result_seconds`."""
 
-    #: None for a message that has ended, unless it is still a dead letter.
+    #: None for a message that has completed, unless it still exists as a dead letter.
     body: Any = None
-    #: acked: its work is done; dead: it failed or was removed. The others are those of a message in its queue. Only
-    #: from `jobs`, unknown: there is no such message, or its end is not kept any more.
+    #: `acked`: the job succeeded. `dead`: it failed or was removed. `ready`, `delayed`, `leased`: the message is still
+    #: in its queue. `jobs` also returns `unknown`: there is no such message, or its outcome is no longer stored.
     state: Literal["ready", "delayed", "leased", "acked", "dead"] | str
-    #: The return value of the work.
+    #: The job's return value.
     result: Any = None
     #: Why the message is dead: max_failures, retention, "rejected: why", cancelled, deleted or replaced.
     reason: str | None = None
-    #: The last report of its worker.
+    #: The last progress that the worker reported.
     progress: Any = None
-    #: It is leased, and its worker has to stop.
+    #: True if the message was cancelled while leased, so its worker should stop.
     cancelled: bool = False
-    #: The batch that it is a part of, until it has ended.
+    #: The batch that the message is a part of, until the message has completed.
     batch: str | None = None
     ended_at_ms: int | None = None
 
@@ -229,19 +236,20 @@ class Job(Message, kw_only=True):
 
 
 class StoryEvent(Model, kw_only=True):
-    """Something that has happened to a message."""
+    """One event in the history of a message."""
 
-    #: For `expires` and `delayed`, when its lease expires, or it becomes ready.
+    #: Time of the event. For `expires` and `delayed`, the future time at which the lease expires or the message becomes
+    #: ready.
     at_ms: int
-    #: enqueued, failed, expired, released, rejected, acked, dead-lettered, redriven, cancelled, leased, expires,
-    #: delayed or removed.
+    #: Type of the event: enqueued, failed, expired, released, rejected, acked, dead-lettered, redriven, cancelled,
+    #: leased, expires, delayed or removed.
     did: str
-    #: The same in words.
+    #: Human-readable description of the event.
     text: str
-    #: The queue that it was in, and its id there.
+    #: The queue that the message was in at the time, and its id in that queue.
     queue: str
     id: str
-    #: The worker of an attempt, or the token that has enqueued or cancelled the message.
+    #: The worker that made the attempt, or the token that enqueued or cancelled the message.
     by: str | None = None
     #: When an attempt began, and why it failed.
     began_at_ms: int | None = None
@@ -249,46 +257,46 @@ class StoryEvent(Model, kw_only=True):
 
 
 class MessageStory(Model, kw_only=True):
-    """Story of a message."""
+    """The history of a message: its current state and its events."""
 
     id: str
     state: Literal["ready", "delayed", "leased", "acked", "dead"] | str
-    #: How it is now, in words.
+    #: Human-readable description of the current state.
     text: str
-    #: The queue that it is in, or ended in, and its id there.
+    #: The queue that the message is in or completed in, and its id in that queue.
     queue: str
     now_id: str
-    #: Attempts that are no longer known.
+    #: Number of earlier attempts whose events are no longer stored.
     earlier_attempts: int = 0
-    #: The oldest first.
+    #: The message's events, oldest first.
     events: list[StoryEvent]
 
 
 class Jobs(Model, kw_only=True):
-    #: In the order of the ids. The last ones may be missing.
+    #: In the order of the requested ids. The list may be cut short.
     jobs: list[Job]
 
 
 class BatchState(Model, kw_only=True):
-    """A batch, and how many of its parts have ended."""
+    """The state of a batch, with the counts of its parts by outcome."""
 
     name: str
-    #: open: parts may be missing. closed: it waits for its parts. done: what follows was sent. failed: it was not
-    #: closed in time, so nothing was sent.
+    #: `open`: more parts may be added. `closed`: the batch waits for its parts. `done`: its follow-up messages were
+    #: sent. `failed`: it was not closed in time, so nothing was sent.
     state: Literal["open", "closed", "done", "failed"] | str
-    #: All parts so far, those that have not ended, and how many of these are dead letters.
+    #: Number of parts so far; how many have not completed; and how many of those are dead letters.
     parts: int = 0
     left: int = 0
     dead_letters: int = 0
     acked: int = 0
     cancelled: int = 0
-    #: Parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
     lost: int = 0
     created_at_ms: int = 0
-    #: When it fails unless it is closed. None once it is closed.
+    #: When the batch fails unless it is closed first. None once it is closed.
     fails_at_ms: int | None = None
     ended_at_ms: int | None = None
-    #: Queues with its dead letters, at most 10. Only from `wait` and `batches`.
+    #: Up to 10 queues that hold the batch's dead letters. Set only by `wait` and `batches`.
     dead_letter_queues: list[str] = []
 
     @property
@@ -297,18 +305,18 @@ class BatchState(Model, kw_only=True):
 
 
 class Parts(NamedTuple):
-    """How the parts of a batch have ended, or the one message that another one follows."""
+    """Outcome counts of what a follow-up message follows: the parts of a batch, or a single message."""
 
-    #: None for a single message.
+    #: Name of the batch. None if the follow-up message follows a single message.
     batch: str | None
     acked: int
     cancelled: int
-    #: Parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
     lost: int
 
 
 class PendingPart(Model, kw_only=True):
-    """A part that a batch waits for."""
+    """A part of a batch that has not completed yet."""
 
     queue: str
     id: str
@@ -325,10 +333,11 @@ class PendingPart(Model, kw_only=True):
 
 
 class PendingParts(Model, kw_only=True):
-    """Up to 10 parts that have not ended: leased ones first, then dead letters."""
+    """Up to 10 parts of a batch that have not completed: leased parts first, then dead letters."""
 
     parts: list[PendingPart]
-    #: False: there may be more. If True, the other parts that are `left` follow other messages, and were not sent yet.
+    #: False if there may be more pending parts. If true, all other parts counted in `left` are follow-up messages that
+    #: have not been sent yet.
     complete: bool = False
 
 
@@ -344,14 +353,14 @@ class Cancelled(Model, kw_only=True):
 class QueueConsumer(Model, kw_only=True):
     """A worker that leases messages of a queue."""
 
-    #: The host and process of a Python client, or what another client calls itself.
+    #: The worker's name: host and process id for a Python client, or whatever name another client sends.
     worker: str
-    #: It waits for a message now.
+    #: True if the worker has a long poll waiting now.
     waiting: bool = False
-    #: Messages that it has leased from this leader.
+    #: Number of messages that the worker has leased from the current leader.
     leased: int = 0
     asked_at_ms: int = 0
-    #: Messages that it holds now, and since when it holds the oldest one.
+    #: Number of messages that the worker holds now, and when it leased the oldest of them.
     holds: int = 0
     holds_since_ms: int | None = None
 
@@ -361,38 +370,42 @@ class QueueConsumers(Model, kw_only=True):
 
 
 class Cause(Model, kw_only=True):
-    """Why work is stuck, or deserves a look. A fact that the cause does not have is None."""
+    """A diagnostic finding: why work is stuck, or something that deserves attention.
 
-    #: Stable name, such as `no-consumer`. docs/problems.md lists them.
+    Fields that do not apply are None.
+    """
+
+    #: Stable identifier, such as `no-consumer`. docs/problems.md lists all types.
     type: str
-    #: stuck: work waits until a person acts. look: it may be as you want it.
+    #: Severity. `stuck`: work waits until a person acts. `look`: worth checking, but may be intended.
     level: Literal["stuck", "look"] | str
     text: str
     #: Advice, with the commands that help.
     help: str = ""
-    #: When it began. None if that is unknown.
+    #: When the condition began, or None if that is unknown.
     since_ms: int | None = None
-    #: One line that says what fails in all queues. None for other causes.
+    #: A one-line summary, for a cause that affects all queues. None for other causes.
     headline: str | None = None
     queue: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None
     worker: str | None = None
-    #: Id of the message, its group key, and why it failed last. Only with the scope `read`.
+    #: Id of the affected message, its group key, and the reason of its last failure. Set only for tokens with the
+    #: `read` scope.
     message: str | None = None
     group: str | None = None
     reason: str | None = None
-    #: Number of messages that wait for it.
+    #: Number of messages that this cause holds up.
     waiting: int | None = None
 
 
 class Restart(Model, kw_only=True):
-    """Whether a node can be restarted now, without a pause of the cluster."""
+    """Whether a node can be restarted now without making the cluster unavailable."""
 
     node: str
     safe: bool
-    #: Why not. Empty if it is safe.
+    #: Why a restart is not safe. Empty if it is safe.
     reason: str = ""
 
 
@@ -410,16 +423,16 @@ class Producer(Model, kw_only=True):
 
 
 class Producers(Model, kw_only=True):
-    #: The most busy one first.
+    #: Sorted by activity, busiest first.
     producers: list[Producer]
-    #: Nodes that did not answer. What was sent through them is missing.
+    #: Nodes that did not respond. Messages that were enqueued through them are not counted.
     silent_nodes: list[str] = []
 
 
 class Causes(Model, kw_only=True):
-    #: The worst first.
+    #: Sorted by severity, worst first.
     causes: list[Cause]
-    #: Types that are muted for the queue. Empty for all queues together.
+    #: Types of causes that are muted for the queue. Empty in the response for all queues.
     muted: list[str] = []
 
 
@@ -428,19 +441,20 @@ class Muted(Model, kw_only=True):
 
 
 class LeasesEnded(Model, kw_only=True):
-    """Messages that were taken from their workers. They are ready again."""
+    """The result of `end_leases`: messages that were taken from their workers and are ready again."""
 
-    #: Their number.
+    #: Number of messages whose leases were ended.
     messages: int
-    #: The ids of the first 1,000.
+    #: Ids of the first 1,000 of these messages.
     ids: list[str]
 
 
 class Managed(Model, kw_only=True):
-    """Result of an action on one chosen message."""
+    """Result of a bulk action (delete, make ready or redrive) for one message id."""
 
     id: str
-    #: `gone`: there is no such message. `leased`: it was not changed. `stays`: it has no queue to go to.
+    #: `gone`: there is no such message. `leased`: the message is leased, and was not changed. `stays`: it has no queue
+    #: to be redriven to.
     status: Literal["done", "gone", "leased", "stays"] | str
 
 
@@ -451,83 +465,84 @@ class AllManaged(Model, kw_only=True):
 class PublishedMessage(Model, kw_only=True):
     #: Number of queues into which the message was enqueued.
     queues: int
-    #: Number of queues that already had its dedup id.
+    #: Number of queues that dropped the message as a duplicate.
     duplicates: int = 0
 
 
 class Published(Model, kw_only=True):
-    #: In the order of the request.
+    #: One entry per message, in the order of the request.
     messages: list[PublishedMessage]
     index: int
 
 
 class ScheduleRun(Model, kw_only=True):
-    """The message that a schedule sent outside of its times."""
+    """The result of `run_schedule`, which sends a schedule's message on demand."""
 
-    #: None if the schedule has a topic: each queue has its own message.
+    #: Id of the message. None if the schedule publishes to a topic, since each queue then gets its own message.
     id: str | None = None
-    #: Number of queues into which it was enqueued.
+    #: Number of queues into which the message was enqueued.
     queues: int
     index: int
 
 
 class OperationDone(Model, kw_only=True):
-    """Result of one operation of a transaction: `messages` of an Enqueue, `results` of all others."""
+    """Result of one operation of a transaction: `messages` for an Enqueue, `results` for all other operations."""
 
     messages: list[EnqueuedMessage] = []
     results: list[Settled] = []
 
 
 class Transacted(Model, kw_only=True):
-    #: In the order of the request.
+    #: One entry per operation, in the order of the request.
     operations: list[OperationDone]
     index: int
 
 
 class Page(Model, kw_only=True):
-    """One page of messages. The last one has no `cursor`."""
+    """One page of messages. `cursor` is None on the last page."""
 
     messages: list[Message]
     cursor: str | None = None
 
 
 class Reason(Model, kw_only=True):
-    """A reason for which messages have failed."""
+    """A failure reason, with the number of messages that failed for it."""
 
-    #: Text of one message.
+    #: The failure reason of one sample message.
     reason: str
     #: Number of messages.
     count: int
-    #: When the first and the last of them came into the queue.
+    #: When the first and the last of these messages entered the queue.
     first_at_ms: int = 0
     last_at_ms: int = 0
-    #: The texts of the others differ, in numbers and ids.
+    #: True if the reasons of the other messages differ from the sample in numbers or ids.
     varies: bool = False
 
 
 class Reasons(Model, kw_only=True):
-    #: The most frequent first.
+    #: Sorted by count, most frequent first.
     reasons: list[Reason]
-    #: Number of messages that were looked at.
+    #: Number of messages that were scanned.
     messages: int = 0
-    #: The queue has more messages.
+    #: True if the queue has more messages than were scanned.
     more: bool = False
 
 
 class GroupState(Model, kw_only=True):
-    """The messages of one group key."""
+    """The message counts and lease state of one group key."""
 
     group: str
-    #: All ready messages, and those of them that cannot be leased before others of the group are done.
+    #: Number of ready messages, and how many of them cannot be leased until earlier messages of the group are done.
     ready: int
     blocked: int = 0
     leased: int = 0
-    #: Messages that came back with a delay, and wait for their next attempt.
+    #: Number of messages that were returned with a delay and are waiting for their next attempt.
     delayed: int = 0
-    #: When its next ready message was enqueued. None if none is ready, or the node is older than this field.
+    #: When the group's next ready message was enqueued. None if no message is ready, or the node is too old to report
+    #: this.
     oldest_ready_ms: int | None = None
-    #: Id of the leased message that was leased first, its worker, since when, and when the lease expires. None if none
-    #: is leased, or the worker is unknown.
+    #: The group's oldest lease: message id, worker, start and deadline. None if no message is leased, or the worker is
+    #: unknown.
     message: str | None = None
     worker: str | None = None
     leased_at_ms: int | None = None
@@ -541,14 +556,14 @@ class Purged(Model, kw_only=True):
 class Redrive(Model, kw_only=True):
     """Options and state of a redrive."""
 
-    #: running, done, cancelled, or failed: the queue `to` was deleted.
+    #: running, done, cancelled, or failed (the destination queue `to` was deleted).
     state: str
     to: str | None = None
     filter: dict[str, list[Any] | dict[str, Any]] = {}
     messages_per_second: int | None = None
     max_redrives: int | None = None
     limit: int | None = None
-    #: Number of messages that were moved, were checked but not moved, and are left (estimated).
+    #: Number of messages that were moved, that were examined but not moved, and that remain (an estimate).
     moved: int = 0
     skipped: int = 0
     left: int = 0
@@ -567,35 +582,36 @@ class ClusterNode(Model, kw_only=True):
     match_index: int | None = None
     applied_index: int | None = None
     version: str | None = None
-    #: For how long it has not answered. None: it answers.
+    #: How long the node has not responded. None if it responds.
     silent_seconds: float | None = None
-    #: It said that it stops, and has not started again. None: a node of 0.4.0 says this about older nodes.
+    #: True if the node announced its shutdown and has not started again. None if unknown: a 0.4.0 node reports that for
+    #: older nodes.
     stopping: bool | None = False
-    #: How often a node has started on its data folder.
+    #: Number of times that a node has started on this data folder.
     starts: int | None = None
 
 
 class Cluster(Model, kw_only=True):
     cluster_id: str
-    #: Node id, or None if there is no leader.
+    #: Id of the leader, or None if there is no leader.
     leader: str | None = None
     term: int = 0
     nodes: list[ClusterNode] = []
 
 
 class Action(Model, kw_only=True):
-    """An action of an operator."""
+    """An audit log entry: one action of an operator."""
 
     at_ms: int
-    #: Name of the token, or the address of a client without one.
+    #: Who acted: the token's name, or the client's address if it had no token.
     by: str
     #: Id of the token.
     token: str | None = None
-    #: Such as `paused`, `changed` or `messages deleted`.
+    #: What was done, such as `paused`, `changed` or `messages deleted`.
     did: str
-    #: queue, topic, schedule, token or node.
+    #: Type of the affected object: queue, topic, schedule, token or node.
     kind: str
-    #: None for tokens and nodes.
+    #: Namespace of the affected object. None for tokens and nodes.
     namespace: str | None = None
     name: str
     #: New values of the settings that changed, or how many messages were deleted.
@@ -603,16 +619,16 @@ class Action(Model, kw_only=True):
 
 
 class Activity(Model, kw_only=True):
-    #: The newest first.
+    #: Sorted by time, newest first.
     actions: list[Action]
-    #: Nodes that did not answer. Their actions are missing.
+    #: Nodes that did not respond. The actions that they recorded are missing.
     silent_nodes: list[str] = []
 
 
 class Changed(Model, kw_only=True):
-    """Result of a change of the members."""
+    """Result of a membership change."""
 
-    #: Log entry of the change.
+    #: Index of the change in the Raft log.
     index: int
 
 
@@ -623,35 +639,37 @@ class Led(Model, kw_only=True):
 class BackedUp(Model, kw_only=True):
     """A saved backup."""
 
-    #: Last log entry that it contains.
+    #: Index of the last Raft log entry that the backup contains.
     index: int
     bytes: int
-    #: URL of the node that made it.
+    #: URL of the node that made the backup.
     url: str
 
 
 class Grant(msgspec.Struct, kw_only=True, frozen=True):
-    """Allows a scope on names: on one queue, topic or schedule, or on all with a prefix, such as `orders.*`."""
+    """A permission of a token: one scope on one queue, topic or schedule, or on all names with a prefix, such as
+    `orders.*`.
+    """
 
     scope: Literal["produce", "consume", "read", "admin"] | str
     names: str
 
 
 class Token(Model, kw_only=True):
-    """A token without its text."""
+    """A token's metadata, without its secret."""
 
     id: str
     name: str
-    #: `*`: all namespaces.
+    #: The namespace in which the grants apply, or `*` for all namespaces.
     namespace: str
     grants: list[Grant]
     created_at_ms: int = 0
-    #: None: it does not expire.
+    #: None if the token does not expire.
     expires_at_ms: int | None = None
 
 
 class MadeToken(Token, kw_only=True):
-    """A new token with its text, which no other answer contains. The repr does not show it."""
+    """A newly created token with its secret, which no other response contains. The repr hides the secret."""
 
     token: str
 

@@ -1,7 +1,7 @@
-"""`Operations`: each operation of the HTTP API as one typed coroutine. `AsyncClient` inherits them.
+"""The client's methods for the HTTP API: one typed coroutine per operation. `AsyncClient` inherits them.
 
-This module knows paths, bodies and answers, and which requests are safe to repeat. `RequestSender` sends and repeats them. By
-default, every change carries a new request id, so that a repeated request has one effect.
+This module knows the paths, request bodies and response types, and which requests are idempotent. `RequestSender` sends
+and retries them. By default, every write carries a new request id, so that a retried request takes effect only once.
 """
 
 from __future__ import annotations
@@ -83,25 +83,28 @@ T = TypeVar("T")
 
 
 class Fresh(enum.Enum):
-    """Default for `request_id`: generate a new id. With None, no id is sent, and a lost answer raises
-    OutcomeUnknown."""
+    """Sentinel default of `request_id`: generate a new id.
+
+    With None, no id is sent, and a lost response raises OutcomeUnknown.
+    """
 
     FRESH = enum.auto()
 
 
 FRESH: Final = Fresh.FRESH
 RequestId = str | None | Fresh
-#: How long nodes know a request id by default.
+#: How long nodes remember a request id by default, to deduplicate retries.
 REQUEST_SECONDS = 300.0
-#: With `stale`, the nodes take turns and answer from what they have applied. It needs no leader.
+#: Consistency of a read. `stale` reads go to the nodes round robin, are served from each node's applied state, and need
+#: no leader.
 Consistency = Literal["linearizable", "stale"]
 
 
 class RequestOptions(TypedDict, total=False):
-    """Options of a change.
+    """Options that make a write idempotent.
 
-    request_id: requests with the same id have one effect together.
-    request_seconds: how long the node keeps the first answer for repeated requests; None: the node's default.
+    request_id: the idempotency key. Requests with the same id take effect only once.
+    request_seconds: how long the node caches the first response for retries; None: the node's default.
     """
 
     request_id: RequestId
@@ -109,7 +112,7 @@ class RequestOptions(TypedDict, total=False):
 
 
 class SettleOperations(ABC):
-    """The operations that settle messages or extend their leases, for clients and streams."""
+    """The operations that settle messages or extend their leases. Shared by the client and its WebSocket streams."""
 
     async def ack(
         self,
@@ -121,7 +124,8 @@ class SettleOperations(ABC):
     ) -> list[Settled]:
         """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
 
-        results: what the work has returned: a JSON value for each receipt. Queues with `result_seconds` keep it."""
+        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        """
         return await self._settle(queue, "ack", receipts, {"results": results}, **request)
 
     async def nack(
@@ -133,8 +137,11 @@ class SettleOperations(ABC):
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue and count a failure. They are ready again after `delay_seconds`; None: after the
-        queue's `backoff`. They keep the reason until they fail again."""
+        """Return messages to the queue and count a failure.
+
+        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
+        message until its next failure.
+        """
         options = {"delay_seconds": delay_seconds, "reason": reason}
         return await self._settle(queue, "nack", receipts, options, **request)
 
@@ -146,7 +153,7 @@ class SettleOperations(ABC):
         delay_seconds: float | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They are ready again after `delay_seconds`."""
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
         return await self._settle(queue, "release", receipts, {"delay_seconds": delay_seconds}, **request)
 
     async def reject(
@@ -164,9 +171,10 @@ class SettleOperations(ABC):
         progress: Any = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Extend leases: they expire `lease_seconds` from now.
+        """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: how far the work is, any JSON value. `job` shows it."""
+        progress: a progress report, any JSON value. The `job` method shows it.
+        """
         options = {"lease_seconds": lease_seconds, "progress": progress}
         return await self._settle(queue, "extend", receipts, options, **request)
 
@@ -209,9 +217,9 @@ class Operations(SettleOperations):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Enqueued:
-        """Enqueue all of `messages`, in this order, or none.
+        """Enqueue all `messages` atomically, in this order.
 
-        request_seconds: how long the node keeps the first answer for repeated requests; None: the node's default.
+        request_seconds: how long the node caches the first response for retries; None: the node's default.
         """
         check_list("messages", messages, "[NewMessage(body=...)]")
         if NextMessage in map(type, messages):
@@ -272,55 +280,68 @@ class Operations(SettleOperations):
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        text: only messages with this text in the body, the attributes, the group key, the name of their batch or the
-            reason of their failure.
+        text: only messages with this text in their body, attributes, group key, batch name or failure reason.
         filter: only messages whose attributes match, as in a subscription.
-        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in it do not matter.
-        With `text`, `filter` or `reason`, a page may be empty although more follow: continue until the cursor is None.
+        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the reason are
+        ignored.
+
+        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor is
+        None.
         """
-        if reason == "":  # without this parameter, all messages would be found
+        if reason == "":  # an empty parameter would be left out of the query, and all messages would match
             raise ValueError("reason must not be empty: give one that `reasons` returns")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
         return await self._get(_queue(queue, "/messages"), Page, consistency, **query)
 
     async def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
-        """Count why the first 10,000 messages of a queue have failed: usually dead letters. Raises NotFound."""
+        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Raises NotFound.
+        """
         return await self._get(_queue(queue, "/reasons"), Reasons, consistency)
 
     async def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
-        """Return one message that is in its queue. Raises NotFound: `job` may say how it has ended."""
+        """Return a message that is still in its queue. Raises NotFound otherwise; `job` may then report its outcome."""
         return await self._get(_message(queue, message_id), Message, consistency)
 
     async def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
-        """Return where a message is, or how it has ended. The first id also finds a message after it was dead-lettered
-        and redriven. Raises NotFound.
+        """Return the current state of a message, or its final outcome. The original id still finds a message after it
+        was dead-lettered and redriven. Raises NotFound.
 
-        wait_seconds: return once the message has ended, or after this time. The queue needs `result_seconds`."""
+        wait_seconds: wait up to this long for the message to complete. The queue needs `result_seconds`.
+        """
         try:
             return await wait_for_completion(self._exchange, _message(queue, message_id), Job, wait_seconds)
         except Refused as error:
             if wait_seconds or error.fields.get("field") != "query.wait":
                 raise
-            return await self._get(_message(queue, message_id), Job, "linearizable")  # an older node leads
+            # the leader is too old for the `wait` parameter
+            return await self._get(_message(queue, message_id), Job, "linearizable")
 
     async def story(self, message_id: str) -> MessageStory:
-        """Return what has happened to a message: its sender, its attempts, its dead letters and redrives, and its end.
-        Each id that it has had finds it. Raises NotFound, also while an older node leads."""
+        """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
+        outcome. Any id that the message has had finds it. Raises NotFound, also if the leader is too old for this
+        request.
+        """
         return await self._get(f"/v1/messages/{quote(message_id, safe='')}/story", MessageStory, "linearizable")
 
     async def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
-        """Return where many messages are, or how they have ended, in the order of the ids. The jobs have no bodies, and
-        the state `unknown` where `job` raises NotFound. Raises NotFound if there is no such queue.
+        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
+        have the state `unknown` where `job` would raise NotFound. Raises NotFound if there is no such queue.
 
-        wait_seconds: return once all have ended, or after this time. The queue needs `result_seconds`."""
+        wait_seconds: wait up to this long for all messages to complete. The queue needs `result_seconds`.
+        """
         check_list("ids", ids, "[message.id]")
         return await wait_for_jobs(self._exchange, _queue(queue, "/jobs"), ids, wait_seconds)
 
     async def cancel_message(self, queue: str, message_id: str) -> bool:
-        """Let a message not be delivered again. Return True if it waited and is removed. Return False if it is leased:
-        its worker learns it, but may still ack it. Raises NotFound, except after a lost answer, and Refused if its work
-        is done."""
+        """Cancel a message, so that it is not delivered again.
+
+        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but may
+        still ack it. Raises Refused if the message was already acked, and NotFound, except on a retry after a lost
+        response.
+        """
         path = f"{_message(queue, message_id)}/cancel"
         try:
             return (await self._exchange(ApiRequest("POST", path, idempotent=True), Cancelled, {})).state == "dead"
@@ -330,8 +351,11 @@ class Operations(SettleOperations):
             return True
 
     async def delete_message(self, queue: str, message_id: str) -> None:
-        """Delete a ready message, or cancel a delayed one. Raises Refused if the message is leased, and NotFound,
-        except after a lost answer: the first attempt may have deleted it."""
+        """Delete a ready or delayed message.
+
+        Raises Refused if the message is leased. Raises NotFound, except on a retry after a lost response: the first
+        attempt may have deleted the message.
+        """
         await self._delete(_message(queue, message_id))
 
     async def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
@@ -346,44 +370,54 @@ class Operations(SettleOperations):
     async def redrive_messages(
         self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Managed]:
-        """Move these messages back to the queues that they come from, or to the queue `to`."""
+        """Move these messages back to their source queues, or to the queue `to`."""
         return await self._manage(queue, "redrive", ids, to, **request)
 
     async def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the counts of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
-        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound."""
+        """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
+        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound.
+        """
         return await self._get("/v1/stats" if queue is None else _queue(queue, "/stats"), Stats, consistency)
 
     async def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
-        """Return the last hour of one queue, or of all together, as one node saw it. `ready`, `leased`, `delayed`,
-        `enqueued`, `acked`, `failed` and `dead_lettered` have a value for each minute. Raises NotFound.
+        """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
+        `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
+        Raises NotFound.
 
-        range_seconds: another time than the hour, up to a day. The answer then has `step_seconds`, the time from one
-        value to the next, and `marks`: new leaders, restarts of nodes, pauses of the queue."""
+        range_seconds: a different time range, up to a day. The response then also has `step_seconds`, the interval
+        between values, and `marks`: leader changes, node restarts and pauses of the queue.
+        """
         path = "/v1/history" if queue is None else _queue(queue, "/history")
         return await self._get(path, dict[str, Any], range=range_seconds)
 
     async def consumers(self, queue: str) -> list[QueueConsumer]:
-        """Return the workers that hold messages of the queue, or asked for some in the last ten minutes. Raises
-        NotFound."""
+        """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
+
+        Raises NotFound.
+        """
         return (await self._get(_queue(queue, "/consumers"), QueueConsumers)).consumers
 
     async def producers(self, queue: str | None = None) -> Producers:
-        """Return which programs enqueued in the last hour, and how many messages: into a queue, or into all."""
+        """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
+        counts.
+        """
         return await self._get("/v1/producers", Producers, queue=queue)
 
     async def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
         """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the worker
-        that holds its first message. Those of which no message can be leased come first. Raises NotFound, and Refused
-        for another queue."""
+        that holds its first message. Groups from which no message can be leased come first. Raises NotFound, and
+        Refused for a queue without those settings.
+        """
         return await self._list(_queue(queue, "/groups"), "groups", GroupState, consistency)
 
     async def end_leases(
         self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
     ) -> LeasesEnded:
-        """Take leased messages from a worker that hangs: those with these ids, or of this group key, or of this worker.
-        They are ready again, without a failure. The worker may still be running, so the work may be done twice. Raises
-        NotFound."""
+        """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
+
+        They become ready again without counting a failure. The worker may still be running, so the work may be done
+        twice. Raises NotFound.
+        """
         if [ids, group, worker].count(None) != 2:
             raise TypeError("give exactly one of ids, group and worker")
         if ids is not None:
@@ -393,8 +427,10 @@ class Operations(SettleOperations):
         return await self._post(_queue(queue, "/leases/end"), body, LeasesEnded)
 
     async def causes(self, queue: str | None = None) -> list[Cause]:
-        """Return why work is stuck or deserves a look, the worst first: for one queue, or for all queues and nodes. Any
-        node answers, even without a majority. Raises NotFound, also if the node is older than this method."""
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues and
+        nodes. Any node can respond, even without a quorum. Raises NotFound, also if the node is too old for this
+        request.
+        """
         return (await self._get("/v1/causes" if queue is None else _queue(queue, "/causes"), Causes)).causes
 
     async def muted_causes(self, queue: str) -> list[str]:
@@ -402,8 +438,10 @@ class Operations(SettleOperations):
         return (await self._get(_queue(queue, "/causes"), Causes)).muted
 
     async def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
-        """Mute exactly these types of causes for the queue: they are as you want them, and are not listed. Returns the
-        muted types. Raises NotFound."""
+        """Set the types of causes that are muted for the queue, because those conditions are intended.
+
+        Muted causes are not listed. Returns the muted types. Raises NotFound.
+        """
         check_list("types", types, '["paused"]')
         return (await self._put(_queue(queue, "/muted"), {"types": types}, Muted)).muted
 
@@ -418,8 +456,8 @@ class Operations(SettleOperations):
     async def define_queue(
         self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
     ) -> QueueState:
-        """Create a queue, or replace all of its settings. Settings that are left out get their defaults. Messages stay,
-        and so does a pause made with `pause`, unless a mapping names `paused`. Returns all settings.
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
+        not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all settings.
 
         settings: a QueueSettings, or a mapping with the API's field names.
         if_missing: leave an existing queue unchanged, and return its settings.
@@ -432,14 +470,18 @@ class Operations(SettleOperations):
         return await self._exchange(ApiRequest("PATCH", _queue(queue), idempotent=True), QueueState, dict(settings))
 
     async def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
-        """Give a restored queue the notes of its backup: SQS attributes, tags and muted causes. A queue that has notes
-        keeps its own. Returns the queue's notes. Raises NotFound."""
+        """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
+
+        A queue that already has metadata is left unchanged. Returns the queue's metadata. Raises NotFound.
+        """
         found = await self._put(_queue(queue, "/notes"), {"notes": dict(notes)}, dict[str, Any])
         return dict(found["notes"])
 
     async def delete_queue(self, queue: str) -> None:
-        """Delete a queue with its messages. Raises NotFound, except after a lost answer: the first attempt may have
-        deleted it."""
+        """Delete a queue with its messages.
+
+        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        """
         await self._delete(_queue(queue))
 
     async def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
@@ -448,11 +490,14 @@ class Operations(SettleOperations):
         return (await self._post(_queue(queue, "/purge"), request_fields(**request), Purged)).messages
 
     async def pause(self, queue: str) -> QueueState:
-        """Let no more messages be leased until `resume`. Returns the queue's settings. Raises NotFound."""
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound."""
         return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, {})
 
     async def resume(self, queue: str) -> QueueState:
-        """Let messages be leased again. Returns the queue's settings. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again.
+
+        Returns the queue's settings. Raises NotFound.
+        """
         return await self._exchange(ApiRequest("POST", _queue(queue, "/resume"), idempotent=True), QueueState, {})
 
     async def redrive(
@@ -466,11 +511,11 @@ class Operations(SettleOperations):
         limit: int | None = None,
         **request: Unpack[RequestOptions],
     ) -> Redrive:
-        """Start to move dead letters back to the queues that they come from, or all messages to the queue `to`. The
-        cluster continues by itself: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
+        continues in the background: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
 
         filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were redriven this often.
+        max_redrives: skip messages that were already redriven this many times.
         limit: maximum number of messages to move.
         """
         body = {
@@ -487,15 +532,19 @@ class Operations(SettleOperations):
         return await self._get(_queue(queue, "/redrive"), Redrive)
 
     async def cancel_redrive(self, queue: str) -> Redrive:
-        """End the queue's redrive. Messages that were moved stay there. Raises NotFound if there was none."""
+        """Cancel the queue's running redrive.
+
+        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        """
         return await self._exchange(ApiRequest("DELETE", _queue(queue, "/redrive"), idempotent=True), Redrive)
 
     async def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Transacted:
-        """Do all of the operations, in this order, or none: `[Ack("orders", [receipt]), Enqueue("invoices",
-        [NewMessage(body=1)])]`. Nack, Release and Reject are possible, too. Raises Refused, whose
-        `fields["operations"]` name the operations that are not possible."""
+        """Apply the operations atomically, in this order: `[Ack("orders", [receipt]), Enqueue("invoices",
+        [NewMessage(body=1)])]`. Nack, Release and Reject are supported too. Raises Refused, whose
+        `fields["operations"]` lists the operations that are not possible.
+        """
         check_list("operations", operations, '[Enqueue("jobs", [NewMessage(body=1)])]')
         encoded = [to_api_operation(operation) for operation in operations]
         request = request_fields(request_id, request_seconds)
@@ -521,8 +570,10 @@ class Operations(SettleOperations):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Published:
-        """Enqueue each message into every subscribed queue whose filter matches. Either all of this happens or nothing.
-        Raises NotFound if there is no such topic."""
+        """Atomically enqueue each message into every subscribed queue whose filter matches it.
+
+        Raises NotFound if there is no such topic.
+        """
         check_list("messages", messages, "[NewMessage(body=...)]")
         with producer_span(topic, len(messages)):
             body = {"messages": prepare_messages(messages), **request_fields(request_id, request_seconds)}
@@ -532,7 +583,7 @@ class Operations(SettleOperations):
         return published
 
     async def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
-        """Return all batches whose names begin with `prefix`, sorted by name. One that has ended is kept for a day."""
+        """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
         return await self._list("/v1/batches", "batches", BatchState, consistency, prefix=prefix)
 
     async def topics(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[TopicState]:
@@ -542,7 +593,7 @@ class Operations(SettleOperations):
     async def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
         """Create a topic, unless it exists.
 
-        partitions: partitions of each queue that a subscription creates from now on; None: unchanged.
+        partitions: number of partitions of each queue that a subscription creates from now on; None: unchanged.
         """
         return await self._put(_topic(topic), {"partitions": partitions} if partitions else {}, TopicState)
 
@@ -564,13 +615,15 @@ class Operations(SettleOperations):
         await self._put(_subscription(topic, queue), {"filter": dict(filter or {})}, Any)
 
     async def unsubscribe(self, topic: str, queue: str) -> None:
-        """End a subscription. Raises NotFound like `delete_queue`."""
+        """Remove a queue's subscription to a topic. Raises NotFound like `delete_queue`."""
         await self._delete(_subscription(topic, queue))
 
     async def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
         """Create or replace a schedule: `Schedule(cron="30 2 * * *", time_zone="Europe/Berlin", queue="reports",
-        message=NewMessage(body=1))`, or a mapping with the API's field names. A pause made with `pause_schedule` stays,
-        unless a mapping has `"paused": False`. Returns its state. Raises NotFound if there is no such topic."""
+        message=NewMessage(body=1))`, or a mapping with the API's field names. A schedule paused with `pause_schedule`
+        stays paused, unless a mapping has `"paused": False`. Returns the schedule's state. Raises NotFound if there is
+        no such topic.
+        """
         return await self._put(_schedule(schedule), given, ScheduleState)
 
     async def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
@@ -582,31 +635,39 @@ class Operations(SettleOperations):
         return await self._list("/v1/schedules", "schedules", ScheduleState, consistency, prefix=prefix)
 
     async def pause_schedule(self, schedule: str) -> ScheduleState:
-        """Stop the ticks of a schedule until `resume_schedule`, even if a program defines it again. Returns its state.
-        Raises NotFound."""
+        """Pause a schedule until `resume_schedule`, even if a program defines it again.
+
+        Returns its state. Raises NotFound.
+        """
         return await self._exchange(
             ApiRequest("POST", _schedule(schedule, "/pause"), idempotent=True), ScheduleState, {}
         )
 
     async def resume_schedule(self, schedule: str) -> ScheduleState:
-        """Let a paused schedule tick again from now on. Returns its state. Raises NotFound."""
+        """Resume a paused schedule from now on. Returns its state. Raises NotFound."""
         return await self._exchange(
             ApiRequest("POST", _schedule(schedule, "/resume"), idempotent=True), ScheduleState, {}
         )
 
     async def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
-        """Enqueue or publish the message of a schedule now. Its ticks stay as they are, and it may be paused. Takes
-        `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
+        """Enqueue or publish a schedule's message now.
+
+        This does not affect its regular ticks, and also works while it is paused. Takes `request_id` and
+        `request_seconds` like `enqueue`. Raises NotFound.
+        """
         return await self._post(_schedule(schedule, "/run"), request_fields(**request), ScheduleRun)
 
     async def delete_schedule(self, schedule: str) -> None:
-        """Delete a schedule. Messages that it has enqueued stay. Raises NotFound like `delete_queue`."""
+        """Delete a schedule. Messages that it has already enqueued are not affected.
+
+        Raises NotFound like `delete_queue`.
+        """
         await self._delete(_schedule(schedule))
 
     async def cluster(self, *, of_leader: bool = False) -> Cluster:
-        """Return the cluster as one node sees it.
+        """Return the members and the leader of the cluster, as one node sees them.
 
-        of_leader: ask the leader if there is one. Only the leader knows the log index of each node.
+        of_leader: query the leader if there is one. Only the leader knows the log index of each node.
         """
         if of_leader and self._caller.discovery.leader is None:
             await self._caller.discovery.refresh()
@@ -623,12 +684,12 @@ class Operations(SettleOperations):
         nodes: bool = False,
         causes: bool = False,
     ) -> Activity:
-        """Return the last actions of operators on all nodes: who deleted, purged, paused or changed what.
+        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
 
-        queue: only what was done to this queue.
-        since, until: only what was done in this time.
-        nodes: also new leaders and restarts of nodes.
-        causes: also why work was stuck in this time. `did` is then the type of the cause.
+        queue: only actions on this queue.
+        since, until: only actions in this time range.
+        nodes: also list leader changes and node restarts.
+        causes: also list why work was stuck in this time range. `did` is then the type of the cause.
         """
         since_ms, until_ms = (None if bound is None else round(bound.timestamp() * 1000) for bound in (since, until))
         query = {
@@ -642,17 +703,21 @@ class Operations(SettleOperations):
         return await self._get("/v1/activity", Activity, "linearizable", **query)
 
     async def add_node(self, node: str, peer_address: str, *, replaces: str | None = None) -> int:
-        """Add a node as a learner, and return the index of the change. Once the node has caught up, it votes, and the
-        node `replaces` is removed. If both have the same name, the node starts again with an empty folder.
+        """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
+        voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
+        folder.
 
-        Raises OutcomeUnknown if the answer was lost: check `cluster` before you repeat it.
+        Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
         """
         body = {"id": node, "peer_address": peer_address, "replaces": replaces}
         return (await self._post("/v1/cluster/nodes", body, Changed)).index
 
     async def remove_node(self, node: str) -> int | None:
-        """Remove a node, and return the index of the change. A leader transfers leadership first. Raises NotFound.
-        Returns None if an answer was lost and the first attempt may have removed the node."""
+        """Remove a node, and return the log index of the change.
+
+        A leader transfers leadership first. Raises NotFound. Returns None if a response was lost and the first attempt
+        may have removed the node.
+        """
         response = await self._delete(f"/v1/cluster/nodes/{quote(node, safe='')}")
         return None if response is None else _decode(response, Changed).index
 
@@ -664,11 +729,12 @@ class Operations(SettleOperations):
     async def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
     ) -> MadeToken:
-        """Create a token that allows what any of the grants allows. Only this answer contains its text: save it.
+        """Create a token that allows what any of the grants allows. Only this response contains the token's secret, so
+        save it.
 
-        Raises OutcomeUnknown if the answer was lost: revoke the token if `tokens` has it, and create another one.
+        Raises OutcomeUnknown if the response was lost: revoke the token if `tokens` lists it, and create another one.
 
-        namespace: namespace of the grants; `*`: all.
+        namespace: namespace of the grants; `*`: all namespaces.
         expires_seconds: lifetime of the token; None: until it is revoked.
         """
         check_list("grants", grants, '[Grant(scope="produce", names="orders.*")]')
@@ -680,25 +746,25 @@ class Operations(SettleOperations):
         return await self._list("/v1/tokens", "tokens", Token, "linearizable")
 
     async def token(self, token_id: str) -> Token:
-        """Return one token, without its text. Raises NotFound."""
+        """Return one token's metadata, without its secret. Raises NotFound."""
         return await self._get(f"/v1/tokens/{quote(token_id, safe='')}", Token)
 
     async def revoke_token(self, token_id: str) -> None:
-        """Revoke a token. Nodes refuse it from then on, and its streams end. Raises NotFound like `delete_queue`."""
+        """Revoke a token. Nodes refuse it from then on, and close its streams. Raises NotFound like `delete_queue`."""
         await self._delete(f"/v1/tokens/{quote(token_id, safe='')}")
 
     async def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
-        """Save a backup of everything that one node has applied: the first of the client's `urls` that can make one.
+        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can make
+        one. Raises Refused, Unavailable, and OSError for `target`.
 
-        Raises Refused, Unavailable, and OSError for `target`.
-
-        target: a path gets the complete backup or stays unchanged. A file object may get a part of it.
-        silent_seconds: how long the node may need before it sends the first byte.
+        target: a path either gets the complete backup or stays unchanged. After an error, a file object may contain a
+        partial backup.
+        silent_seconds: how long the node may take to send the first byte.
         """
         return await save_backup(target, partial(self._caller.download, "/v1/cluster/snapshot", silent_seconds))
 
     async def read(self, path: str, kind: type[T]) -> T:
-        """Return the answer to any GET request of the API: `read("/v1/topics?prefix=a", dict)`."""
+        """Send any GET request of the API, and decode the response as `kind`: `read("/v1/topics?prefix=a", dict)`."""
         return await self._get(path, kind)
 
     async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results:
@@ -725,7 +791,10 @@ class Operations(SettleOperations):
         return await self._exchange(api_request, kind)
 
     async def _delete(self, path: str) -> bytes | None:
-        """Return the answer, or None if the first answer was lost and the thing does not exist now."""
+        """Send a DELETE and return the response body.
+
+        Return None if the first response was lost and a retry finds the resource gone.
+        """
         try:
             return await self._caller.call(ApiRequest("DELETE", path, idempotent=True))
         except OutcomeUnknown as error:
@@ -734,14 +803,14 @@ class Operations(SettleOperations):
             return None
 
     async def _exchange(self, api_request: ApiRequest, kind: type[T], value: Any = None) -> T:
-        """Send `call`, with `value` as its body unless that is None, and decode the answer."""
+        """Send the request, with `value` as its body unless that is None, and decode the response as `kind`."""
         if isinstance(value, Mapping):
             check_fields(value)
         body = api_request.body if value is None else self._coding.encode(value)
         return self._coding.decode(_decode(await self._caller.call(api_request._replace(body=body)), kind))
 
     async def _list(self, path: str, field: str, kind: type[T], consistency: Consistency, **query: Any) -> list[T]:
-        """Return the items of all pages. Each page has them in `field`."""
+        """Fetch all pages of a listing and return their items. `field` is the key of the items in each page."""
         found: list[T] = []
         cursor = None
         while True:
@@ -754,7 +823,7 @@ class Operations(SettleOperations):
 
 
 def request_fields(request_id: RequestId = FRESH, request_seconds: float | None = None) -> dict[str, Any]:
-    """Return the options of a change as fields of its body."""
+    """Return the `request_id` and `request_seconds` fields for the body of a write."""
     if request_id is None:
         return {}
     check_seconds(request_seconds=request_seconds)
@@ -763,7 +832,7 @@ def request_fields(request_id: RequestId = FRESH, request_seconds: float | None 
 
 
 def reply_cache_seconds(body: Mapping[str, Any]) -> float:
-    """Return how long nodes know the id of a request with this body."""
+    """Return how long nodes remember the request id in this request body, or 0 if it has none."""
     return body.get("request_seconds", REQUEST_SECONDS) if "request_id" in body else 0.0
 
 
@@ -793,6 +862,6 @@ def _decode(data: bytes, kind: type[T]) -> T:
     try:
         return cast("T", msgspec.msgpack.decode(data, type=strict))
     except msgspec.DecodeError as error:
-        # The status was a success, so something may have happened.
+        # The HTTP status was a success, so the request may have been applied.
         what = f"the answer is not from raftq ({error}), it begins with {data[:30]!r}"
         raise OutcomeUnknown(f"{what}: check that the URL is that of a node") from error

@@ -1,9 +1,8 @@
-"""Combines many calls of `Queue.enqueue`, of one message each, into few requests.
+"""Coalesces concurrent calls of `Queue.enqueue`, one message each, into few bulk requests.
 
-Each queue has one `Coalescer`, so messages are stored in the order of the calls. An invalid message does not affect
-others: if a node refuses a request because of its content, the request is split until only that message is refused.
-
-Messages are kept in memory only while their callers wait for the answer.
+Each queue has one `Coalescer`, so messages are stored in call order. An invalid message does not affect other messages:
+if a node refuses a request because of its content, the request is bisected until only that message is refused. Messages
+stay in memory only while their callers wait for the response.
 """
 
 from __future__ import annotations
@@ -23,19 +22,19 @@ from raftq.client.models import EnqueuedMessage, NewMessage
 from raftq.client.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 from raftq.client.validation import check_seconds
 
-#: Sends encoded messages to a queue in one request. It gives up at a time of the loop, the last argument. It raises
-#: Busy at once if several messages do not fit into the queue.
+#: Sends encoded messages to a queue in one request. The last argument is a deadline in event loop time. Raises Busy at
+#: once, without retrying, if a request with several messages does not fit into the queue.
 Send = Callable[[str, list[msgspec.Raw], float], Awaitable[list[EnqueuedMessage]]]
 
-#: Messages of one request were given within this time, so that they can share a deadline.
+#: Only messages that were submitted within this interval share a request, since they must also share a deadline.
 _AGE_SECONDS_MAX = 1.0
 
 
 class Batching(msgspec.Struct, frozen=True, kw_only=True):
     """How `Queue.enqueue` combines calls into requests.
 
-    messages_max, bytes_max: limits of one request. The limits of the node apply, too (`limits.batch_messages`, 1,000).
-    linger_seconds: how long a message waits for others if no request is under way.
+    messages_max, bytes_max: limits of one request. The node's own limits also apply (`limits.batch_messages`, 1,000).
+    linger_seconds: how long a message waits for further messages if no request is in flight.
     """
 
     messages_max: int = 1000
@@ -50,24 +49,27 @@ class Batching(msgspec.Struct, frozen=True, kw_only=True):
 
 class _Call(PendingCall):
     message: msgspec.Raw
-    #: Time of the loop.
+    #: Event loop time at which the call times out.
     deadline: float
 
 
 class Producer:
-    """encode: returns a message as msgpack."""
+    """Sends the messages of `Queue.enqueue`, with one coalescer per queue. `encode` serializes a message to msgpack."""
 
     def __init__(
         self, send: Send, batching: Batching, timeout_seconds: float, encode: Callable[[NewMessage], bytes] = encode
     ) -> None:
         self._timeout_seconds, self._encode = timeout_seconds, encode
         self._is_closed = False
-        #: Queue -> its batcher.
+        #: Queue name -> its coalescer.
         self._coalescers: Coalescers[str, _Call] = Coalescers(lambda queue: _QueueCoalescer(queue, send, batching))
 
     def enqueue(self, queue: str, message: NewMessage) -> asyncio.Future[EnqueuedMessage]:
-        """Raises TypeError for a body that cannot be sent, and RuntimeError after `close`. The future raises the errors
-        of `AsyncClient.enqueue`."""
+        """Add the message to its queue's next request.
+
+        Raises TypeError for a body that cannot be sent, and RuntimeError after `close`. The returned future raises the
+        errors of `AsyncClient.enqueue`.
+        """
         if self._is_closed:
             raise RuntimeError(CLOSED)
         encoded = msgspec.Raw(self._encode(message))
@@ -75,13 +77,13 @@ class Producer:
         future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
         if message.batch is not None and message.dedup_until is not None:
             future.add_done_callback(partial(on_part_enqueued, queue, message))
-        # A timeout of 0 allows one attempt, however long the message waits for it.
+        # A timeout of 0 means a single attempt, however long the message waits for its turn.
         deadline = coalescer.loop.time() + (self._timeout_seconds or math.inf)
         coalescer.waiting.append(_Call(future, encoded, deadline))
         return future
 
     async def close(self) -> None:
-        """Accept no more messages, and wait until all others are answered."""
+        """Stop accepting messages, and wait until all pending calls have completed."""
         self._is_closed = True
         await self._coalescers.flush()
 
@@ -90,7 +92,8 @@ class _QueueCoalescer(Coalescer[_Call]):
     def __init__(self, queue: str, send: Send, batching: Batching) -> None:
         super().__init__(batching.messages_max, batching.linger_seconds)
         self._queue, self._send, self._bytes_max = queue, send, batching.bytes_max
-        #: Error of the last request, if other messages have to wait because of it, too.
+        #: The last request's error, if the cluster was unavailable. Calls that time out while waiting behind that
+        #: request fail with it.
         self._last_error: Unavailable | None = None
 
     def next_calls(self) -> list[_Call]:
@@ -121,13 +124,16 @@ class _QueueCoalescer(Coalescer[_Call]):
                 return
             middle = len(calls) // 2
             await self.send(calls[:middle])
-            self.deliver(len(self._undelivered))  # the other half may have to wait for room
+            # resume the first half's callers now: the second half may block on a full queue
+            self.deliver(len(self._undelivered))
             self._last_error = self._last_error or first_error
             await self.send(calls[middle:])
 
 
 def _is_content_error(error: Exception) -> bool:
-    """Return whether a node refused the request for its content or size: it may accept a part of it."""
+    """Return whether a node refused the request because of its content or size, so that a subset of its messages may
+    succeed.
+    """
     if isinstance(error, Busy):
         return error.is_queue_full
     if not isinstance(error, Refused):

@@ -1,4 +1,4 @@
-"""`RecordedMessage`: a message that a `Recorder` has stored, and its delivery to a handler without a node."""
+"""`RecordedMessage`: a message that the test `Recorder` has captured, and its delivery to a handler without a node."""
 
 from __future__ import annotations
 
@@ -26,34 +26,37 @@ NEEDS_A_NODE = "use the fixture raftq_server or raftq.testing.Server, which star
 
 
 class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
-    """A message as a worker would get it. Its queue or its topic is set."""
+    """A recorded message, as a worker would receive it. Either `queue` or `topic` is set."""
 
     queue: str | None = None
     topic: str | None = None
-    #: Empty for a message that follows another one, or a batch.
+    #: Empty for a follow-up message of another message or of a batch.
     id: str = ""
-    #: Bytes, or a JSON value: a dataclass became a dict, and a date a text.
+    #: Bytes, or a JSON value after serialization: a dataclass has become a dict, and a date a string.
     body: Any = None
     attributes: dict[str, Attribute] = msgspec.field(default_factory=dict)
     batch: str | None = None
     then: list[RecordedMessage] = msgspec.field(default_factory=list)
-    #: The body is the result of the message before it.
+    #: If true, the body will be the result of the preceding job.
     takes_result: bool = False
-    #: The outcome after which it is sent. None: "succeeded" after a message, and "always" after a batch.
+    #: The outcome of the preceding step that triggers this message. None: "succeeded" after a message, and "always"
+    #: after a batch.
     when: When | None = None
 
     def run(self, handler: Callable[..., T], *, progress: Any = None, results: Sequence[Any] | None = None) -> T:
-        """Call a handler with the message, in this thread and without middlewares, and return its result. Await that of
-        an async handler. Raises the errors of the handler, and Rejected if the body does not fit it.
+        """Call a handler with the message, in this thread and without middlewares, and return its result. For an async
+        handler, await the result. Raises the handler's errors, and Rejected if the body does not match the handler's
+        parameter type.
 
-        progress: what an earlier attempt has reported.
-        results: what the parts of the batch have returned that the message follows."""
+        progress: the progress that an earlier attempt reported.
+        results: the results of the parts of the batch that the message follows.
+        """
         ended: dict[str, Attribute] = {} if results is None else {"batch": "recorded", "batch_acked": len(results)}
         delivery = self.delivery(RecordedLease(results), attributes=self.attributes | ended, progress=progress)
         return handler(*Parameters(handler, sys._getframe(1).f_locals).arguments(delivery))
 
     def delivery(self, leases: RecordedLease, progress: Any = None, **fields: Any) -> HandlerDelivery:
-        """fields: of `LeasedMessage`, where they differ from a first delivery."""
+        """Build a delivery of this message. `fields` override the `LeasedMessage` fields of a first delivery."""
         own = {name: getattr(self, name) for name in ("id", "attributes", "group", "priority", "batch")}
         fields = {**own, "deliveries": 1, "progress": progress, **fields}
         message = LeasedMessage(**fields, body=deepcopy(self.body), receipt="", fence=1)
@@ -61,11 +64,12 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
 
 
 class RecordedLease:
-    """Replaces `Leases` for one delivery. Records transactions and progress, and refuses other settlements.
+    """A fake `Leases` for one delivery. Records transactions and progress, and refuses other settlements.
 
-    of_parts: the results of the batch that the message follows."""
+    batch_results: the results of the batch that the message follows.
+    """
 
-    #: Records the messages of a transaction. None while no recorder is active.
+    #: Callback that records the messages of a transaction. None while no recorder is active.
     record_transaction: ClassVar[Callable[[Sequence[dict[str, Any]]], Transacted] | None] = None
 
     def __init__(self, batch_results: Sequence[Any] | None) -> None:
@@ -73,7 +77,7 @@ class RecordedLease:
         self.coding = PayloadCodec()
         #: The verb and the options with which the message was settled.
         self.settlement: tuple[str, Mapping[str, Any]] | None = None
-        #: The last report of the handler.
+        #: The last progress that the handler reported.
         self.progress: Any = None
 
     async def results(self, _batch: str) -> list[Any]:
@@ -100,13 +104,13 @@ class RecordedLease:
 
 
 class _InlineLoop(WorkerLoop):
-    """Runs the methods of a delivery in the thread that calls them. They never wait."""
+    """Runs a delivery's coroutines inline, in the calling thread. Without a node they never suspend."""
 
     def __init__(self) -> None: ...
 
     @property
     def is_current_thread(self) -> bool:
-        """The handler is async, so it awaits them."""
+        """True if an event loop is running: the handler is then async, and awaits the delivery's methods itself."""
         try:
             return asyncio.get_running_loop() is not None
         except RuntimeError:

@@ -1,7 +1,9 @@
-"""`raftq.testing.Recorder`: records the messages that a program enqueues, and handles them, for tests without a node.
+"""`raftq.testing.Recorder`: records the messages that a program enqueues, and can run its handlers, for tests without a
+node.
 
-It takes the place of the connections of all clients in the process. So arguments are checked and bodies are encoded as
-for a node. Definitions are accepted, and all other requests fail, since there is no cluster.
+The recorder replaces the HTTP transport of all clients in the process. So arguments are validated and bodies are
+encoded as they are for a real node. Requests that define queues and the like are accepted. All other requests fail,
+since there is no cluster.
 """
 
 from __future__ import annotations
@@ -43,22 +45,23 @@ _BATCH = re.compile(r"/v1/batches/([^/?]+)(/close)?")
 
 
 class _TooManyMessages(ValueError):
-    """A request has more messages than a node takes."""
+    """A request has more messages than a node accepts."""
 
 
 class Recorder:
     """Records new messages instead of sending them: `with Recorder() as recorder:`.
 
-    The fixture `raftq_recorder` does so during a test."""
+    The `raftq_recorder` fixture keeps one active during a test.
+    """
 
     running: Recorder | None = None
 
     def __init__(self) -> None:
-        #: All messages, in their order.
+        #: All recorded messages, in the order in which they were sent.
         self.messages: list[RecordedMessage] = []
-        #: The messages that follow each batch, by its name.
+        #: Batch name -> the batch's follow-up messages.
         self.batches: dict[str, list[RecordedMessage]] = {}
-        #: The most messages in one request. Change it if your nodes have another `limits.batch_messages`.
+        #: Maximum number of messages per request. Change it if your nodes have a different `limits.batch_messages`.
         self.batch_messages = 1000
         self._numbers = count(1)
         self._jobs = SimulatedCluster(self._new_id)
@@ -78,21 +81,22 @@ class Recorder:
         return [message for message in self.messages if message.topic == topic]
 
     def record(self, queue: str, message: NewMessage) -> None:
-        """Record a message that the program would send later, from its own database."""
+        """Record a message that the program has stored in its own database (the outbox) to send later."""
         self.messages += self._convert_messages(msgspec.msgpack.decode(encode([message])), queue=queue)
 
     def work(self, worker: Worker, *, follow_failures: bool = False, seconds: float | None = None) -> Awaitable[None]:
-        """Call the worker's handlers in this thread with all messages, including those that handlers enqueue and those
-        that follow a message or a batch. In an async test, await the call. Messages without a handler are left alone.
-        Middlewares, hooks, timeouts and processes are not used.
+        """Call the worker's handlers in this thread with all recorded messages, including those that handlers enqueue
+        and the follow-up messages of jobs and batches. In an async test, await the call. Messages without a handler are
+        left alone. Middlewares, hooks, timeouts and processes are not used.
 
-        Raises the first error of a handler. The next call tries that message again, unless it was Rejected. Raises
-        RuntimeError for a job that never ends.
+        Raises the first error of a handler. The next call retries that message, unless the error was Rejected. Raises
+        RuntimeError for a job that never finishes.
 
         follow_failures: instead of raising the errors of handlers, retry their messages, move them to the dead-letter
-        queue, and send error callbacks, as a worker and its cluster do.
-        seconds: simulated time that passes. Messages that are due later wait for the next call. None: as much as all
-        delays need. No call really waits."""
+        queue, and send error callbacks, as a real worker and cluster do.
+        seconds: how much simulated time passes. Messages that are due later wait for the next call. None: as much as
+        all delays need. The call never really sleeps.
+        """
         check_seconds(seconds=seconds)
         return SimulatedWorker(worker, self._jobs, self.messages, follow_failures=follow_failures).run(seconds)
 
@@ -108,7 +112,7 @@ class Recorder:
             patcher.stop()
 
     async def _respond(self, exchange: Exchange) -> Response:
-        """Answer a request as a node would. Raises RuntimeError if that needs a cluster."""
+        """Respond to a request as a node would. Raises RuntimeError if the request needs a real cluster."""
         body = msgspec.msgpack.decode(exchange.body) if exchange.body else {}
         try:
             response = self._handle_request(exchange, body)
@@ -133,7 +137,7 @@ class Recorder:
             if found := _QUEUE.fullmatch(path):
                 self._jobs.settings[found[1]] = body
             return body
-        if (method, path) == ("GET", "/v1/cluster"):  # each client asks for its nodes
+        if (method, path) == ("GET", "/v1/cluster"):  # every client sends this to discover the nodes
             return Cluster(cluster_id="recorder")
         if method == "POST" and (found := _NEW_MESSAGES.fullmatch(path)):
             kind, name = found.groups()
@@ -174,7 +178,10 @@ class Recorder:
         return f"1-0-{next(self._numbers)}"
 
     def _convert_messages(self, messages: Sequence[dict[str, Any]], **to: str) -> list[RecordedMessage]:
-        """Raises ValueError and msgspec.ValidationError if a node would refuse one of the messages."""
+        """Convert the messages of a request, and assign their ids.
+
+        Raises ValueError or msgspec.ValidationError if a node would refuse one.
+        """
         return [
             msgspec.convert({**_as_received(message), **to, "id": self._new_id()}, RecordedMessage)
             for message in messages
@@ -186,12 +193,12 @@ def _ids(messages: Sequence[RecordedMessage]) -> list[EnqueuedMessage]:
 
 
 def _json(value: Any) -> Any:
-    """Return the value as another program would get it."""
+    """Return the value after a round trip through JSON, as another program would receive it."""
     return json.loads(json.dumps(msgspec.to_builtins(value, str_keys=True), allow_nan=False))
 
 
 def _as_received(message: dict[str, Any]) -> dict[str, Any]:
-    """Return the message with its body as a worker would get it."""
+    """Return the message with its body as a worker would receive it."""
     body: Any = message.get("body")
     if message.pop("encoding", None) == "json":
         body = json.loads(body)
@@ -201,7 +208,10 @@ def _as_received(message: dict[str, Any]) -> dict[str, Any]:
 
 
 def _then_as_received(then: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Like `_plain`, for the messages that follow a step or a batch. Raises ValueError if a node would refuse them."""
+    """Like `_as_received`, for the follow-up messages of a job or a batch.
+
+    Raises ValueError if a node would refuse them.
+    """
     if len(then) > THEN_MAX:
         raise ValueError(f"then: at most {THEN_MAX} messages can follow")
     for follower, name in product(then, ("dedup_id", "replace_key", "dedup_until")):

@@ -1,10 +1,11 @@
-"""Combines calls of many tasks into few requests.
+"""Coalesces concurrent calls from many tasks into few bulk requests.
 
-A `Coalescer` has one request under way at a time. Calls that come meanwhile go into the next request, in the order of the
-calls. So no call waits for a timer, and the more calls there are, the more of them share a request.
+A `Coalescer` has one request in flight at a time. Calls that arrive meanwhile go into the next request, in call order.
+So no call waits for a timer, and requests grow with the load.
 
-When answers arrive, their callers continue before the next request is sent, since they may call again. With very many
-callers, only some of them continue first. Then the cluster works on their new calls while the other callers continue.
+When a response arrives, the waiting callers resume before the next request is sent, since they may call again. With
+very many callers, only some of them resume first. The cluster then processes their new calls while the remaining
+callers resume.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-#: Number of callers that continue at a time. If as many new calls are waiting then, they are sent before the other
-#: callers continue. Smaller requests cost more than they gain.
+#: Number of callers that are resumed at a time. If that many new calls are then waiting, they are sent before the
+#: remaining callers resume. Smaller requests cost more than they gain.
 CALLERS_PER_STEP = 500
 
 
@@ -33,26 +34,32 @@ K = TypeVar("K", bound=Hashable)
 
 
 class Coalescer(ABC, Generic[C]):
-    """calls_max: maximum number of calls per request.
-    linger_seconds: how long a call waits for others if no request is under way."""
+    """Base class that sends waiting calls in bulk requests, one request at a time.
+
+    calls_max: maximum number of calls per request.
+    linger_seconds: how long a call waits for further calls if no request is in flight.
+    """
 
     def __init__(self, calls_max: int, linger_seconds: float = 0.0) -> None:
         self.loop = asyncio.get_running_loop()
         self.waiting: deque[C] = deque()
-        #: Calls with answers that their callers do not have yet.
+        #: Completed calls with their results, which have not been passed to the callers' futures yet.
         self._undelivered: deque[tuple[C, Any]] = deque()
         self._calls_max, self._linger_seconds = calls_max, linger_seconds
 
     @abstractmethod
     async def send(self, calls: list[C]) -> None:
-        """Send one request. Afterwards each of the calls has its answer or has failed."""
+        """Send one request. On return, each call must have a result (`set_results`) or have failed."""
 
     def next_calls(self) -> list[C]:
-        """Remove the calls of the next request from `waiting`: at least one."""
+        """Remove the calls for the next request from `waiting` and return them: always at least one."""
         return [self.waiting.popleft() for _ in range(min(len(self.waiting), self._calls_max))]
 
     def set_results(self, calls: Sequence[C], results: Iterable[Any]) -> None:
-        """Raises ValueError if their numbers differ."""
+        """Store one result per call, for later delivery.
+
+        Raises ValueError if the numbers of calls and results differ.
+        """
         self._undelivered.extend(zip(calls, results, strict=True))
 
     async def run(self) -> None:
@@ -62,7 +69,8 @@ class Coalescer(ABC, Generic[C]):
             await self._linger()
             while self.waiting:
                 calls = self.next_calls()
-                if self._undelivered:  # after two passes of the loop the request has been sent
+                # deliver earlier results after two loop iterations, when this request has been sent
+                if self._undelivered:
                     self.loop.call_soon(self.loop.call_soon, self.deliver, len(self._undelivered))
                 await self.send(calls)
                 while self._undelivered and len(self.waiting) < max(len(self._undelivered), CALLERS_PER_STEP):
@@ -72,16 +80,17 @@ class Coalescer(ABC, Generic[C]):
             fail_calls((*calls, *self.waiting), error)
         finally:
             self.deliver(len(self._undelivered))
-            for call in (*calls, *self.waiting):  # there are some only if the loop ends
+            # calls are still unresolved here only if the event loop is shutting down
+            for call in (*calls, *self.waiting):
                 call.answer.cancel()
 
     async def _linger(self) -> None:
-        """Give others time to call: at least one pass of the loop."""
+        """Give other tasks time to add calls: at least one iteration of the event loop."""
         is_full = len(self.waiting) >= self._calls_max
         await asyncio.sleep(0 if self._undelivered or is_full else self._linger_seconds)
 
     def deliver(self, count: int) -> None:
-        """Pass up to `count` answers to their callers."""
+        """Resolve the futures of up to `count` completed calls."""
         for _ in range(min(count, len(self._undelivered))):
             call, result = self._undelivered.popleft()
             if not call.answer.done():
@@ -89,7 +98,10 @@ class Coalescer(ABC, Generic[C]):
 
 
 class Coalescers(dict[K, Coalescer[C]]):
-    """Running batchers by key. A missing one is created by `create`, and removed when no call is waiting."""
+    """The running coalescers, by key.
+
+    A missing coalescer is created with `create`, and removed when it has no waiting calls.
+    """
 
     def __init__(self, create: Callable[[K], Coalescer[C]]) -> None:
         super().__init__()
@@ -98,7 +110,7 @@ class Coalescers(dict[K, Coalescer[C]]):
 
     def __missing__(self, key: K) -> Coalescer[C]:
         coalescer = self[key] = self._create(key)
-        # It works for many callers, so it must not run in the context of this one.
+        # The task serves many callers, so it must not inherit the context variables of the current caller.
         task = coalescer.loop.create_task(self._run(key, coalescer), context=Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -111,24 +123,26 @@ class Coalescers(dict[K, Coalescer[C]]):
             del self[key]
 
     async def flush(self) -> None:
-        """Wait until all calls have their answers."""
+        """Wait until all calls have completed."""
         while self._tasks:
             await asyncio.wait(self._tasks)
 
     def cancel(self) -> None:
-        """Cancel all calls that have no answer."""
+        """Cancel all pending calls."""
         for task in self._tasks:
             task.cancel()
 
 
 def fail_calls(calls: Iterable[PendingCall], error: Exception) -> None:
-    """Raise the error in all callers."""
+    """Fail the futures of all these calls with the error."""
     for call in calls:
         if not call.answer.done():
             try:
-                error_copy = copy.copy(error)  # each caller adds its traceback
+                # each caller needs its own copy, since raising adds a traceback to the exception
+                error_copy = copy.copy(error)
                 error_copy.__cause__ = error.__cause__
             except Exception:  # not every exception can be copied
                 error_copy = error
             call.answer.set_exception(error_copy)
-            call.answer.exception()  # asyncio must not report it if the caller has gone
+            # mark the exception as retrieved, so that asyncio does not log it if the caller is gone
+            call.answer.exception()

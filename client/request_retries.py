@@ -1,12 +1,12 @@
-"""Sends one request until it has an outcome, over lost connections, new leaders and busy nodes.
+"""Sends an API request and retries it across lost connections, leader changes and overloaded nodes.
 
-A request that was certainly not applied is repeated until the deadline. One that may have been applied is repeated only
-if that is safe: the nodes still know its request id, or applying it twice is the same as once (`repeatable`).
-Otherwise OutcomeUnknown is raised at once. After an attempt that may have been applied, only a success is certain:
-errors at the deadline and refusals become OutcomeUnknown, too.
+A request that was certainly not applied is retried until the deadline. A request that may have been applied is retried
+only if that is safe: either its request id is still in the nodes' reply cache, or it is idempotent. Otherwise
+OutcomeUnknown is raised at once. After an attempt that may have been applied, only a success is certain: timeouts and
+refusals are then raised as OutcomeUnknown too.
 
-The error at the deadline has the newest reason that is not a redirect. No attempt starts if there is too little time
-for its answer: its outcome would be unknown, while that of all earlier attempts is certain.
+The error at the deadline reports the most recent failure that was not a redirect. No attempt is started if too little
+time is left for its response: its outcome would be unknown, while the outcome of all earlier attempts is certain.
 """
 
 from __future__ import annotations
@@ -37,23 +37,24 @@ from raftq.client.validation import check_fields
 from raftq.urls import node_url, without_path
 
 MSGPACK = "application/msgpack"
-#: A node that forwarded the request names the leader in this header.
+#: Response header in which a node that forwarded the request names the leader.
 LEADER_HEADER = "Raftq-Leader"
-#: Asks a node that does not lead to serve the request instead of redirecting it.
+#: Request header that tells a follower to serve the request instead of redirecting it to the leader.
 FORWARD_HEADERS = {"Raftq-Forward": "proxy"}
-#: Up to this number of requests at a time go to the leader, which answers soonest. More go to all nodes in turn, which
-#: do more at once: `make nodes` measures from which number on.
+#: Up to this many concurrent requests go to the leader, which has the lowest latency. Further requests go to all nodes
+#: round robin, for higher throughput. `make nodes` measures the break-even point.
 LEADER_ONLY_REQUESTS_MAX = 16
-#: A request with a larger body may wait for others like it at the leader.
+#: A request with a larger body may have to queue behind other large requests at the leader, so it gets more time.
 LARGE_BYTES = 512 * 1024
-#: A warning is logged when an operation takes longer than this, and may continue for more than a second.
+#: A warning is logged when an operation takes longer than this and has more than a second of its timeout left.
 SLOW_SECONDS = 2.0
 _REMAINING_SECONDS_MIN = 1.0
-#: A timer that is later than this shows that the program was blocked.
+#: If a timer fires later than this, the program's event loop was blocked.
 _BLOCKED_SECONDS = 1.0
-#: A request is repeated for this share of the time for which the nodes know its id. The rest is for the last attempt.
+#: A request is retried for this fraction of the time that its id stays in the nodes' reply cache. The rest of that time
+#: is a margin for the last attempt.
 RETRY_WINDOW_FRACTION = 0.9
-#: Time reserved for the answer to the last attempt: seconds, or this share of a shorter timeout.
+#: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
 _LAST_ATTEMPT_FRACTION = 0.25
 
@@ -61,14 +62,16 @@ _log = Log("raftq.client")
 
 
 class Patience(msgspec.Struct, frozen=True, kw_only=True):
-    """How long an operation may take.
+    """The timeouts and retry delays of the client's operations.
 
-    timeout_seconds: for the whole operation with all attempts. The waiting time of a long poll is added. The last
-    attempt starts a second before the end, or after three quarters of a shorter timeout. 0 allows a single attempt.
-    attempt_seconds: for one attempt. Choose more than a busy node needs, and less than you want to wait for a frozen
-    one. A request over 512 KiB may take longer, as long as its node answers others.
-    look_seconds: for a request that asks a node who leads.
-    first_delay_seconds, max_delay_seconds: pause between attempts. It doubles each time, with jitter.
+    timeout_seconds: timeout of the whole operation, including all attempts. The waiting time of a long poll is added.
+    The last attempt starts one second before the deadline, or after three quarters of a shorter timeout. 0 allows a
+    single attempt.
+    attempt_seconds: timeout of one attempt. Choose more than a busy node needs, and less than you want to wait for a
+    frozen node. A request over 512 KiB may take longer, as long as its node responds to other requests.
+    look_seconds: timeout of a request that asks a node for the current leader.
+    first_delay_seconds, max_delay_seconds: the exponential backoff between attempts. The delay doubles each time, with
+    jitter.
     """
 
     timeout_seconds: float = 30.0
@@ -91,18 +94,18 @@ class ApiRequest(NamedTuple):
     method: str
     path: str
     body: bytes | None = None
-    #: Applying it twice is the same as once.
+    #: Applying the request twice has the same effect as applying it once.
     idempotent: bool = False
-    #: How long the nodes know its request id, and do not apply it again. 0: it has none.
+    #: How long the nodes remember the request id, and so deduplicate retries. 0 if the request has no id.
     reply_cache_seconds: float = 0.0
-    #: How long the node may wait before it answers (long poll).
+    #: How long the node may wait before it responds (long poll).
     wait_seconds: float = 0.0
     timeout_seconds: float | None = None
-    #: Any node can answer, not only the leader.
+    #: Any node can serve the request, not only the leader.
     any_node: bool = False
-    #: False: raise Busy at once if the queue is full.
+    #: Whether to retry while the queue is full. If false, Busy is raised at once.
     waits_if_full: bool = True
-    #: Returns the path and the body of a further attempt, from the rest of `wait_seconds`.
+    #: Builds the path and body for a retry of a long poll, given the remaining `wait_seconds`.
     for_retry: Callable[[float], tuple[str, bytes | None]] | None = None
     content_type: str = MSGPACK
     accept: str = MSGPACK
@@ -112,13 +115,15 @@ class ApiRequest(NamedTuple):
         return self.method == "GET"
 
     def safe_retry_deadline(self, began_at: float) -> float:
-        """Return until when an attempt that may have been applied may be followed by others."""
+        """Return the wall time until which a retry is safe, after an attempt that began at `began_at` and may have been
+        applied.
+        """
         if self.idempotent:
             return math.inf
         return began_at + RETRY_WINDOW_FRACTION * self.reply_cache_seconds if self.reply_cache_seconds else -math.inf
 
     def with_wait(self, seconds: float) -> ApiRequest:
-        """Return the request for a further attempt, when `seconds` are left of `wait_seconds`."""
+        """Return the request for a retry of a long poll that has `seconds` of its waiting time left."""
         if self.for_retry is None:
             return self
         path, body = self.for_retry(seconds)
@@ -126,20 +131,20 @@ class ApiRequest(NamedTuple):
 
 
 class AttemptFailure(NamedTuple):
-    """Why an attempt had no success, if it may be repeated."""
+    """A failed attempt that may be retried."""
 
     reason: str
-    #: The request may have been applied all the same.
+    #: The request may have been applied despite the failure.
     maybe_applied: bool
     #: URL of the leader, if a node redirected the request.
     leader: str | None = None
     retry_after_seconds: float = 0.0
-    #: The leader received the request, and has no room for it now.
+    #: Set if the leader received the request but refused it because it is overloaded or the queue is full.
     busy: Busy | None = None
-    #: The server has no trusted certificate. Repeating the request will not help.
+    #: The server's TLS certificate is not trusted. Retrying will not help.
     untrusted: bool = False
     connected: bool = True
-    #: The reason comes from a node. It is more useful than that another node is unreachable.
+    #: The reason was reported by a node, so it is more informative than a connection error.
     from_node: bool = False
 
 
@@ -147,35 +152,37 @@ _CLOSED = AttemptFailure("the client was closed", maybe_applied=False)
 
 
 class _RetryState:
-    """The attempts of one operation that has no outcome yet: whether another may follow, and which error it ends with.
+    """The retry state of one operation: decides whether another attempt is allowed, and which error to raise if not.
 
-    At first, the operation was certainly not applied. It may be repeated until the deadline, and its error says that it
-    did not happen. A change whose answer is lost puts it in doubt, for good: it may be repeated only while that is
-    safe, and every error is OutcomeUnknown.
+    At first, the operation was certainly not applied. It may be retried until the deadline, and its error says that it
+    did not happen. Once the response to a write is lost, the operation stays in doubt: it may be retried only while
+    that is safe, and every error becomes OutcomeUnknown.
     """
 
     def __init__(self, request: ApiRequest, timeout: float) -> None:
-        """timeout: seconds for all attempts, without the waiting time of a long poll."""
+        """`timeout` is the number of seconds for all attempts, not counting the waiting time of a long poll."""
         self._request = request
         last_attempt_seconds = min(_LAST_ATTEMPT_SECONDS, timeout * _LAST_ATTEMPT_FRACTION)
-        #: Times of the loop: the end of the long poll, and the latest start of an attempt.
+        #: In event loop time: when the long poll ends, and the latest time at which an attempt may start.
         self._polls_until = _now() + request.wait_seconds
         self.last_start = self._polls_until + timeout - last_attempt_seconds
-        #: Reserved for the last answer. Only `Patience.attempt_seconds` limits a single attempt.
+        #: Time reserved for the last attempt. With a timeout of 0, only `Patience.attempt_seconds` limits the single
+        #: attempt.
         self._last_attempt_seconds = last_attempt_seconds or math.inf
-        #: Start of the first attempt that may have been applied, by the wall clock: it goes on while a computer sleeps.
+        #: Start of the first attempt that may have been applied. This is wall time, which advances while the computer
+        #: sleeps.
         self._in_doubt_since: float | None = None
-        #: The newest failure that is not a redirect, if there is one.
+        #: The most recent failure. A redirect never replaces an earlier failure.
         self._last_failure: AttemptFailure | None = None
-        #: Number of attempts in a row that met a server without a trusted certificate.
+        #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
         self._untrusted_count = 0
-        #: The reason that a warning gives. That of a node is more useful than that another node is unreachable.
+        #: Reason shown in the warning about a slow operation. A reason from a node is preferred to a connection error.
         self.reason: str | None = None
-        #: Logs a warning.
+        #: Timer that logs the warning about a slow operation.
         self.timer: asyncio.TimerHandle | None = None
 
     def attempt_timeout(self) -> float:
-        """Return how long the next attempt may take."""
+        """Return the maximum duration of the next attempt, in seconds."""
         return self.seconds_to_last_start() + self._last_attempt_seconds
 
     def seconds_to_last_start(self) -> float:
@@ -185,7 +192,7 @@ class _RetryState:
         return self._request.with_wait(max(0.0, self._polls_until - _now()))
 
     def record_failure(self, failure: AttemptFailure, began_at: float) -> None:
-        """Note the failure of an attempt that began at this time of the wall clock."""
+        """Record the failure of an attempt that began at wall time `began_at`."""
         if failure.maybe_applied and self._in_doubt_since is None and not self._request.is_read:
             self._in_doubt_since = began_at
         if self._last_failure is None or failure.leader is None:
@@ -195,7 +202,7 @@ class _RetryState:
         self._untrusted_count = self._untrusted_count + 1 if failure.untrusted else 0
 
     def raise_if_exhausted(self, nodes: int) -> None:
-        """Raise the error of the operation, unless another attempt may follow. nodes: number of known nodes."""
+        """Raise the operation's final error if no further attempt is allowed. `nodes` is the number of known nodes."""
         self.raise_if_unsafe()
         assert self._last_failure is not None
         busy, waits_if_full = self._last_failure.busy, self._request.waits_if_full or self._in_doubt_since is not None
@@ -210,7 +217,7 @@ class _RetryState:
             raise OutcomeUnknown(f"the answer was lost, it may have happened or not ({self._last_failure.reason})")
 
     def give_up(self, failure: AttemptFailure) -> NoReturn:
-        """Raise the error of an operation that ends with this failure."""
+        """Raise the operation's final error, given the failure of its last attempt."""
         if failure.busy is not None:
             self.refuse(failure.busy)
         if self._in_doubt_since is not None:
@@ -218,7 +225,7 @@ class _RetryState:
         raise Unavailable(f"no node accepted the request in time ({failure.reason})")
 
     def refuse(self, refused: Refused) -> NoReturn:
-        """Raise the error of an operation whose last attempt was refused."""
+        """Raise the operation's final error after a node refused its last attempt."""
         if self._in_doubt_since is not None:
             raise OutcomeUnknown(f"it may have happened or not: an answer was lost, then: {refused}") from refused
         raise refused
@@ -238,7 +245,7 @@ class RequestSender:
         self.patience = patience
         self.discovery = Discovery(seeds, self._probe, has_token=token is not None)
         self._transport = transport
-        # The node shows this name where it lists who leases messages of a queue.
+        # Nodes show the `Raftq-Worker` name in their list of a queue's consumers.
         self._headers = Headers({"Accept": MSGPACK, "Raftq-Worker": f"{socket.gethostname()}:{os.getpid()}"})
         if namespace is not None:
             self._headers["Raftq-Namespace"] = namespace
@@ -246,13 +253,13 @@ class RequestSender:
             self._headers["Authorization"] = f"Bearer {token}"
         self._body_headers = Headers({**self._headers, "Content-Type": MSGPACK})
         self._discovery_task: asyncio.Task[None] | None = None
-        #: Requests in progress, without those that wait for messages.
+        #: Number of requests in flight, not counting long polls.
         self._in_flight = 0
-        #: The operation for which a warning was logged.
+        #: The slow operation for which a warning was logged, until it completes.
         self._warned: _RetryState | None = None
 
     def begin(self) -> None:
-        """Called first in each event loop."""
+        """Reset the state that belongs to an event loop. Called when the client is first used in a loop."""
         self._discovery_task = self._warned = None
         self._in_flight = 0
 
@@ -263,14 +270,17 @@ class RequestSender:
             await asyncio.wait([discovery_task])
 
     def access(self, ca_file: str | Path | None) -> ClusterAccess:
-        """Return how another process can reach the cluster."""
+        """Return the URLs, headers and CA file with which the lease guard process can reach the cluster."""
         headers = {**self._headers, **FORWARD_HEADERS, "Content-Type": "application/json", "Accept": "application/json"}
         return ClusterAccess(
             self.discovery.best_first(), headers, None if ca_file is None else str(Path(ca_file).absolute())
         )
 
     async def call(self, request: ApiRequest) -> bytes:
-        """Return the body of the successful answer. Raises Refused, Unavailable or OutcomeUnknown."""
+        """Send the request, with retries, and return the body of the successful response.
+
+        Raises Refused, Unavailable or OutcomeUnknown.
+        """
         self._loop.enter()
         timeout = request.timeout_seconds or self.patience.timeout_seconds
         attempts = _RetryState(request, timeout)
@@ -291,8 +301,8 @@ class RequestSender:
         attempts.timer = asyncio.get_running_loop().call_later(seconds, self._warn, attempts, timeout, due)
 
     def _warn(self, attempts: _RetryState, timeout: float, due: float) -> None:
-        """Log why an operation is slow. Only one operation is logged at a time."""
-        if _now() - due > _BLOCKED_SECONDS:  # the answer may be here
+        """Log why an operation is slow. At most one of several concurrent operations is logged."""
+        if _now() - due > _BLOCKED_SECONDS:  # the event loop was blocked, so the response may already have arrived
             self._warn_later(SLOW_SECONDS, attempts, timeout)
             return
         left = timeout - SLOW_SECONDS
@@ -304,7 +314,7 @@ class RequestSender:
         _log.warning("waiting for the cluster until %s: %s", until, reason)
 
     async def _send_with_retries(self, request: ApiRequest, attempts: _RetryState) -> bytes:
-        """Send the request until it has an outcome. Raises like `call`."""
+        """Retry the request until it succeeds or fails for good. Raises the same errors as `call`."""
         if self.discovery.is_update_due and (self._discovery_task is None or self._discovery_task.done()):
             self._discovery_task = asyncio.create_task(self.discovery.update_members(), context=Context())
         for attempt, delay in enumerate(self.patience.delays()):
@@ -321,9 +331,10 @@ class RequestSender:
                 attempts.give_up(_CLOSED)
             attempts.raise_if_exhausted(len(self.discovery.nodes()))
             await self._find_leader(outcome, url, attempts.last_start)
-            # Follow the first redirect at once. Later ones may come from two nodes that name each other.
+            # Follow the first redirect without a delay. Later redirects may be a loop between two nodes that name each
+            # other as the leader.
             if attempt or outcome.leader is None:
-                # Jitter: clients that got the same Retry-After must not all come back at the same moment.
+                # Add jitter, so that clients that got the same Retry-After do not all retry at the same time.
                 after = outcome.retry_after_seconds * random.uniform(1.0, 2.0)  # noqa: S311 - not a secret
                 await asyncio.sleep(min(max(delay, after), attempts.seconds_to_last_start()))
             attempts.raise_if_unsafe()
@@ -333,9 +344,12 @@ class RequestSender:
     async def download(
         self, path: str, read_timeout_seconds: float, on_chunk: Callable[[bytes], Awaitable[None]]
     ) -> tuple[str, Response]:
-        """Send a GET request to the first of the seeds that answers and does not refuse, and pass its body to `take`.
-        Returns the URL of that node and the answer. A started download is not repeated. Raises Refused and
-        Unavailable."""
+        """Send a GET request to the first seed node that responds and does not refuse it, and stream the body to
+        `on_chunk`.
+
+        Returns that node's URL and the response. A download that has started is not retried. Raises Refused or
+        Unavailable.
+        """
         self._loop.enter()
         error: Refused | Unavailable | None = None
         for url in self.discovery.seeds:
@@ -343,7 +357,8 @@ class RequestSender:
             if isinstance(found, AttemptFailure | Refused):
                 error = error or (found if isinstance(found, Refused) else Unavailable(found.reason))
                 continue
-            url = url if url in self.discovery.seeds else without_path(url)  # it may have moved
+            # the probe may have removed a wrong path from the seed URL
+            url = url if url in self.discovery.seeds else without_path(url)
             try:
                 exchange = Exchange("GET", url + path, self._headers, None, read_timeout_seconds)
                 response = await self._transport.receive(exchange, on_chunk)
@@ -357,12 +372,12 @@ class RequestSender:
         raise error
 
     async def connect(self, path: str, protocol: str) -> Socket:
-        """Open a WebSocket to the leader, or to a node that knows it. Raises Refused and Unavailable."""
+        """Open a WebSocket to the leader, or to a node that knows the leader. Raises Refused or Unavailable."""
         self._loop.enter()
         timeout, reason = self.patience.timeout_seconds, "no answer"
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout if 0 < timeout < math.inf else None):
-                # A WebSocket stays with one node for long, so ask for the current leader.
+                # A WebSocket stays connected to one node for a long time, so look up the current leader first.
                 await self.discovery.refresh()
                 for delay in self.patience.delays():
                     if self._loop.is_closed:
@@ -391,9 +406,10 @@ class RequestSender:
     async def _attempt(
         self, request: ApiRequest, url: str, seconds: float, *, spread: bool = False
     ) -> Response | Refused | AttemptFailure:
-        """Send the request once. Takes at most `seconds`, and at most `Patience.attempt_seconds`.
+        """Send the request once. The timeout is the smaller of `seconds` and `Patience.attempt_seconds`.
 
-        spread: the node serves the request even if it does not lead."""
+        spread: ask the node to serve the request even if it is not the leader.
+        """
         if self._loop.is_closed:
             return _CLOSED
         timeout = min(self.patience.attempt_seconds + request.wait_seconds, seconds)
@@ -415,7 +431,7 @@ class RequestSender:
             is_plain = url.startswith("http:") and not self.discovery.has_responded(url)
             hint = " (if the node has a certificate, write https://)" if is_plain else ""
             return AttemptFailure(f"{url}: {error}{hint}", maybe_applied=True)
-        # Other nodes than the leader answer some reads, but no changes.
+        # Followers serve some reads but no writes, so only a successful write identifies the leader.
         leads = response.status < 300 and not request.is_read
         self.discovery.record_response(url, response.headers.get(LEADER_HEADER), leads=leads)
         if (corrected := _corrected_url(response, url)) is not None:
@@ -424,10 +440,11 @@ class RequestSender:
         return _classify_response(response, url)
 
     async def _send_large(self, exchange: Exchange, url: str, seconds: float) -> Response:
-        """Send a request that takes long if the nodes have slow links. Raises NotSent and Lost.
+        """Send a large request, which can take long if the links between the nodes are slow. Raises NotSent or Lost.
 
-        After the timeout, continue to wait for at most `seconds`, as long as the node answers and knows a leader. The
-        request is on its way there: sent again, it would only give that leader more to do."""
+        After the attempt's timeout, keep waiting for up to `seconds`, as long as the node responds to probes and knows
+        a leader. The request is then still being transferred, and a retry would only add to the leader's load.
+        """
         sending = asyncio.ensure_future(self._transport.send(exchange._replace(timeout_seconds=seconds)))
         try:
             while not (await asyncio.wait([sending], timeout=exchange.timeout_seconds))[0]:
@@ -439,19 +456,21 @@ class RequestSender:
             sending.cancel()
 
     async def _find_leader(self, failure: AttemptFailure, url: str, until: float) -> None:
-        """Find the node for the next attempt, after `url` failed. Takes until loop time `until` at most."""
+        """Find the node for the next attempt after `url` has failed. Gives up at event loop time `until`."""
         with suppress(TimeoutError):
             async with asyncio.timeout_at(until):
                 if failure.leader is None or not await self.discovery.follow_redirect(failure.leader):
-                    if failure.busy is not None:  # a busy leader still leads
+                    if failure.busy is not None:  # an overloaded leader is still the leader
                         return
                     self.discovery.record_failure(url, connected=failure.connected)
                     await self.discovery.refresh()
                 await self.probe_leader()
 
     async def probe_leader(self) -> None:
-        """Look at a leader that has never answered, before a request waits for it: perhaps only nodes can reach its
-        api_url."""
+        """Probe a leader that has never responded to this client, before a request waits for it.
+
+        Its `api_url` may be reachable only by the other nodes.
+        """
         leader = self.discovery.leader
         if leader is None or self.discovery.has_responded(leader):
             return
@@ -477,7 +496,7 @@ class RequestSender:
             return outcome if not isinstance(outcome, Response) else msgspec.msgpack.decode(outcome.body, type=Cluster)
         except Distrusted as error:
             return AttemptFailure(str(error), maybe_applied=False, untrusted=True)
-        except Exception:  # this may run in the background, where nobody would see the error
+        except Exception:  # this may run in a background task, where an exception would go unnoticed
             return AttemptFailure(f"{url} does not answer", maybe_applied=False)
 
 
@@ -499,7 +518,10 @@ def _classify_response(response: Response, url: str) -> Response | Refused | Att
 
 
 def _corrected_url(response: Response, url: str) -> str | None:
-    """Return the URL without its path if a node has nothing there. Else the path is that of a proxy."""
+    """Return the URL without its path if a node responded that the path does not exist.
+
+    Otherwise return None: any path in the URL belongs to a proxy.
+    """
     corrected = without_path(url)
     if response.status != 404 or url == corrected or not str(_problem(response).get("type")).endswith("/not-found"):
         return None
@@ -507,7 +529,9 @@ def _corrected_url(response: Response, url: str) -> str | None:
 
 
 def _problem(response: Response) -> dict[str, Any]:
-    """Return the problem document. Empty if the answer has none, as that of another program."""
+    """Return the response's problem document (RFC 9457), or an empty dict if it has none, for example if the server is
+    not raftq.
+    """
     kind = response.headers.get("Content-Type", "")
     decode = msgspec.msgpack.decode if "msgpack" in kind else msgspec.json.decode
     try:
@@ -518,12 +542,12 @@ def _problem(response: Response) -> dict[str, Any]:
 
 
 def _foreign_problem(response: Response, url: str) -> dict[str, Any]:
-    """Return a problem document for the answer of another program than raftq."""
+    """Build a problem document for an error response from a server that is not raftq, such as a proxy."""
     server, to = response.headers.get("Server", "another program"), response.headers.get("Location")
     if response.status in (502, 503, 504):
         did = "refuses requests for now" if response.status == 503 else "got no answer from a node"
         return {"title": f"a proxy ({server}) {did}"}
-    if not response.body:  # for example, that of a refused WebSocket
+    if not response.body:  # for example, the response to a refused WebSocket handshake
         return {}
     redirects = f" with a redirect to {to}" if to else ""
     return {"title": f"{url} is not a raftq node: {server} answered {response.status}{redirects}. Correct the URL"}

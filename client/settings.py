@@ -1,6 +1,6 @@
-"""Settings of queues, topics, subscriptions and schedules, with the API's field names.
+"""The client's types for the settings of queues, topics, subscriptions and schedules, with the API's field names.
 
-Programs pass structs, which have the same defaults as a node. Answers are dicts, as the node sent them.
+Programs pass structs, which have the same defaults as a node. Responses are dicts, exactly as the node sent them.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from raftq.requests import BackoffFields, GenericSchedule
 
 
 class Backoff(BackoffFields, frozen=True, kw_only=True):
-    """Delay of a message after a nack without `delay_seconds`: `initial_seconds` after the first failure, then `factor`
-    times as long after each further one, up to `max_seconds`."""
+    """Exponential backoff for a nack without `delay_seconds`: `initial_seconds` after the first failure, multiplied by
+    `factor` after each further failure, up to `max_seconds`.
+    """
 
     def __post_init__(self) -> None:
         check_fields(structs.asdict(self))
@@ -33,28 +34,29 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     #: Default delay of a message.
     delay_seconds: float = 0.0
     dedup_window_seconds: float = 300.0
-    #: No messages can be leased. False does not lift a pause made with `pause`: call `resume`.
+    #: If true, no messages can be leased. False does not undo a pause made with `pause`: call `resume`.
     paused: bool = False
-    #: How long a ready message is kept, from its enqueue or the end of its initial delay. Then it is dead-lettered, or
-    #: discarded without a dead-letter queue.
+    #: How long a ready message is retained, counted from its enqueue or the end of its initial delay. It is then
+    #: dead-lettered, or discarded if there is no dead-letter queue.
     retention_seconds: float | None = None
     dead_letter_queue: str | None = None
     #: Number of failures after which a message is dead-lettered. None: 20, if there is a dead-letter queue.
     max_failures: int | None = None
-    #: None: a failed message is ready again at once.
+    #: Retry delay after a nack. None: a failed message is ready again at once.
     backoff: Backoff | None = None
-    #: Limits of the queue. An enqueue that would exceed them raises `Busy`.
+    #: Size limits of the queue. An enqueue that would exceed them raises `Busy`.
     max_messages: int | None = None
     max_bytes: int | None = None
     #: Maximum number of leased messages with the same group key. With 1, they are handled in order.
     max_leased_per_group: int | None = None
-    #: Groups take turns, so that one with many messages does not delay the others. Messages without a group are one.
+    #: Serve the groups round robin, so that a group with many messages does not delay the others. Messages without a
+    #: group key count as one group.
     fair: bool = False
-    #: How long the queue keeps how its messages ended, with their results. None: it does not.
+    #: How long the queue stores the outcomes and results of completed messages. None: it does not store them.
     result_seconds: float | None = None
-    #: At most this many messages are leased in any `rate_seconds`, by all workers together.
+    #: At most this many messages are leased in any window of `rate_seconds`, by all workers together.
     rate_limit: int | None = None
-    #: The same for the messages of each group key. The queue needs `max_leased_per_group`.
+    #: Like `rate_limit`, but per group key. The queue needs `max_leased_per_group`.
     group_rate_limit: int | None = None
     rate_seconds: float = 1.0
     #: Number of partitions, which are the queues `name.0`, `name.1` and so on. It cannot be changed later.
@@ -119,7 +121,7 @@ class Prefix(TypedDict):
 
 
 class Text(TypedDict, total=False):
-    """Form of a text: one of these fields."""
+    """A text pattern for `anything_but` in a filter. Set exactly one of the fields."""
 
     suffix: str
     equals_ignore_case: str
@@ -127,22 +129,22 @@ class Text(TypedDict, total=False):
 
 
 class Condition(TypedDict, total=False):
-    """Condition on an attribute: one of these fields."""
+    """A filter condition on an attribute. Set exactly one of the fields."""
 
-    #: The attribute is a text that begins with this.
+    #: Matches a string that begins with this prefix.
     prefix: str
     exists: bool
-    #: The attribute exists, and is not equal to any of these values, or is not a text that begins with this prefix.
+    #: Matches if the attribute exists and equals none of these values, or does not match this prefix or text pattern.
     anything_but: Sequence[Attribute] | Prefix | Text
-    #: One or two limits: `[">=", 1, "<", 10]`.
+    #: Matches a number within one or two bounds: `[">=", 1, "<", 10]`.
     numeric: Sequence[str | float]
-    #: The attribute is a text that ends with this.
+    #: Matches a string that ends with this suffix.
     suffix: str
-    #: The attribute is this text, in upper or lower case.
+    #: Matches this string, ignoring case.
     equals_ignore_case: str
-    #: The attribute is a text of this form, where * stands for any characters.
+    #: Matches a string against this pattern, where * stands for any characters.
     wildcard: str
-    #: The attribute is an IP address of this network: `10.0.0.0/24`.
+    #: Matches an IP address in this network: `10.0.0.0/24`.
     cidr: str
 
 
@@ -166,8 +168,11 @@ class SubscriptionState(TypedDict):
 
 
 class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):
-    """Enqueues a message at set times. It has either `cron` or `interval_seconds`, and either `queue` or `topic`. The
-    message of a handler names the queue: `Schedule(cron="30 2 * * *", message=report.message())`."""
+    """Enqueues a message at set times.
+
+    Set either `cron` or `interval_seconds`, and either `queue` or `topic`. A message made by a handler already names
+    its queue: `Schedule(cron="30 2 * * *", message=report.message())`.
+    """
 
     def __post_init__(self) -> None:
         check_seconds(interval_seconds=self.interval_seconds)
@@ -181,7 +186,7 @@ class Schedule(GenericSchedule[NewMessage], frozen=True, kw_only=True):
 
 
 class ScheduleState(TypedDict):
-    """A schedule with the results of its ticks."""
+    """A schedule's definition, with the counts of its ticks."""
 
     name: str
     cron: str | None
@@ -192,7 +197,7 @@ class ScheduleState(TypedDict):
     message: dict[str, object]
     missed: Literal["skip", "one"]
     paused: bool
-    #: None: the schedule is paused, or has ended.
+    #: Time of the next tick. None if the schedule is paused or has finished.
     next_at_ms: int | None
     #: Due time of the last tick that was not skipped.
     last_at_ms: int | None
@@ -200,9 +205,9 @@ class ScheduleState(TypedDict):
     ticks: int
     #: Number of ticks that were missed, or that sent nothing because of `dedup_until`.
     skipped: int
-    #: Number of ticks whose message was refused, and the last reason.
+    #: Number of ticks whose message was refused, and the reason of the last refusal.
     failed: int
     failure: str | None
-    #: After how many ticks the schedule ends, and how many of them are left. None: it does not end.
+    #: Total number of ticks after which the schedule finishes, and how many are left. None: it repeats forever.
     repeat: int | None
     left: int | None

@@ -1,6 +1,7 @@
-"""Sends the acks, nacks, releases, rejects and extensions of many deliveries together.
+"""Coalesces the acks, nacks, releases, rejects and lease extensions of many deliveries into bulk requests.
 
-Equal actions share requests (`client/request_coalescing.py`), and each caller gets the answer for its receipt.
+Calls with the same queue, verb and options share a request (`client/request_coalescing.py`), and each caller gets the
+status of its own receipt.
 """
 
 from __future__ import annotations
@@ -16,31 +17,32 @@ from raftq.client.models import Settled
 from raftq.client.request_coalescing import Coalescer, Coalescers, PendingCall, fail_calls
 
 RECEIPTS_MAX = 1000
-#: Maximum size of the results in one request.
+#: Maximum total size of the job results in one ack request.
 RESULTS_BYTES_MAX = 4 * 1024 * 1024
 _NO_RESULT = msgspec.msgpack.encode(None)
-#: How long nodes recognise a repeated request.
+#: How long nodes remember the id of a lease or settlement request, to deduplicate retries.
 REQUEST_SECONDS = 120.0
 
 Verb = Literal["ack", "nack", "release", "reject", "extend"]
-#: Sends a request: queue, verb, receipts, options, and the keyword argument `request_seconds`.
+#: Sends one bulk request. Arguments: queue, verb, receipts, options, and the keyword argument `request_seconds`.
 Settle = Callable[..., Awaitable[list[Settled]]]
 
 
 class Action(msgspec.Struct, frozen=True):
-    """A way to settle a message, or to extend its lease."""
+    """How to settle a message or extend its lease. Calls with an equal action can share a request."""
 
     queue: str
     verb: Verb
-    #: Fields of the request other than receipts and results, such as `delay_seconds` of a nack. `progress` is msgpack.
+    #: Request fields other than receipts and results, such as the `delay_seconds` of a nack. `progress` is encoded as
+    #: msgpack.
     options: tuple[tuple[str, Any], ...] = ()
-    #: How long the first of several may wait for others, which then share its request.
+    #: How long the first call waits for further calls to share its request.
     linger_seconds: float = 0.0
 
 
 class _Call(PendingCall):
     receipt: str
-    #: For an ack: what the work has returned, as msgpack. Empty: nothing.
+    #: For an ack: the job's result as msgpack, or empty if there is none.
     result: bytes = b""
 
 
@@ -49,15 +51,18 @@ class Settlements:
         self._coalescers: Coalescers[Action, _Call] = Coalescers(lambda action: _ActionCoalescer(settle, action))
 
     def settle(self, action: Action, receipt: str, result: bytes = b"") -> asyncio.Future[str]:
-        """Return a future of `done` or `gone`, or `cancelled` after an extension. It may raise RaftqError. The request
-        is sent even if nobody awaits the future."""
+        """Add a receipt to the next request for this action.
+
+        Return a future of `done`, `gone` or, for an extension, `cancelled`. The future may raise RaftqError. The
+        request is sent even if nobody awaits the future.
+        """
         coalescer = self._coalescers[action]
         future: asyncio.Future[str] = coalescer.loop.create_future()
         coalescer.waiting.append(_Call(future, receipt, result))
         return future
 
     async def close(self, timeout_seconds: float) -> None:
-        """Wait until all actions are answered, and cancel the others after the timeout."""
+        """Wait until all pending calls have completed, and cancel those that are left after the timeout."""
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_seconds):
                 await self._coalescers.flush()
@@ -70,7 +75,7 @@ class _ActionCoalescer(Coalescer[_Call]):
         self._settle, self._action = settle, action
 
     def next_calls(self) -> list[_Call]:
-        """Take as many results as a request may have."""
+        """Take the calls for the next request, limited so that their results stay within RESULTS_BYTES_MAX."""
         taken, size = super().next_calls(), 0
         for index, call in enumerate(taken):
             size += len(call.result)

@@ -1,7 +1,7 @@
-"""What a cluster does with the messages of a `Recorder`: delays, dead letters, chains and batches.
+"""An in-memory simulation of the cluster for `Recorder.work`: delays, dead letters, chains and batches.
 
-It never calls handlers. The rules for `when` are those of `queues/features/batches/follow_ups.py`, and a test compares them
-with a real node.
+This module never calls handlers. The rules for `when` are the same as in the state machine
+(`queues/features/batches/`), and a test compares them with a real node.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from raftq.requests import When
 
 @dataclass(eq=False)
 class Job:
-    """The state of a recorded message, or of one that will follow another."""
+    """The simulated state of a recorded message, or of a follow-up message that has not been sent yet."""
 
     message: RecordedMessage
     then: list[Job]
-    #: Simulated time at which the message is ready.
+    #: Simulated time at which the message becomes ready.
     due_seconds: float = 0.0
-    #: Attributes that the cluster adds to a message that follows others, and the results of the batch that it follows.
+    #: For a follow-up message: the attributes that the cluster adds, and the results of the batch that it follows.
     attributes: dict[str, Attribute] = field(default_factory=dict)
     batch_results: list[Any] | None = None
     deliveries: int = 0
@@ -34,7 +34,7 @@ class Job:
     nack_reason: str | None = None
     progress: Any = None
     dead_letter: DeadLetter | None = None
-    #: The outcome for its chain and its batch. None: they still wait.
+    #: The outcome that the job's chain and batch see. None while they are still waiting for it.
     outcome: Literal["acked", "lost"] | None = None
     result: Any = None
 
@@ -47,7 +47,7 @@ class Job:
 
 @dataclass
 class _Batch:
-    #: None until the batch is created.
+    #: The batch's follow-up jobs. None until the batch is created.
     then: list[Job] | None = None
     counts_dead: bool = False
     keeps_results: bool = True
@@ -57,21 +57,24 @@ class _Batch:
 
 
 class SimulatedCluster:
-    """Methods that send messages return them, and the caller records them."""
+    """The simulated queues and batches. Methods that enqueue messages return them, and the caller records them."""
 
     def __init__(self, new_id: Callable[[], str]) -> None:
         self._new_id = new_id
         self.now_seconds = 0.0
         #: Settings of the queues that the program has defined.
         self.settings: dict[str, Mapping[str, Any]] = {}
-        #: Jobs by the id of their message. A dead letter has a new id, and stays the same job.
+        #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
-        #: State of each message that has ended, as the API reports it.
+        #: Message id -> final state of each completed message, in the API's format.
         self._final_states: dict[str, dict[str, Any]] = {}
         self._batches: dict[str, _Batch] = defaultdict(_Batch)
 
     def pending(self, message: RecordedMessage) -> Job | None:
-        """Return the job of a message, or None if the message has ended. The delay counts from the first call."""
+        """Return the job of a message, or None if the message has completed.
+
+        The message's delay starts with the first call.
+        """
         if message.id in self._final_states:
             return None
         if message.id not in self._jobs:
@@ -87,7 +90,7 @@ class SimulatedCluster:
         return job.dead_letter is None and (is_kept or any(follower.message.takes_result for follower in job.then))
 
     def create_batch(self, name: str, then: Sequence[RecordedMessage], fields: Mapping[str, Any]) -> None:
-        """given: the fields of the request."""
+        """Create the batch, unless it exists. `fields` is the body of the request."""
         batch = self._batches[name]
         if batch.then is None:
             batch.then = [self._new_job(message) for message in then]
@@ -104,11 +107,11 @@ class SimulatedCluster:
         return self._complete(job, "acked")
 
     def mark_dead(self, job: Job, reason: str) -> None:
-        """End the message, but leave its chain and its batch waiting."""
+        """Record the message as dead, but leave its chain and its batch waiting."""
         self._final_states[job.message.id] = {"state": "dead", "reason": reason, "nack_reason": job.nack_reason}
 
     def give_up(self, job: Job, reason: str, dead_letter_queue: str | None) -> list[RecordedMessage]:
-        """Move the message to its dead-letter queue. Without one, discard it."""
+        """Move the message to its dead-letter queue, or discard it if there is none."""
         self.mark_dead(job, reason)
         if dead_letter_queue is None:
             return self._complete(job, "lost")
@@ -123,7 +126,7 @@ class SimulatedCluster:
         return [dead_letter]
 
     def complete_batches(self) -> list[RecordedMessage]:
-        """End the closed batches whose parts have all ended."""
+        """Complete each closed batch whose parts have all completed, and return the follow-up messages."""
         sent = []
         for name, batch in list(self._batches.items()):
             if batch.is_closed and not batch.has_ended and all(part.outcome for part in batch.parts):
@@ -136,7 +139,10 @@ class SimulatedCluster:
         return sent
 
     def _new_job(self, message: RecordedMessage) -> Job:
-        """Later steps are parts of their batches from now on, so those batches wait for them."""
+        """Create the job and its follow-up jobs.
+
+        Follow-ups join their batches right away, so that those batches wait for them.
+        """
         job = Job(message, [])
         if message.batch is not None:
             self._batches[message.batch].parts.append(job)
@@ -153,7 +159,7 @@ class SimulatedCluster:
         return job.message
 
     def _complete(self, job: Job, outcome: Literal["acked", "lost"]) -> list[RecordedMessage]:
-        if job.outcome is not None:  # its chain stopped when it became a dead letter
+        if job.outcome is not None:  # the job's chain was already resolved when the job was dead-lettered
             return []
         job.outcome = outcome
         sent = []
@@ -171,8 +177,10 @@ def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
 
 
 def _select_followers(then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
-    """Yield the messages that this outcome sends, and drop the others. A failure also sends the failure messages of
-    the steps that it drops."""
+    """Yield the follow-up jobs that this outcome triggers, and drop the others.
+
+    A failure also triggers the error callbacks of the steps that it drops.
+    """
     for follower in then:
         when = follower.message.when or default
         if when == "always" or (when == "succeeded") == succeeded:

@@ -1,7 +1,8 @@
-"""One call of `Recorder.work`: calls the handlers of a worker, and settles their messages as the worker would.
+"""Simulates a worker for `Recorder.work` in tests: calls the handlers and settles their messages as a real worker
+would.
 
-The steps are a generator that yields what must be awaited. So handlers that are not async run in the thread of the
-test and outside of any event loop, whether or not the test is async.
+The simulation is a generator that yields whatever must be awaited. So synchronous handlers run in the test's thread and
+outside of any event loop, whether or not the test is async.
 """
 
 from __future__ import annotations
@@ -29,14 +30,14 @@ from raftq.client.worker.parameters import check_intact
 from raftq.client.worker.thread_pool import Outcome, has_type, refuse_lazy
 from raftq.client.worker.worker import Worker
 
-#: Number of runs, each caused by the one before it, after which a job counts as endless.
+#: A job counts as endless after a chain of this many runs, each caused by the previous one.
 DEPTH_MAX = 1000
 
 Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
 
 
 class _Lease(RecordedLease):
-    """Also lets the handler settle its message."""
+    """A fake lease that also lets the handler settle its message."""
 
     async def settle(self, _delivery: Delivery, verb: str, options: Mapping[str, Any], _linger_seconds: float) -> str:
         if self.settlement is not None:
@@ -53,11 +54,13 @@ class SimulatedWorker:
         self._worker, self._jobs, self._messages = worker, jobs, messages
         self._handlers = worker.child_program(()).handlers
         self._follow_failures = follow_failures
-        #: Id of a message -> number of runs in this call that have led to it.
+        #: Message id -> length of the chain of runs that led to this message during the current `work` call.
         self._depths: dict[str, int] = {}
 
     def run(self, seconds: float | None) -> Awaitable[None]:
-        """In an event loop, run the handlers before the first async one, and return a coroutine for the rest."""
+        """Run the simulation. Inside an event loop, run only up to the first async handler, and return a coroutine for
+        the rest.
+        """
         steps = self._steps(math.inf if seconds is None else self._jobs.now_seconds + seconds)
         with _outside_of_the_loop() as has_loop:
             step = next(steps, None)
@@ -73,7 +76,7 @@ class SimulatedWorker:
         jobs = self._jobs
         while True:
             has_worked, next_due = False, math.inf
-            for message in self._messages:  # the list grows meanwhile
+            for message in self._messages:  # handlers append to this list during the iteration
                 job, handlers = jobs.pending(message), self._handlers_of(message)
                 if job is None or not handlers:
                     continue
@@ -146,7 +149,8 @@ class SimulatedWorker:
                 with _worker_context(delivery):
                     return await handler.call(delivery)
 
-        return await _outcome(asyncio.create_task(call()))  # a task has its own context variables
+        # run in a new task, so that the handler gets its own context variables
+        return await _outcome(asyncio.create_task(call()))
 
     def _settle(self, job: Job, handler: Handler, verb: str, options: Mapping[str, Any]) -> None:
         if verb == "ack":
@@ -183,7 +187,7 @@ class SimulatedWorker:
             self._messages += self._jobs.give_up(job, "max_failures", dead_queue)
 
     def _backoff_seconds(self, job: Job, handler: Handler) -> float:
-        """Return the delay of the next attempt, without jitter, so that tests are repeatable."""
+        """Return the delay before the next attempt, without jitter, so that tests are deterministic."""
         if handler.retries.backoff_seconds is not None:
             return handler.retries.delay_seconds(job.failures)
         configured = self._settings(job).get("backoff")
@@ -223,8 +227,9 @@ async def _outcome(work: Awaitable[Any]) -> Outcome:
 
 
 def _stored_result(handler: Handler, delivery: Delivery, lease: _Lease, result: Any) -> Any:
-    """Return the result as other programs get it. Raises Rejected if it is needed, but cannot be stored."""
-    if has_type(result, CompletedAwaitable):  # what a method of the delivery, or `enqueue`, has returned
+    """Return the result as other programs would read it. Raises Rejected if it is needed but cannot be stored."""
+    # the handler passed on the return value of a delivery method or of `enqueue`
+    if has_type(result, CompletedAwaitable):
         result = result._await_result()
     try:
         if delivery.needs_result and delivery.batch is None:
@@ -263,8 +268,11 @@ def _resume(steps: Steps, outcome: Outcome) -> Coroutine[Any, Any, Outcome] | No
 
 @contextmanager
 def _outside_of_the_loop() -> Iterator[bool]:
-    """Hide the event loop of an async test, and yield whether there is one. In a worker, a handler that is not async
-    runs without a loop, so it may block: `enqueue` and Django's models refuse that within a loop."""
+    """Hide the event loop of an async test, and yield whether there is one.
+
+    In a real worker, a synchronous handler runs without a loop and may block, which `enqueue` and Django's models
+    refuse to do inside a loop.
+    """
     loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)
     try:

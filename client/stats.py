@@ -1,4 +1,7 @@
-"""Types of what `stats()` returns. At run time it is the dict that the node has sent."""
+"""Type annotations for the queue statistics that `stats()` returns.
+
+At run time they are the plain dict that the node sent.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from typing import TypedDict
 
 
 class Totals(TypedDict):
-    """Number of messages since the queue was created."""
+    """Message counters since the queue was created."""
 
     enqueued: int
     delivered: int
@@ -18,15 +21,15 @@ class Totals(TypedDict):
     rejected: int
     dead_lettered: int
     discarded: int
-    #: Purged, deleted by id, or replaced.
+    #: Number of messages that were purged, deleted by id, or replaced.
     removed: int
     redriven: int
 
 
 class Rate(TypedDict):
-    """Messages a second for each of the totals."""
+    """The rate of each counter in `Totals`, in messages per second."""
 
-    #: The measured time.
+    #: Length of the interval over which the rates were measured.
     seconds: float
     enqueued: float
     delivered: float
@@ -48,22 +51,22 @@ class Rates(TypedDict):
 
 
 class _Scope(TypedDict, total=False):
-    #: Only for one queue.
+    #: Present only in the statistics of a single queue.
     name: str
     paused: bool
-    #: Only for all queues together: their number.
+    #: Number of queues. Present only in the statistics of all queues together.
     queues: int
 
 
 class Stats(_Scope):
-    """Counts of one queue, or of all queues together."""
+    """Statistics of one queue, or of all queues together."""
 
-    #: Includes messages that wait for others of their group.
+    #: Number of ready messages, including those that wait behind other messages of their group.
     ready: int
     leased: int
     delayed: int
     bytes: int
-    #: None if no message is ready.
+    #: Age of the oldest ready message. None if no message is ready.
     oldest_ready_seconds: float | None
     totals: Totals
     rates: Rates

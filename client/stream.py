@@ -1,7 +1,9 @@
-"""`Stream`: many operations at once over one WebSocket. `AsyncClient.stream` opens it.
+"""The WebSocket client: `Stream` multiplexes many concurrent operations over one connection. `AsyncClient.stream` opens
+it.
 
-Operations that start in the same pass of the event loop share frames. Nothing is repeated: when the connection ends,
-operations that were sent raise OutcomeUnknown, and all others raise Unavailable. Then open another stream.
+Operations that start in the same event loop iteration share frames. Nothing is retried: when the connection closes,
+operations that were sent raise OutcomeUnknown, and all others raise Unavailable. The program must then open another
+stream.
 """
 
 from __future__ import annotations
@@ -22,17 +24,20 @@ from raftq.client.transport import Lost, Socket
 T = TypeVar("T")
 
 PROTOCOL = "raftq.v1.msgpack"
-#: Maximum number of operations in flight. Further ones wait. A node reads about as many at a time.
+#: Maximum number of operations in flight. Further operations wait. A node reads about as many at a time.
 IN_FLIGHT_MAX = 1000
 #: Maximum size of a frame with several operations. Nodes accept 8 MiB.
 FRAME_BYTES_MAX = 1024 * 1024
 
-#: First byte of a msgpack array with a length of 32 bits.
+#: First byte of a msgpack array with a 32-bit length.
 _ARRAY = b"\xdd"
 
 
 class _Item(msgspec.Struct):
-    """An item of a frame from a node. It has an id and one of the other fields."""
+    """One item of a frame from a node: a response, an error, or an event of a subscription.
+
+    It has an id and one of the other fields.
+    """
 
     id: int | str | None
     answer: msgspec.Raw = msgspec.Raw()
@@ -47,8 +52,8 @@ _items = msgspec.msgpack.Decoder(list[_Item])
 class Subscription:
     """Messages of one queue that a node pushes: `async for message in subscription`.
 
-    Each message uses one credit until it is settled on the same stream. The iteration ends after `end`. It raises the
-    error that ended the subscription on the node, and Unavailable if the stream ends.
+    Each message uses one credit until it is settled on the same stream. The iteration stops after `end`. It raises the
+    error with which the node ended the subscription, and Unavailable if the stream closes.
     """
 
     def __init__(self, stream: Stream, name: int) -> None:
@@ -62,7 +67,7 @@ class Subscription:
         pushed = await self._pushed.get()
         if isinstance(pushed, LeasedMessage):
             return pushed
-        self._pushed.put_nowait(pushed)  # for the next call
+        self._pushed.put_nowait(pushed)  # put the end marker back for the next caller
         if pushed is None:
             raise StopAsyncIteration
         raise pushed
@@ -71,8 +76,10 @@ class Subscription:
         await self._stream.ask("credit", dict[str, int], subscription=self._name, credit=credit)
 
     async def end(self) -> None:
-        """Stop the node from pushing more messages. Messages that it has pushed stay leased, and the iteration returns
-        them before it ends."""
+        """Stop the node from pushing more messages.
+
+        Messages that were already pushed stay leased, and the iteration returns them before it stops.
+        """
         await self._stream.ask("unsubscribe", dict[str, Any], subscription=self._name)
         self._pushed.put_nowait(None)
 
@@ -87,7 +94,10 @@ class Subscription:
 
 
 class Stream(SettleOperations):
-    """Operations raise Refused, Unavailable or OutcomeUnknown, like those of the client."""
+    """One WebSocket connection to a node.
+
+    Its operations raise Refused, Unavailable or OutcomeUnknown, like the client's.
+    """
 
     def __init__(self, socket: Socket, coding: PayloadCodec) -> None:
         self._socket, self._coding = socket, coding
@@ -95,7 +105,7 @@ class Stream(SettleOperations):
         self._last_id = 0
         self._in_flight_limit = asyncio.Semaphore(IN_FLIGHT_MAX)
         self._pending: dict[int, asyncio.Future[msgspec.Raw]] = {}
-        #: Id -> encoded operation for the next frame.
+        #: Operation id -> encoded operation that waits for the next frame.
         self._unsent: dict[int, bytes] = {}
         self._has_unsent = asyncio.Event()
         self._subscriptions: dict[int, Subscription] = {}
@@ -105,7 +115,7 @@ class Stream(SettleOperations):
     async def enqueue(
         self, queue: str, message: NewMessage, *, request_id: str | None = None, auto_create: bool = True
     ) -> EnqueuedMessage:
-        """Enqueue one message. You can call it many times at once: messages are stored in the order of the calls."""
+        """Enqueue one message. You can call this concurrently: messages are stored in call order."""
         fields = msgspec.to_builtins(prepare_messages([message])[0], builtin_types=(bytes,), enc_hook=encode_hook)
         if request_id is not None:
             fields["request_id"] = request_id
@@ -129,10 +139,11 @@ class Stream(SettleOperations):
         return (await self.ask("lease", Leased, queue=queue, max=max, wait_seconds=wait_seconds, **fields)).messages
 
     async def subscribe(self, queue: str, *, credit: int, lease_seconds: float | None = None) -> Subscription:
-        """Let the node push messages when they become ready.
+        """Subscribe to a queue, so that the node pushes messages as they become ready.
 
-        credit: maximum number of pushed messages that are not settled."""
-        name = self._last_id + 1  # the id that `ask` will use
+        credit: maximum number of pushed messages that are not yet settled.
+        """
+        name = self._last_id + 1  # a subscription is named by the id of its operation, which `ask` assigns next
         subscription = self._subscriptions[name] = Subscription(self, name)
         fields = _without_none(lease_seconds=lease_seconds)
         try:
@@ -147,7 +158,7 @@ class Stream(SettleOperations):
         return await self.ask(verb, Results, queue=queue, **fields, **known)
 
     async def ask(self, verb: str, kind: type[T], /, **fields: Any) -> T:
-        """Send any operation of the protocol, and return its answer."""
+        """Send any operation of the WebSocket protocol, and return its response decoded as `kind`."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError("the stream was opened in another event loop: open one in each")
         self._last_id += 1
@@ -213,7 +224,7 @@ class Stream(SettleOperations):
             self._fail(str(error))
 
     def _fail(self, reason: str) -> None:
-        """Raise an error in all operations and subscriptions, after the connection has ended."""
+        """Fail all pending operations and all subscriptions, after the connection has closed."""
         if self._close_error is not None:
             return
         self._close_error = Unavailable(f"the stream has ended ({reason}): open another one")

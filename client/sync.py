@@ -78,18 +78,18 @@ from raftq.requests import DedupUntil
 class Client(SyncClient[AsyncClient]):
     """A client of one cluster.
 
-    urls: one or more nodes, as a list or as text with commas. The client finds the other nodes and the leader. None:
-    the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE, as far as the other arguments are
-    not given, read at the first operation. Without RAFTQ_URL it is http://127.0.0.1:7701.
-    namespace: None: that of the token, else `default`.
-    token: sent only to these nodes, and to nodes that they name as members of their cluster.
-    ca_file: CA certificates of the nodes, in PEM; None: those of the system.
+    urls: one or more nodes, as a list or a comma-separated string. The client discovers the other nodes and the leader.
+    With None, the environment variables RAFTQ_URL, RAFTQ_TOKEN, RAFTQ_CA and RAFTQ_NAMESPACE are read at the first
+    operation, for all arguments that are not given. Without RAFTQ_URL, the URL is http://127.0.0.1:7701.
+    namespace: the namespace to use; None: the token's namespace, or else `default`.
+    token: sent only to these nodes, and to nodes that they list as members of their cluster.
+    ca_file: CA certificates of the nodes, in PEM; None: the system's certificates.
     batching: how `SyncQueue.enqueue` combines calls into requests.
-    codec: encrypts bodies, results, progress and reasons of failures, so that only programs with its key can read them.
+    codec: encrypts bodies, results, progress and failure reasons, so that only programs with its key can read them.
 
     All operations raise Refused, Unavailable or OutcomeUnknown (`raftq.client.errors`), and ValueError for an invalid
-    name. The constructor raises ValueError for an invalid URL, token or CA file, and the first operation for one that
-    the environment has.
+    name. An invalid URL, token or CA file raises ValueError in the constructor, or at the first operation if it comes
+    from the environment.
     """
 
     def __init__(
@@ -133,13 +133,15 @@ class Client(SyncClient[AsyncClient]):
         result_seconds: float | None = None,
         dead: Literal["wait", "count"] = "wait",
     ) -> SyncBatch:
-        """Return a batch: `with client.batch("import-7", then=publish.message(7)) as batch:` creates it. Messages
-        that are enqueued with `batch=batch` are its parts. When all of them are done, the cluster sends `then`.
+        """Return a handle of a batch. `with client.batch("import-7", then=publish.message(7)) as batch:` creates
+        the batch. Messages that are enqueued with `batch=batch` are its parts. When all parts are done, the cluster
+        sends `then`.
 
-        then: messages that handlers make, at most 10.
+        then: up to 10 follow-up messages, each made with `handler.message()`.
         open_seconds: the batch fails unless it is closed within this time; None: an hour.
-        result_seconds: how long the results of the parts are kept after the end; None: a day.
-        dead: "wait": a dead letter keeps the batch open until it is redriven or removed. "count": it is a lost part.
+        result_seconds: how long the results of the parts are stored after the batch has completed; None: a day.
+        dead: with "wait", a dead-lettered part keeps the batch from completing until it is redriven or removed. With
+        "count", it counts as a lost part.
         """
         return SyncBatch(
             self._wrapped.batch(name, then=then, open_seconds=open_seconds, result_seconds=result_seconds, dead=dead),
@@ -148,8 +150,10 @@ class Client(SyncClient[AsyncClient]):
 
     @contextmanager
     def stream(self) -> Iterator[SyncStream]:
-        """Open one connection for many operations at once, and for subscriptions to which messages are pushed. Raises
-        Refused and Unavailable."""
+        """Open one WebSocket for many concurrent operations, and for subscriptions to which the node pushes messages.
+
+        Raises Refused or Unavailable.
+        """
         with self._loop.entered(self._wrapped.stream()) as entered:
             yield SyncStream(entered, self._loop)
 
@@ -161,9 +165,9 @@ class Client(SyncClient[AsyncClient]):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Enqueued:
-        """Enqueue all of `messages`, in this order, or none.
+        """Enqueue all `messages` atomically, in this order.
 
-        request_seconds: how long the node keeps the first answer for repeated requests; None: the node's default.
+        request_seconds: how long the node caches the first response for retries; None: the node's default.
         """
         return self._loop.run(
             self._wrapped.enqueue(queue, messages, request_id=request_id, request_seconds=request_seconds)
@@ -210,11 +214,13 @@ class Client(SyncClient[AsyncClient]):
     ) -> Page:
         """Return a page of the queue's messages without leasing them. For the next page, pass `Page.cursor`.
 
-        text: only messages with this text in the body, the attributes, the group key, the name of their batch or the
-            reason of their failure.
+        text: only messages with this text in their body, attributes, group key, batch name or failure reason.
         filter: only messages whose attributes match, as in a subscription.
-        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in it do not matter.
-        With `text`, `filter` or `reason`, a page may be empty although more follow: continue until the cursor is None.
+        reason: only messages that failed for this reason, as `reasons` returns it. Numbers and ids in the reason are
+        ignored.
+
+        With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor is
+        None.
         """
         return self._loop.run(
             self._wrapped.peek(
@@ -230,41 +236,54 @@ class Client(SyncClient[AsyncClient]):
         )
 
     def reasons(self, queue: str, *, consistency: Consistency = "linearizable") -> Reasons:
-        """Count why the first 10,000 messages of a queue have failed: usually dead letters. Raises NotFound."""
+        """Count the failure reasons of the first 10,000 messages of a queue, usually a dead-letter queue.
+
+        Raises NotFound.
+        """
         return self._loop.run(self._wrapped.reasons(queue, consistency=consistency))
 
     def message(self, queue: str, message_id: str, *, consistency: Consistency = "linearizable") -> Message:
-        """Return one message that is in its queue. Raises NotFound: `job` may say how it has ended."""
+        """Return a message that is still in its queue. Raises NotFound otherwise; `job` may then report its outcome."""
         return self._loop.run(self._wrapped.message(queue, message_id, consistency=consistency))
 
     def job(self, queue: str, message_id: str, *, wait_seconds: float = 0.0) -> Job:
-        """Return where a message is, or how it has ended. The first id also finds a message after it was dead-lettered
-        and redriven. Raises NotFound.
+        """Return the current state of a message, or its final outcome. The original id still finds a message after it
+        was dead-lettered and redriven. Raises NotFound.
 
-        wait_seconds: return once the message has ended, or after this time. The queue needs `result_seconds`."""
+        wait_seconds: wait up to this long for the message to complete. The queue needs `result_seconds`.
+        """
         return self._loop.run(self._wrapped.job(queue, message_id, wait_seconds=wait_seconds))
 
     def story(self, message_id: str) -> MessageStory:
-        """Return what has happened to a message: its sender, its attempts, its dead letters and redrives, and its end.
-        Each id that it has had finds it. Raises NotFound, also while an older node leads."""
+        """Return the history of a message: its sender, its attempts, when it was dead-lettered or redriven, and its
+        outcome. Any id that the message has had finds it. Raises NotFound, also if the leader is too old for this
+        request.
+        """
         return self._loop.run(self._wrapped.story(message_id))
 
     def jobs(self, queue: str, ids: Sequence[str], *, wait_seconds: float = 0.0) -> list[Job]:
-        """Return where many messages are, or how they have ended, in the order of the ids. The jobs have no bodies, and
-        the state `unknown` where `job` raises NotFound. Raises NotFound if there is no such queue.
+        """Return the state or final outcome of many messages, in the order of the ids. The jobs have no bodies, and
+        have the state `unknown` where `job` would raise NotFound. Raises NotFound if there is no such queue.
 
-        wait_seconds: return once all have ended, or after this time. The queue needs `result_seconds`."""
+        wait_seconds: wait up to this long for all messages to complete. The queue needs `result_seconds`.
+        """
         return self._loop.run(self._wrapped.jobs(queue, ids, wait_seconds=wait_seconds))
 
     def cancel_message(self, queue: str, message_id: str) -> bool:
-        """Let a message not be delivered again. Return True if it waited and is removed. Return False if it is leased:
-        its worker learns it, but may still ack it. Raises NotFound, except after a lost answer, and Refused if its work
-        is done."""
+        """Cancel a message, so that it is not delivered again.
+
+        Return True if it was waiting and is now removed. Return False if it is leased: its worker is notified, but may
+        still ack it. Raises Refused if the message was already acked, and NotFound, except on a retry after a lost
+        response.
+        """
         return self._loop.run(self._wrapped.cancel_message(queue, message_id))
 
     def delete_message(self, queue: str, message_id: str) -> None:
-        """Delete a ready message, or cancel a delayed one. Raises Refused if the message is leased, and NotFound,
-        except after a lost answer: the first attempt may have deleted it."""
+        """Delete a ready or delayed message.
+
+        Raises Refused if the message is leased. Raises NotFound, except on a retry after a lost response: the first
+        attempt may have deleted the message.
+        """
         self._loop.run(self._wrapped.delete_message(queue, message_id))
 
     def delete_messages(self, queue: str, ids: Sequence[str], **request: Unpack[RequestOptions]) -> list[Managed]:
@@ -279,48 +298,60 @@ class Client(SyncClient[AsyncClient]):
     def redrive_messages(
         self, queue: str, ids: Sequence[str], *, to: str | None = None, **request: Unpack[RequestOptions]
     ) -> list[Managed]:
-        """Move these messages back to the queues that they come from, or to the queue `to`."""
+        """Move these messages back to their source queues, or to the queue `to`."""
         return self._loop.run(self._wrapped.redrive_messages(queue, ids, to=to, **request))
 
     def stats(self, queue: str | None = None, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the counts of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
-        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound."""
+        """Return the statistics of one queue, or of all queues together: `ready`, `leased`, `delayed`, `bytes`,
+        `oldest_ready_seconds`, `totals` and `rates`. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.stats(queue, consistency=consistency))
 
     def history(self, queue: str | None = None, *, range_seconds: float | None = None) -> dict[str, Any]:
-        """Return the last hour of one queue, or of all together, as one node saw it. `ready`, `leased`, `delayed`,
-        `enqueued`, `acked`, `failed` and `dead_lettered` have a value for each minute. Raises NotFound.
+        """Return time series for the last hour of one queue, or of all queues together, as one node recorded them.
+        `ready`, `leased`, `delayed`, `enqueued`, `acked`, `failed` and `dead_lettered` have one value per minute.
+        Raises NotFound.
 
-        range_seconds: another time than the hour, up to a day. The answer then has `step_seconds`, the time from one
-        value to the next, and `marks`: new leaders, restarts of nodes, pauses of the queue."""
+        range_seconds: a different time range, up to a day. The response then also has `step_seconds`, the interval
+        between values, and `marks`: leader changes, node restarts and pauses of the queue.
+        """
         return self._loop.run(self._wrapped.history(queue, range_seconds=range_seconds))
 
     def consumers(self, queue: str) -> list[QueueConsumer]:
-        """Return the workers that hold messages of the queue, or asked for some in the last ten minutes. Raises
-        NotFound."""
+        """Return the workers that hold messages of the queue, or sent it a lease request in the last ten minutes.
+
+        Raises NotFound.
+        """
         return self._loop.run(self._wrapped.consumers(queue))
 
     def producers(self, queue: str | None = None) -> Producers:
-        """Return which programs enqueued in the last hour, and how many messages: into a queue, or into all."""
+        """Return the programs that enqueued into one queue, or into any queue, in the last hour, with their message
+        counts.
+        """
         return self._loop.run(self._wrapped.producers(queue))
 
     def groups(self, queue: str, *, consistency: Consistency = "linearizable") -> list[GroupState]:
         """Return the group keys of a queue with `fair` or `max_leased_per_group`, each with its counts and the worker
-        that holds its first message. Those of which no message can be leased come first. Raises NotFound, and Refused
-        for another queue."""
+        that holds its first message. Groups from which no message can be leased come first. Raises NotFound, and
+        Refused for a queue without those settings.
+        """
         return self._loop.run(self._wrapped.groups(queue, consistency=consistency))
 
     def end_leases(
         self, queue: str, *, ids: Sequence[str] | None = None, group: str | None = None, worker: str | None = None
     ) -> LeasesEnded:
-        """Take leased messages from a worker that hangs: those with these ids, or of this group key, or of this worker.
-        They are ready again, without a failure. The worker may still be running, so the work may be done twice. Raises
-        NotFound."""
+        """Take leased messages away from a worker that hangs, selected by id, by group key or by worker.
+
+        They become ready again without counting a failure. The worker may still be running, so the work may be done
+        twice. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.end_leases(queue, ids=ids, group=group, worker=worker))
 
     def causes(self, queue: str | None = None) -> list[Cause]:
-        """Return why work is stuck or deserves a look, the worst first: for one queue, or for all queues and nodes. Any
-        node answers, even without a majority. Raises NotFound, also if the node is older than this method."""
+        """Return the reasons why work is stuck or deserves attention, worst first, for one queue or for all queues and
+        nodes. Any node can respond, even without a quorum. Raises NotFound, also if the node is too old for this
+        request.
+        """
         return self._loop.run(self._wrapped.causes(queue))
 
     def muted_causes(self, queue: str) -> list[str]:
@@ -328,8 +359,10 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.muted_causes(queue))
 
     def mute_causes(self, queue: str, types: Sequence[str]) -> list[str]:
-        """Mute exactly these types of causes for the queue: they are as you want them, and are not listed. Returns the
-        muted types. Raises NotFound."""
+        """Set the types of causes that are muted for the queue, because those conditions are intended.
+
+        Muted causes are not listed. Returns the muted types. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.mute_causes(queue, types))
 
     def queues(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[QueueState]:
@@ -343,8 +376,8 @@ class Client(SyncClient[AsyncClient]):
     def define_queue(
         self, queue: str, settings: QueueSettings | Mapping[str, Any] | None = None, *, if_missing: bool = False
     ) -> QueueState:
-        """Create a queue, or replace all of its settings. Settings that are left out get their defaults. Messages stay,
-        and so does a pause made with `pause`, unless a mapping names `paused`. Returns all settings.
+        """Create a queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
+        not affected, and a queue paused with `pause` stays paused unless a mapping sets `paused`. Returns all settings.
 
         settings: a QueueSettings, or a mapping with the API's field names.
         if_missing: leave an existing queue unchanged, and return its settings.
@@ -356,13 +389,17 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.change_queue(queue, settings))
 
     def initialize_notes(self, queue: str, notes: Mapping[str, str]) -> dict[str, str]:
-        """Give a restored queue the notes of its backup: SQS attributes, tags and muted causes. A queue that has notes
-        keeps its own. Returns the queue's notes. Raises NotFound."""
+        """Restore a queue's metadata ("notes") from a backup: SQS attributes, tags and muted causes.
+
+        A queue that already has metadata is left unchanged. Returns the queue's metadata. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.initialize_notes(queue, notes))
 
     def delete_queue(self, queue: str) -> None:
-        """Delete a queue with its messages. Raises NotFound, except after a lost answer: the first attempt may have
-        deleted it."""
+        """Delete a queue with its messages.
+
+        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        """
         self._loop.run(self._wrapped.delete_queue(queue))
 
     def purge_queue(self, queue: str, **request: Unpack[RequestOptions]) -> int:
@@ -371,11 +408,14 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.purge_queue(queue, **request))
 
     def pause(self, queue: str) -> QueueState:
-        """Let no more messages be leased until `resume`. Returns the queue's settings. Raises NotFound."""
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound."""
         return self._loop.run(self._wrapped.pause(queue))
 
     def resume(self, queue: str) -> QueueState:
-        """Let messages be leased again. Returns the queue's settings. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again.
+
+        Returns the queue's settings. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.resume(queue))
 
     def redrive(
@@ -389,11 +429,11 @@ class Client(SyncClient[AsyncClient]):
         limit: int | None = None,
         **request: Unpack[RequestOptions],
     ) -> Redrive:
-        """Start to move dead letters back to the queues that they come from, or all messages to the queue `to`. The
-        cluster continues by itself: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
+        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
+        continues in the background: see `redrive_state`. Takes `request_id` and `request_seconds` like `enqueue`.
 
         filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were redriven this often.
+        max_redrives: skip messages that were already redriven this many times.
         limit: maximum number of messages to move.
         """
         return self._loop.run(
@@ -413,15 +453,19 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.redrive_state(queue))
 
     def cancel_redrive(self, queue: str) -> Redrive:
-        """End the queue's redrive. Messages that were moved stay there. Raises NotFound if there was none."""
+        """Cancel the queue's running redrive.
+
+        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        """
         return self._loop.run(self._wrapped.cancel_redrive(queue))
 
     def transact(
         self, operations: Sequence[Operation], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Transacted:
-        """Do all of the operations, in this order, or none: `[Ack("orders", [receipt]), Enqueue("invoices",
-        [NewMessage(body=1)])]`. Nack, Release and Reject are possible, too. Raises Refused, whose
-        `fields["operations"]` name the operations that are not possible."""
+        """Apply the operations atomically, in this order: `[Ack("orders", [receipt]), Enqueue("invoices",
+        [NewMessage(body=1)])]`. Nack, Release and Reject are supported too. Raises Refused, whose
+        `fields["operations"]` lists the operations that are not possible.
+        """
         return self._loop.run(
             self._wrapped.transact(operations, request_id=request_id, request_seconds=request_seconds)
         )
@@ -434,14 +478,16 @@ class Client(SyncClient[AsyncClient]):
         request_id: RequestId = FRESH,
         request_seconds: float | None = None,
     ) -> Published:
-        """Enqueue each message into every subscribed queue whose filter matches. Either all of this happens or nothing.
-        Raises NotFound if there is no such topic."""
+        """Atomically enqueue each message into every subscribed queue whose filter matches it.
+
+        Raises NotFound if there is no such topic.
+        """
         return self._loop.run(
             self._wrapped.publish(topic, messages, request_id=request_id, request_seconds=request_seconds)
         )
 
     def batches(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[BatchState]:
-        """Return all batches whose names begin with `prefix`, sorted by name. One that has ended is kept for a day."""
+        """Return all batches whose names begin with `prefix`, sorted by name. A completed batch is listed for a day."""
         return self._loop.run(self._wrapped.batches(prefix=prefix, consistency=consistency))
 
     def topics(self, *, prefix: str = "", consistency: Consistency = "linearizable") -> list[TopicState]:
@@ -451,7 +497,7 @@ class Client(SyncClient[AsyncClient]):
     def define_topic(self, topic: str, *, partitions: int | None = None) -> TopicState:
         """Create a topic, unless it exists.
 
-        partitions: partitions of each queue that a subscription creates from now on; None: unchanged.
+        partitions: number of partitions of each queue that a subscription creates from now on; None: unchanged.
         """
         return self._loop.run(self._wrapped.define_topic(topic, partitions=partitions))
 
@@ -472,13 +518,15 @@ class Client(SyncClient[AsyncClient]):
         self._loop.run(self._wrapped.subscribe(topic, queue, filter))
 
     def unsubscribe(self, topic: str, queue: str) -> None:
-        """End a subscription. Raises NotFound like `delete_queue`."""
+        """Remove a queue's subscription to a topic. Raises NotFound like `delete_queue`."""
         self._loop.run(self._wrapped.unsubscribe(topic, queue))
 
     def define_schedule(self, schedule: str, given: Schedule | Mapping[str, Any]) -> ScheduleState:
         """Create or replace a schedule: `Schedule(cron="30 2 * * *", time_zone="Europe/Berlin", queue="reports",
-        message=NewMessage(body=1))`, or a mapping with the API's field names. A pause made with `pause_schedule` stays,
-        unless a mapping has `"paused": False`. Returns its state. Raises NotFound if there is no such topic."""
+        message=NewMessage(body=1))`, or a mapping with the API's field names. A schedule paused with `pause_schedule`
+        stays paused, unless a mapping has `"paused": False`. Returns the schedule's state. Raises NotFound if there is
+        no such topic.
+        """
         return self._loop.run(self._wrapped.define_schedule(schedule, given))
 
     def schedule(self, schedule: str, *, consistency: Consistency = "linearizable") -> ScheduleState:
@@ -490,27 +538,35 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.schedules(prefix=prefix, consistency=consistency))
 
     def pause_schedule(self, schedule: str) -> ScheduleState:
-        """Stop the ticks of a schedule until `resume_schedule`, even if a program defines it again. Returns its state.
-        Raises NotFound."""
+        """Pause a schedule until `resume_schedule`, even if a program defines it again.
+
+        Returns its state. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.pause_schedule(schedule))
 
     def resume_schedule(self, schedule: str) -> ScheduleState:
-        """Let a paused schedule tick again from now on. Returns its state. Raises NotFound."""
+        """Resume a paused schedule from now on. Returns its state. Raises NotFound."""
         return self._loop.run(self._wrapped.resume_schedule(schedule))
 
     def run_schedule(self, schedule: str, **request: Unpack[RequestOptions]) -> ScheduleRun:
-        """Enqueue or publish the message of a schedule now. Its ticks stay as they are, and it may be paused. Takes
-        `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
+        """Enqueue or publish a schedule's message now.
+
+        This does not affect its regular ticks, and also works while it is paused. Takes `request_id` and
+        `request_seconds` like `enqueue`. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.run_schedule(schedule, **request))
 
     def delete_schedule(self, schedule: str) -> None:
-        """Delete a schedule. Messages that it has enqueued stay. Raises NotFound like `delete_queue`."""
+        """Delete a schedule. Messages that it has already enqueued are not affected.
+
+        Raises NotFound like `delete_queue`.
+        """
         self._loop.run(self._wrapped.delete_schedule(schedule))
 
     def cluster(self, *, of_leader: bool = False) -> Cluster:
-        """Return the cluster as one node sees it.
+        """Return the members and the leader of the cluster, as one node sees them.
 
-        of_leader: ask the leader if there is one. Only the leader knows the log index of each node.
+        of_leader: query the leader if there is one. Only the leader knows the log index of each node.
         """
         return self._loop.run(self._wrapped.cluster(of_leader=of_leader))
 
@@ -524,28 +580,32 @@ class Client(SyncClient[AsyncClient]):
         nodes: bool = False,
         causes: bool = False,
     ) -> Activity:
-        """Return the last actions of operators on all nodes: who deleted, purged, paused or changed what.
+        """Return the audit log of all nodes: who recently deleted, purged, paused or changed what.
 
-        queue: only what was done to this queue.
-        since, until: only what was done in this time.
-        nodes: also new leaders and restarts of nodes.
-        causes: also why work was stuck in this time. `did` is then the type of the cause.
+        queue: only actions on this queue.
+        since, until: only actions in this time range.
+        nodes: also list leader changes and node restarts.
+        causes: also list why work was stuck in this time range. `did` is then the type of the cause.
         """
         return self._loop.run(
             self._wrapped.activity(queue=queue, limit=limit, since=since, until=until, nodes=nodes, causes=causes)
         )
 
     def add_node(self, node: str, peer_address: str, *, replaces: str | None = None) -> int:
-        """Add a node as a learner, and return the index of the change. Once the node has caught up, it votes, and the
-        node `replaces` is removed. If both have the same name, the node starts again with an empty folder.
+        """Add a node as a learner, and return the log index of the change. Once the node has caught up, it becomes a
+        voter, and the node `replaces` is removed. If both have the same name, the node starts again with an empty data
+        folder.
 
-        Raises OutcomeUnknown if the answer was lost: check `cluster` before you repeat it.
+        Raises OutcomeUnknown if the response was lost: check `cluster` before you retry.
         """
         return self._loop.run(self._wrapped.add_node(node, peer_address, replaces=replaces))
 
     def remove_node(self, node: str) -> int | None:
-        """Remove a node, and return the index of the change. A leader transfers leadership first. Raises NotFound.
-        Returns None if an answer was lost and the first attempt may have removed the node."""
+        """Remove a node, and return the log index of the change.
+
+        A leader transfers leadership first. Raises NotFound. Returns None if a response was lost and the first attempt
+        may have removed the node.
+        """
         return self._loop.run(self._wrapped.remove_node(node))
 
     def transfer(self, node: str | None = None) -> str:
@@ -555,11 +615,12 @@ class Client(SyncClient[AsyncClient]):
     def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None
     ) -> MadeToken:
-        """Create a token that allows what any of the grants allows. Only this answer contains its text: save it.
+        """Create a token that allows what any of the grants allows. Only this response contains the token's secret, so
+        save it.
 
-        Raises OutcomeUnknown if the answer was lost: revoke the token if `tokens` has it, and create another one.
+        Raises OutcomeUnknown if the response was lost: revoke the token if `tokens` lists it, and create another one.
 
-        namespace: namespace of the grants; `*`: all.
+        namespace: namespace of the grants; `*`: all namespaces.
         expires_seconds: lifetime of the token; None: until it is revoked.
         """
         return self._loop.run(
@@ -571,25 +632,25 @@ class Client(SyncClient[AsyncClient]):
         return self._loop.run(self._wrapped.tokens())
 
     def token(self, token_id: str) -> Token:
-        """Return one token, without its text. Raises NotFound."""
+        """Return one token's metadata, without its secret. Raises NotFound."""
         return self._loop.run(self._wrapped.token(token_id))
 
     def revoke_token(self, token_id: str) -> None:
-        """Revoke a token. Nodes refuse it from then on, and its streams end. Raises NotFound like `delete_queue`."""
+        """Revoke a token. Nodes refuse it from then on, and close its streams. Raises NotFound like `delete_queue`."""
         self._loop.run(self._wrapped.revoke_token(token_id))
 
     def backup(self, target: Path | BinaryIO, *, silent_seconds: float = 600.0) -> BackedUp:
-        """Save a backup of everything that one node has applied: the first of the client's `urls` that can make one.
+        """Save a backup of everything that one node has applied, from the first of the client's `urls` that can make
+        one. Raises Refused, Unavailable, and OSError for `target`.
 
-        Raises Refused, Unavailable, and OSError for `target`.
-
-        target: a path gets the complete backup or stays unchanged. A file object may get a part of it.
-        silent_seconds: how long the node may need before it sends the first byte.
+        target: a path either gets the complete backup or stays unchanged. After an error, a file object may contain a
+        partial backup.
+        silent_seconds: how long the node may take to send the first byte.
         """
         return self._loop.run(self._wrapped.backup(target, silent_seconds=silent_seconds))
 
     def read(self, path: str, kind: type[T]) -> T:
-        """Return the answer to any GET request of the API: `read("/v1/topics?prefix=a", dict)`."""
+        """Send any GET request of the API, and decode the response as `kind`: `read("/v1/topics?prefix=a", dict)`."""
         return self._loop.run(self._wrapped.read(path, kind))
 
     def ack(
@@ -602,7 +663,8 @@ class Client(SyncClient[AsyncClient]):
     ) -> list[Settled]:
         """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
 
-        results: what the work has returned: a JSON value for each receipt. Queues with `result_seconds` keep it."""
+        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        """
         return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
 
     def nack(
@@ -614,8 +676,11 @@ class Client(SyncClient[AsyncClient]):
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue and count a failure. They are ready again after `delay_seconds`; None: after the
-        queue's `backoff`. They keep the reason until they fail again."""
+        """Return messages to the queue and count a failure.
+
+        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
+        message until its next failure.
+        """
         return self._loop.run(
             self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
         )
@@ -628,7 +693,7 @@ class Client(SyncClient[AsyncClient]):
         delay_seconds: float | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They are ready again after `delay_seconds`."""
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
         return self._loop.run(self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, **request))
 
     def reject(
@@ -646,18 +711,19 @@ class Client(SyncClient[AsyncClient]):
         progress: Any = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Extend leases: they expire `lease_seconds` from now.
+        """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: how far the work is, any JSON value. `job` shows it."""
+        progress: a progress report, any JSON value. The `job` method shows it.
+        """
         return self._loop.run(
             self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
         )
 
 
 class SyncQueue(SyncObject[Queue]):
-    """One queue of a client. Creating this object sends no request, and the queue need not exist.
+    """A handle of one queue. Creating the handle sends no request, and the queue need not exist.
 
-    Raises ValueError for an invalid name. The operations raise the same errors as those of the client.
+    Raises ValueError for an invalid name. Its operations raise the same errors as the client's operations.
     """
 
     @property
@@ -682,17 +748,18 @@ class SyncQueue(SyncObject[Queue]):
     ) -> EnqueuedMessage:
         """Enqueue one message. When this returns, a majority of the nodes has it on disk.
 
-        You can call it many times at once: calls that come while a request is under way share the next one, and
-        messages are stored in the order of the calls. Raises TypeError if the body is neither bytes nor a JSON value.
-        The attributes also carry the current trace (`raftq.client.tracing`).
+        You can call this concurrently: calls that arrive while a request is in flight share the next request, and
+        messages are stored in call order. Raises TypeError if the body is neither bytes nor a JSON value. The current
+        trace context is added to the attributes (`raftq.client.tracing`).
 
-        delay_seconds: how long it is delayed; None: as its queue says.
-        eta: instead of a delay, when it is ready: a datetime with a time zone. A time that has passed means at once.
-        dedup_until: `done` or `leased`: until then, the same `dedup_id` does not add another message. None: the queue's
-        dedup window counts.
-        expires_seconds: if it is still ready after this time, it is dead-lettered or discarded.
+        delay_seconds: how long the message is delayed; None: the queue's default delay.
+        eta: instead of a delay, the time at which the message becomes ready: a datetime with a time zone. A time in the
+        past means at once.
+        dedup_until: `done` or `leased`: until this message reaches that state, further messages with the same
+        `dedup_id` are dropped as duplicates. None: the queue's dedup window applies.
+        expires_seconds: if the message is still ready after this time, it is dead-lettered or discarded.
         batch: the batch that the message is a part of.
-        then: messages that the cluster sends when this one has succeeded, or as their `when` says.
+        then: follow-up messages that the cluster sends when this message has succeeded, or as their `when` says.
         """
         return self._loop.run(
             self._wrapped.enqueue(
@@ -714,10 +781,11 @@ class SyncQueue(SyncObject[Queue]):
     def enqueue_many(
         self, messages: Sequence[NewMessage], *, request_id: RequestId = FRESH, request_seconds: float | None = None
     ) -> Enqueued:
-        """Enqueue all of `messages`, in this order, or none. By default, nodes accept up to 1,000.
+        """Enqueue all `messages` atomically, in this order. By default, nodes accept up to 1,000 per request.
 
-        request_id: an id of your own makes it safe to repeat the call after OutcomeUnknown, or from another program.
-        request_seconds: how long the node keeps the first answer for that; None: the node's default.
+        request_id: your own idempotency key, which makes it safe to repeat the call after OutcomeUnknown, or from
+        another program.
+        request_seconds: how long the node remembers the response for that key; None: the node's default.
         """
         return self._loop.run(
             self._wrapped.enqueue_many(messages, request_id=request_id, request_seconds=request_seconds)
@@ -726,21 +794,23 @@ class SyncQueue(SyncObject[Queue]):
     def consume(
         self, *, prefetch: int | None = None, lease_seconds: float = 30.0, groups: Sequence[str] | None = None
     ) -> SyncConsumer:
-        """Iterate over messages as they come: `for delivery in queue.consume(): with delivery: ...`. Many
+        """Iterate over messages as they arrive: `for delivery in queue.consume(): with delivery: ...`. Many
         tasks may share one iterator.
 
         prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a
-        tenth of a second. So quick work is fast, and messages with long work stay in the queue for other workers.
-        lease_seconds: how long others wait for a message if this program dies. The work may take longer.
-        groups: only messages with one of these group keys. The queue needs `max_leased_per_group`.
+        tenth of a second, so that short jobs are fast and long jobs stay in the queue for other workers.
+        lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take
+        longer.
+        groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
         """
         return SyncConsumer(
             self._wrapped.consume(prefetch=prefetch, lease_seconds=lease_seconds, groups=groups), self._loop
         )
 
     def stats(self, *, consistency: Consistency = "linearizable") -> Stats:
-        """Return the counts of the queue: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
-        `rates`. Raises NotFound."""
+        """Return the queue's statistics: `ready`, `leased`, `delayed`, `bytes`, `oldest_ready_seconds`, `totals` and
+        `rates`. Raises NotFound.
+        """
         return self._loop.run(self._wrapped.stats(consistency=consistency))
 
     def peek(
@@ -758,10 +828,10 @@ class SyncQueue(SyncObject[Queue]):
     def define(
         self, settings: QueueSettings | None = None, *, if_missing: bool = False, **given: Unpack[QueueChanges]
     ) -> QueueState:
-        """Create the queue, or replace all of its settings. Settings that are left out get their defaults. Messages
-        stay, so a program may call this at every start. Returns all settings.
+        """Create the queue, or replace all of its settings. Omitted settings get their defaults. Existing messages are
+        not affected, so a program may call this at every start. Returns all settings.
 
-        settings: a QueueSettings. Or give each one as an argument: `define(max_failures=5)`.
+        settings: a QueueSettings. Alternatively, pass each setting as a keyword argument: `define(max_failures=5)`.
         if_missing: leave an existing queue unchanged, and return its settings.
         """
         return self._loop.run(self._wrapped.define(settings, if_missing=if_missing, **given))
@@ -775,16 +845,18 @@ class SyncQueue(SyncObject[Queue]):
         return self._loop.run(self._wrapped.change(**changes))
 
     def delete(self) -> None:
-        """Delete the queue with its messages. Raises NotFound, except after a lost answer: the first attempt may have
-        deleted it."""
+        """Delete the queue with its messages.
+
+        Raises NotFound, except on a retry after a lost response: the first attempt may have deleted the queue.
+        """
         self._loop.run(self._wrapped.delete())
 
     def pause(self) -> QueueState:
-        """Let no more messages be leased until `resume`. Raises NotFound."""
+        """Pause the queue: no messages can be leased until `resume`. Raises NotFound."""
         return self._loop.run(self._wrapped.pause())
 
     def resume(self) -> QueueState:
-        """Let messages be leased again. Raises NotFound."""
+        """Resume a paused queue, so that messages can be leased again. Raises NotFound."""
         return self._loop.run(self._wrapped.resume())
 
     def purge(self) -> int:
@@ -800,11 +872,11 @@ class SyncQueue(SyncObject[Queue]):
         max_redrives: int | None = None,
         limit: int | None = None,
     ) -> Redrive:
-        """Start to move dead letters back to the queues that they come from, or all messages to the queue `to`. The
-        cluster continues by itself: see `redrive_state`.
+        """Start moving dead letters back to their source queues, or all messages to the queue `to`. The cluster
+        continues in the background: see `redrive_state`.
 
         filter: move only messages whose attributes match, as in a subscription.
-        max_redrives: skip messages that were redriven this often.
+        max_redrives: skip messages that were already redriven this many times.
         limit: maximum number of messages to move.
         """
         return self._loop.run(
@@ -818,15 +890,18 @@ class SyncQueue(SyncObject[Queue]):
         return self._loop.run(self._wrapped.redrive_state())
 
     def cancel_redrive(self) -> Redrive:
-        """End the redrive. Messages that were moved stay there. Raises NotFound if there was none."""
+        """Cancel the running redrive.
+
+        Messages that were already moved are not moved back. Raises NotFound if there was no redrive.
+        """
         return self._loop.run(self._wrapped.cancel_redrive())
 
 
 class SyncBatch(SyncObject[Batch]):
-    """A batch of a client: see `Client.batch`.
+    """A handle of one batch: see `Client.batch`.
 
-    `with client.batch(...) as batch:` creates it, and closes it at the end of the block. If the block raises, the
-    batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
+    `with client.batch(...) as batch:` creates the batch, and closes it at the end of the block. If the block
+    raises, the batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
     """
 
     @property
@@ -834,25 +909,35 @@ class SyncBatch(SyncObject[Batch]):
         return self._wrapped.name
 
     def create(self) -> BatchState:
-        """Create the batch, or continue the one that was created with the same arguments. Raises Refused if the name is
-        taken."""
+        """Create the batch, or continue an existing batch that was created with the same arguments.
+
+        Raises Refused if a different batch has this name.
+        """
         return self._loop.run(self._wrapped.create())
 
     def close(self) -> BatchState:
-        """Let the batch end as soon as all of its parts have ended. Until then, more parts can be added."""
+        """Close the batch, so that it completes as soon as all of its parts have completed.
+
+        Until then, more parts can be added.
+        """
         return self._loop.run(self._wrapped.close())
 
     def wait(self, wait_seconds: float | None = None) -> BatchState:
-        """Return the state of the batch once it has ended, or after this time; None: no limit. Raises NotFound."""
+        """Wait until the batch has completed or `wait_seconds` have passed (None: no limit), and return its state.
+
+        Raises NotFound.
+        """
         return self._loop.run(self._wrapped.wait(wait_seconds))
 
     def pending(self) -> PendingParts:
-        """Return up to 10 parts that the batch waits for, with their queues and workers. Raises NotFound."""
+        """Return up to 10 parts that the batch is waiting for, with their queues and workers. Raises NotFound."""
         return self._loop.run(self._wrapped.pending())
 
     def results(self) -> list[Any]:
-        """Return what the work on each part has returned, in the order of the parts: None if it was nothing. Raises
-        Refused until the batch is done."""
+        """Return the result of each part, in the order of the parts, with None for a part without a result.
+
+        Raises Refused until the batch is done.
+        """
         return self._loop.run(self._wrapped.results())
 
     def __enter__(self) -> SyncBatch:
@@ -866,19 +951,19 @@ class SyncBatch(SyncObject[Batch]):
 
 
 class SyncConsumer(SyncObject[Consumer]):
-    """The messages of one queue, as they come: `for delivery in consumer`.
+    """The messages of one queue, as they arrive: `for delivery in consumer`.
 
     prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a tenth
-    of a second at their present pace. So quick work is fast, and messages with long work stay in the queue for other
-    workers. Those that no task takes within 2 s return there. Prefetched leases are extended, too. Nothing is
-    prefetched from a queue with a rate limit, so the work keeps to it. Messages that were not handled are released when
-    the iteration ends: when this object is dropped, as after `break`, or when it or the client is closed.
-    `with` waits for that.
-    lease_seconds: how long others wait for a message if this program dies. The work may take longer.
-    groups: only messages with one of these group keys. The queue needs `max_leased_per_group`.
+    of a second at their current rate, so that short jobs are fast and long jobs stay in the queue for other workers.
+    Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended too.
+    Nothing is prefetched from a queue with a rate limit, so that the work stays within the limit. Unhandled messages
+    are released when the iteration ends: when this object is garbage collected, as after `break`, or when it or the
+    client is closed. `with` waits for the release.
+    lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take longer.
+    groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
 
-    The iteration continues when leaders change and connections break. If a node refuses a request, the iteration ends
-    and raises the error: NotFound, Unauthorized, Forbidden.
+    The iteration continues across leader changes and broken connections. If a node refuses a request, the iteration
+    ends and raises the error: NotFound, Unauthorized or Forbidden.
     """
 
     def __iter__(self) -> SyncConsumer:
@@ -891,8 +976,10 @@ class SyncConsumer(SyncObject[Consumer]):
             raise StopIteration from None
 
     def close(self) -> None:
-        """End the iteration, and release messages that were not handled. Deliveries that tasks already have stay leased
-        until they are settled."""
+        """End the iteration and release the prefetched messages.
+
+        Deliveries that tasks already have stay leased until they are settled.
+        """
         self._loop.run(self._wrapped.close())
 
     def __enter__(self) -> SyncConsumer:
@@ -907,12 +994,12 @@ class SyncDelivery(SyncObject[Delivery]):
     """A leased message, with methods to settle it.
 
     `with delivery:` acks the message at the end of the block. If the block raises, the message is nacked with the
-    error as the reason, and the error is raised. If the task is cancelled, the message is released. A message that the
-    block has settled itself is left alone.
+    error as the reason, and the error propagates. If the task is cancelled, the message is released. Nothing is done if
+    the block has settled the message itself.
 
-    The lease is extended automatically while this object exists. If the lease is lost all the same, the block is
-    cancelled and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block
-    raises LeaseLost at the end.)
+    The lease is extended automatically while this object exists. If the lease is lost anyway, the block is cancelled
+    and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block raises
+    LeaseLost at the end.)
     """
 
     @property
@@ -982,40 +1069,50 @@ class SyncDelivery(SyncObject[Delivery]):
 
     @property
     def parts(self) -> Parts | None:
-        """How the parts have ended that this message follows. None if it follows none."""
+        """The outcome counts of the batch, or of the single message, that this message follows.
+
+        None if it is not a follow-up message.
+        """
         return self._wrapped.parts
 
     def results(self) -> list[Any]:
-        """Return what the work on each part of the batch that this message follows has returned, in the order of the
-        parts. Raises ValueError if it follows none."""
+        """Return the result of each part of the batch that this message follows, in the order of the parts.
+
+        Raises ValueError if it follows no batch.
+        """
         return self._loop.run(self._wrapped.results())
 
     @property
     def lost(self) -> bool:
-        """The lease has expired, or may have: another program may have the message."""
+        """Whether the lease has expired or may have expired, so that another program may have the message."""
         return self._wrapped.lost
 
     @property
     def settling(self) -> bool:
-        """An ack, nack, release or reject was called."""
+        """Whether `ack`, `nack`, `release` or `reject` was called."""
         return self._wrapped.settling
 
     def ack(self, *, result: Any = None) -> None:
         """Ack the message: its work is done. Raises LeaseLost if another program may have the message, Unavailable, and
         OutcomeUnknown.
 
-        result: what the work has returned: a JSON value of up to 64 KiB, which a queue with `result_seconds` keeps."""
+        result: the job's result, a JSON value of up to 64 KiB. A queue with `result_seconds` stores it.
+        """
         self._loop.run(self._wrapped.ack(result=result))
 
     def nack(self, *, delay_seconds: float | None = None, reason: str | None = None) -> None:
-        """Return the message to the queue and count a failure. It is ready again after the delay; None: after the
-        queue's `backoff`. It keeps the first 1,024 bytes of the reason until it fails again. Raises the same errors as
-        `ack`."""
+        """Return the message to the queue and count a failure.
+
+        It becomes ready after `delay_seconds`; None: after the queue's `backoff`. The first 1,024 bytes of the reason
+        are stored with the message until its next failure. Raises the same errors as `ack`.
+        """
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
 
     def release(self, *, delay_seconds: float | None = None) -> None:
-        """Return the message to the queue without counting a failure. It is ready again after the delay. Raises the
-        same errors as `ack`."""
+        """Return the message to the queue without counting a failure.
+
+        It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
+        """
         self._loop.run(self._wrapped.release(delay_seconds=delay_seconds))
 
     def reject(self, *, reason: str | None = None) -> None:
@@ -1024,22 +1121,26 @@ class SyncDelivery(SyncObject[Delivery]):
         self._loop.run(self._wrapped.reject(reason=reason))
 
     def extend(self) -> None:
-        """Extend the lease now. The client does this regularly: call it only to be sure of the lease before an
-        important step. Raises the same errors as `ack`."""
+        """Extend the lease now. The client does this periodically, so call it only to confirm the lease before an
+        important step. Raises the same errors as `ack`.
+        """
         self._loop.run(self._wrapped.extend())
 
     def report(self, progress: Any) -> None:
-        """Say how far the work is: a JSON value of up to 1 KiB. `job` of the client shows it, and the next attempt gets
-        it as `progress`. It extends the lease. Raises LeaseLost if the message was cancelled, and the same errors as
-        `ack`."""
+        """Report the job's progress, a JSON value of up to 1 KiB, and extend the lease.
+
+        The client's `job` method shows the value, and the next attempt gets it as `progress`. Raises LeaseLost if the
+        message was cancelled, and the same errors as `ack`.
+        """
         self._loop.run(self._wrapped.report(progress))
 
     def transact(self, operations: Sequence[Operation], *, result: Any = None) -> Transacted:
-        """Ack the message and do the operations, all or none: `delivery.transact([Enqueue("invoices",
-        [NewMessage(body=1)])])`. Raises the same errors as `ack`, and Refused if an operation is not possible. Then the
-        message is not settled.
+        """Ack the message and apply the operations in one atomic transaction: `await
+        delivery.transact([Enqueue("invoices", [NewMessage(body=1)])])`. Raises the same errors as `ack`. Raises Refused
+        if an operation is not possible, and the message then stays unsettled.
 
-        result: as for `ack`."""
+        result: as for `ack`.
+        """
         return self._loop.run(self._wrapped.transact(operations, result=result))
 
     def __enter__(self) -> SyncDelivery:
@@ -1053,12 +1154,15 @@ class SyncDelivery(SyncObject[Delivery]):
 
 
 class SyncStream(SyncObject[Stream]):
-    """Operations raise Refused, Unavailable or OutcomeUnknown, like those of the client."""
+    """One WebSocket connection to a node.
+
+    Its operations raise Refused, Unavailable or OutcomeUnknown, like the client's.
+    """
 
     def enqueue(
         self, queue: str, message: NewMessage, *, request_id: str | None = None, auto_create: bool = True
     ) -> EnqueuedMessage:
-        """Enqueue one message. You can call it many times at once: messages are stored in the order of the calls."""
+        """Enqueue one message. You can call this concurrently: messages are stored in call order."""
         return self._loop.run(self._wrapped.enqueue(queue, message, request_id=request_id, auto_create=auto_create))
 
     def lease(
@@ -1078,9 +1182,10 @@ class SyncStream(SyncObject[Stream]):
         )
 
     def subscribe(self, queue: str, *, credit: int, lease_seconds: float | None = None) -> SyncSubscription:
-        """Let the node push messages when they become ready.
+        """Subscribe to a queue, so that the node pushes messages as they become ready.
 
-        credit: maximum number of pushed messages that are not settled."""
+        credit: maximum number of pushed messages that are not yet settled.
+        """
         return SyncSubscription(
             self._loop.run(self._wrapped.subscribe(queue, credit=credit, lease_seconds=lease_seconds)), self._loop
         )
@@ -1098,7 +1203,8 @@ class SyncStream(SyncObject[Stream]):
     ) -> list[Settled]:
         """Ack messages: their work is done. Takes `request_id` and `request_seconds` like `enqueue`.
 
-        results: what the work has returned: a JSON value for each receipt. Queues with `result_seconds` keep it."""
+        results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+        """
         return self._loop.run(self._wrapped.ack(queue, receipts, results=results, **request))
 
     def nack(
@@ -1110,8 +1216,11 @@ class SyncStream(SyncObject[Stream]):
         reason: str | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue and count a failure. They are ready again after `delay_seconds`; None: after the
-        queue's `backoff`. They keep the reason until they fail again."""
+        """Return messages to the queue and count a failure.
+
+        They become ready after `delay_seconds`; None: after the queue's `backoff`. The reason is stored with each
+        message until its next failure.
+        """
         return self._loop.run(
             self._wrapped.nack(queue, receipts, delay_seconds=delay_seconds, reason=reason, **request)
         )
@@ -1124,7 +1233,7 @@ class SyncStream(SyncObject[Stream]):
         delay_seconds: float | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They are ready again after `delay_seconds`."""
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
         return self._loop.run(self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, **request))
 
     def reject(
@@ -1142,9 +1251,10 @@ class SyncStream(SyncObject[Stream]):
         progress: Any = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Extend leases: they expire `lease_seconds` from now.
+        """Extend leases, so that they expire `lease_seconds` from now.
 
-        progress: how far the work is, any JSON value. `job` shows it."""
+        progress: a progress report, any JSON value. The `job` method shows it.
+        """
         return self._loop.run(
             self._wrapped.extend(queue, receipts, lease_seconds=lease_seconds, progress=progress, **request)
         )
@@ -1153,8 +1263,8 @@ class SyncStream(SyncObject[Stream]):
 class SyncSubscription(SyncObject[Subscription]):
     """Messages of one queue that a node pushes: `for message in subscription`.
 
-    Each message uses one credit until it is settled on the same stream. The iteration ends after `end`. It raises the
-    error that ended the subscription on the node, and Unavailable if the stream ends.
+    Each message uses one credit until it is settled on the same stream. The iteration stops after `end`. It raises the
+    error with which the node ended the subscription, and Unavailable if the stream closes.
     """
 
     def __iter__(self) -> Iterator[LeasedMessage]:
@@ -1170,6 +1280,8 @@ class SyncSubscription(SyncObject[Subscription]):
         self._loop.run(self._wrapped.add_credit(credit))
 
     def end(self) -> None:
-        """Stop the node from pushing more messages. Messages that it has pushed stay leased, and the iteration returns
-        them before it ends."""
+        """Stop the node from pushing more messages.
+
+        Messages that were already pushed stay leased, and the iteration returns them before it stops.
+        """
         self._loop.run(self._wrapped.end())

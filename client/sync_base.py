@@ -1,7 +1,7 @@
-"""Base classes of `client/sync.py`: they run the asynchronous client in an event loop in a thread.
+"""Base classes of the blocking client in `client/sync.py`. They run the asyncio client in a background thread.
 
-All behaviour is in the asynchronous classes. Each method of `client/sync.py`, which `make docs` writes, passes a
-coroutine to the thread and waits for its result.
+All behaviour is in the async classes. Each method of `client/sync.py`, which `make docs` generates, submits a coroutine
+to the background thread and waits for its result.
 """
 
 from __future__ import annotations
@@ -20,16 +20,17 @@ from raftq.client.request_retries import Patience
 
 T = TypeVar("T")
 
-#: Shortest time after which callers give up a thread that is blocked: a busy machine may stop it for a moment.
+#: Callers wait at least this long before they give up on a blocked background thread, since a busy machine may stall it
+#: briefly.
 BLOCKED_SECONDS_MIN = 2.0
 
 
 class LoopThread:
-    """An event loop in a thread. It starts with the first call, and ends with `close`, when this object is dropped, or
-    when the program ends.
+    """An event loop in a background thread. It starts with the first call, and stops on `close`, when this object is
+    garbage collected, or when the program exits.
 
-    Any number of threads may call it at once. Threads do not survive a fork: if it was used before, it raises
-    RuntimeError in the new process.
+    Any number of threads may call it concurrently. Threads do not survive a fork: if it was used before a fork, it
+    raises RuntimeError in the child process.
     """
 
     def __init__(self, client: AsyncClient, patience: Patience) -> None:
@@ -61,7 +62,7 @@ class LoopThread:
             self.run(_awaited(context.__aexit__(None, None, None)))
 
     def close(self) -> None:
-        """Close the client, and wait until the thread has ended."""
+        """Close the client, and wait until the background thread has exited."""
         self._closed = True
         self._background.stop(self._client.close)
 
@@ -78,10 +79,10 @@ class SyncObject(Generic[T]):
 
 
 class SyncClient(SyncObject[T]):
-    """Base of `Client`, which owns the thread."""
+    """Base of `Client`, which owns the background thread."""
 
     def close(self) -> None:
-        """Wait for the answers to all calls, and end the thread and the connections."""
+        """Wait until all pending calls have completed, then stop the background thread and close the connections."""
         self._loop.close()
 
     def __exit__(self, *_: object) -> None:
@@ -89,7 +90,10 @@ class SyncClient(SyncObject[T]):
 
 
 async def _flush_at_exit(client: AsyncClient) -> None:
-    """Finish the work in this event loop. Exit handlers may still use the client, in another one."""
+    """Flush pending enqueues and settlements at exit.
+
+    The client stays open, since exit handlers may still use it in another event loop.
+    """
     await asyncio.gather(client.producer.close(), client.leases.close())
 
 

@@ -1,6 +1,6 @@
-"""Writes `client/sync.py` from the asynchronous classes. Run `make docs`, or `python -m raftq.client.sync_generator`.
+"""Generates the blocking client, `client/sync.py`, from the async classes. Run it with `make docs`.
 
-For each class in `CLASSES` it takes the public methods with their parameters, types and docstrings, `async with` and
+For each class in `CLASSES` it wraps the public methods with their parameters, types and docstrings, `async with` and
 `async for`, and the attributes that are annotated in the class body. Methods of base classes in `raftq.client` are
 included. A method that is not a coroutine runs in the caller's thread, so it must not use the event loop.
 """
@@ -17,7 +17,7 @@ from pathlib import Path
 FOLDER = Path(__file__).parent
 FILE = FOLDER / "sync.py"
 
-#: Module and class -> name of the synchronous class.
+#: (module, async class) -> name of the generated synchronous class.
 CLASSES = {
     ("client", "AsyncClient"): "Client",
     ("client", "Queue"): "SyncQueue",
@@ -34,9 +34,9 @@ SYNC_NAMES = {name: sync for (_, name), sync in CLASSES.items()} | {
     "__aiter__": "__iter__",
     "__anext__": "__next__",
 }
-#: Methods of `AsyncClient` that `SyncClient` defines itself, since they also end its thread.
+#: Methods of `AsyncClient` that `SyncClient` implements by hand, since they also stop the background thread.
 CLIENT_METHODS = ("close", "__aexit__")
-#: Public methods and attributes that are only for other classes of the client.
+#: Public methods and attributes that only other classes of the client use. They get no wrapper.
 INTERNAL = (
     "namespace",
     "arguments",
@@ -86,8 +86,10 @@ def _class(module: str, name: str, imports: dict[str, str]) -> str:
 
 
 def _with_bases(module: str, name: str, imports: dict[str, str]) -> Iterator[ast.ClassDef]:
-    """Yield the class and its base classes in `raftq.client`. Adds the imports of all names that their modules have:
-    `_tidy` removes those that are not used."""
+    """Yield the class and its base classes in `raftq.client`.
+
+    Adds an import to `imports` for every global name of their modules; `_tidy` later removes the unused imports.
+    """
     tree = ast.parse((FOLDER / f"{module}.py").read_text(encoding="utf-8"))
     body = next(node for node in tree.body if isinstance(node, ast.ClassDef) and node.name == name)
     lines = _import_lines(tree, f"raftq.client.{module}")
@@ -114,7 +116,7 @@ def _is_taken(node: Method, name: str) -> bool:
 
 
 def _method(node: Method, name: str) -> Iterator[str]:
-    """Yield the lines of a method, with one blank of indentation per level."""
+    """Yield the source lines of a wrapper method, indented by one space per level."""
     decorators = [ast.unparse(decorator) for decorator in node.decorator_list]
     returned = ast.unparse(node.returns) if node.returns else "None"
     if "asynccontextmanager" in decorators:
@@ -142,7 +144,7 @@ def _method(node: Method, name: str) -> Iterator[str]:
 
 
 def _converted(value: str, kind: str) -> str:
-    """Return an expression that wraps the value if its class has a synchronous one."""
+    """Return an expression that wraps the value in its synchronous class, if its type has one."""
     return f"{SYNC_NAMES[kind]}({value}, self._loop)" if kind in SYNC_NAMES else value
 
 
@@ -155,7 +157,7 @@ def _arguments(parameters: ast.arguments) -> str:
 
 
 def _docstring(node: Method | ast.ClassDef) -> list[str]:
-    """Return the docstring without `async` and `await`."""
+    """Return the node's docstring, rewritten without `async` and `await`."""
     text = ast.get_docstring(node, clean=False)
     if text is None:
         return []

@@ -1,7 +1,7 @@
-"""`raftq.testing.Server`: a real cluster of one node for the tests of programs that use raftq.
+"""`raftq.testing.Server`: a real single-node cluster for the tests of programs that use raftq.
 
-The node is a separate process, as in production. It needs `pip install 'raftq[server]'`. It ends and its data are
-deleted with the process that started it, even if that is killed.
+The node is a separate process, as in production. It needs `pip install 'raftq[server]'`. When the process that started
+it exits or is killed, the node exits too and its data is deleted.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from raftq.node_process import last_event, spawn_node, wait_until_ready
 
 __all__ = ["Server"]
 
-#: Folder in memory (Linux), since the data of a test need not survive a power cut.
+#: A tmpfs folder (Linux) for the node's data, which in a test need not survive a power failure.
 _MEMORY = Path("/dev/shm")  # noqa: S108 - the names of new folders in it cannot be guessed
 _MEMORY_BYTES_MIN = 1 << 30
 
 
 class Server:
-    """A node at `server.url`: `with Server() as server:` or `async with`. At the end its data are deleted.
+    """A node at `server.url`: `with Server() as server:` or `async with`. Its data is deleted at the end of the block.
 
     If the node does not start, entering the block raises RuntimeError with the last line of its log.
 
     flags: settings of the node as in `raftq node --help`: `Server("--body-bytes-max=4MiB")`.
-    seconds: how long the node may need to start. Usually it needs less than a second.
+    seconds: startup timeout of the node. It usually starts in less than a second.
     """
 
     def __init__(self, *flags: str, seconds: float = 60.0) -> None:
@@ -47,8 +47,8 @@ class Server:
     def __enter__(self) -> Server:
         self.folder = Path(tempfile.mkdtemp(prefix="raftq-", dir=_tmpfs_folder()))
         self._log = self.folder / "log"
-        # If this process is killed, a shell deletes the folder. The node holds the shell's input open, too: so the
-        # shell waits until both have ended.
+        # If this process is killed, a shell deletes the folder once its standard input closes. The node also holds that
+        # pipe open, so the shell waits until both processes have exited.
         self._cleaner = subprocess.Popen(  # noqa: S603 - only rm
             ["/bin/sh", "-c", 'read -r _; rm -rf "$0"', self.folder], stdin=subprocess.PIPE, process_group=0
         )
@@ -70,9 +70,11 @@ class Server:
         await asyncio.to_thread(self._kill)
 
     def clear(self, namespace: str = "default") -> None:
-        """Delete all queues, topics and schedules of the namespace, for example between two tests. If it has batches,
-        the node starts again without any data, since the names of batches are taken for a day."""
-        from raftq.client.sync import Client  # pytest imports this module at every start, so keep that quick
+        """Delete all queues, topics and schedules of the namespace, for example between two tests.
+
+        If the namespace has batches, the node is restarted without any data, since batch names stay reserved for a day.
+        """
+        from raftq.client.sync import Client  # imported lazily, since pytest loads this module at every start
 
         with Client(self.url, namespace=namespace) as client:
             for schedule in client.schedules():
@@ -82,7 +84,7 @@ class Server:
             for queue in client.queues():
                 try:
                     client.delete_queue(queue["name"])
-                except NotFound:  # deleted with the first partition of its queue
+                except NotFound:  # a partition that was already deleted together with its queue
                     pass
                 except Refused:  # a partition can be deleted only with its whole queue
                     client.delete_queue(queue["name"].rpartition(".")[0])
@@ -96,19 +98,22 @@ class Server:
             wait_until_ready(self._process, self._log, self._seconds)
 
     def wait(self) -> str:
-        """Wait until the node ends after an error, and return the last line of its log."""
+        """Wait until the node exits because of an error, and return the last line of its log."""
         self._process.wait()
         return last_event(self._log)
 
     def stop(self, seconds: float) -> None:
-        """Let the node answer its clients and write its data, for a folder that is kept (`--data`)."""
+        """Shut the node down gracefully, so that it responds to its clients and flushes its data.
+
+        Use it for a data folder that is kept (`--data`).
+        """
         self._process.terminate()
         with suppress(subprocess.TimeoutExpired):
             self._process.wait(seconds)
 
     @contextmanager
     def silent(self) -> Iterator[None]:
-        """Let the node hang during the block, to test how a program behaves then."""
+        """Freeze the node during the block, to test how a program behaves when the cluster does not respond."""
         self._process.send_signal(signal.SIGSTOP)
         try:
             yield
@@ -116,7 +121,7 @@ class Server:
             self._process.send_signal(signal.SIGCONT)
 
     def _spawn(self, listen: str = "127.0.0.1:0") -> subprocess.Popen[bytes]:
-        """Start the node without the RAFTQ_ variables of this process."""
+        """Start the node, without the RAFTQ_ environment variables of this process."""
         settings = {
             "node-id": "test",
             "cluster-id": self.folder.name,
@@ -132,7 +137,7 @@ class Server:
         return spawn_node([*flags, *self._flags], self._log, env=environ, pass_fds=[self._cleaner.stdin.fileno()])
 
     def _kill(self) -> None:
-        """Kill the node, since its data are not needed any more."""
+        """Kill the node and delete its folder. No graceful shutdown is needed, since the data is discarded."""
         self._url = ""
         for process in (self._cleaner, self._process):
             process.kill()
@@ -141,6 +146,8 @@ class Server:
 
 
 def _tmpfs_folder() -> Path | None:
-    """Return None if the data should go into the system's folder for temporary files."""
+    """Return the tmpfs folder if it is writable and has enough space, otherwise None for the system's
+    temporary folder.
+    """
     has_room = _MEMORY.is_dir() and shutil.disk_usage(_MEMORY).free >= _MEMORY_BYTES_MIN
     return _MEMORY if has_room and os.access(_MEMORY, os.W_OK) else None

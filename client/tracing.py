@@ -1,8 +1,8 @@
-"""Carries traces from the program that enqueues a message to the handler of the message.
+"""Propagates the trace context from the program that enqueues a message to the message's handler.
 
-The trace is in the message's attributes `traceparent`, `tracestate` and `baggage`, in the formats of the W3C. If the
-program uses OpenTelemetry, sends and handlers are spans that follow its conventions for messaging. Otherwise the
-attributes are copied to the messages that a handler enqueues.
+The context is in the message's attributes `traceparent`, `tracestate` and `baggage`, in the W3C formats. If the program
+uses OpenTelemetry, sends and handlers become spans that follow its semantic conventions for messaging. Otherwise the
+attributes are just copied to the messages that a handler enqueues.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from typing import Any
 from raftq.client.models import Attribute
 from raftq.requests import TRACE_FIELDS
 
-#: A program uses OpenTelemetry if it has imported this module.
+#: A program counts as using OpenTelemetry if it has imported this module.
 OPENTELEMETRY = "opentelemetry.trace"
 
-#: Trace of the message that the current task handles.
+#: Trace context of the message that the current task handles. Used only without OpenTelemetry.
 _current: ContextVar[Mapping[str, str]] = ContextVar("raftq_trace", default={})  # noqa: B039 - never modified
 
 
 def outgoing_attributes() -> Mapping[str, str]:
-    """Return the attributes for new messages. Empty without a trace."""
+    """Return the current trace context as attributes for new messages. Empty if there is no trace."""
     if OPENTELEMETRY not in sys.modules:
         return _current.get()
     carrier: dict[str, str] = {}
@@ -35,15 +35,17 @@ def outgoing_attributes() -> Mapping[str, str]:
 
 
 def trace_id(attributes: Mapping[str, Attribute]) -> str | None:
-    """Return the id of the current trace, else that of a message with these attributes."""
+    """Return the id of the current trace, or else the trace id in these message attributes."""
     _, _, trace = str(outgoing_attributes().get("traceparent") or attributes.get("traceparent")).partition("-")
     return trace.partition("-")[0] or None
 
 
 @contextmanager
 def producer_span(destination: str, count: int = 1) -> Iterator[None]:
-    """Run the block in a producer span, if OpenTelemetry records the current trace. Outside of a trace there is no
-    span: bulk loads and relays would start a trace for each request."""
+    """Run the block in a producer span, if OpenTelemetry is recording the current trace.
+
+    No span is created outside of a trace, since bulk loads and outbox relays would then start a trace for each request.
+    """
     trace: Any = sys.modules.get(OPENTELEMETRY)
     if trace is None or not trace.get_current_span().is_recording():
         yield
@@ -55,9 +57,10 @@ def producer_span(destination: str, count: int = 1) -> Iterator[None]:
 
 @contextmanager
 def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
-    """Let the block belong to the trace of the message."""
+    """Run the block in the message's trace, and in a consumer span if the program uses OpenTelemetry."""
     carrier = {name: str(attributes[name]) for name in TRACE_FIELDS if name in attributes}
-    if "baggage" in carrier and "=" not in carrier["baggage"]:  # the program uses this name for something else
+    # not W3C baggage: the program uses this attribute name for something else
+    if "baggage" in carrier and "=" not in carrier["baggage"]:
         del carrier["baggage"]
     with continue_trace(carrier):
         if OPENTELEMETRY not in sys.modules:
@@ -73,7 +76,7 @@ def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribut
 
 @contextmanager
 def continue_trace(trace: Mapping[str, str]) -> Iterator[None]:
-    """Let the block belong to a trace: `trace` is what `outgoing` returned in it, perhaps in another process."""
+    """Run the block in a trace context that `outgoing_attributes` has returned, possibly in another process."""
     if OPENTELEMETRY not in sys.modules:
         token = _current.set(trace)
         try:
@@ -111,12 +114,15 @@ def _span(operation: str, destination: str, attributes: Mapping[str, Attribute],
         except BaseException as error:
             kind = type(error)
             span.set_attribute("error.type", f"{kind.__module__}.{kind.__qualname__}".removeprefix("builtins."))
-            span.set_status(trace.StatusCode.ERROR)  # OpenTelemetry omits this for a handler that was cancelled
+            span.set_status(trace.StatusCode.ERROR)  # OpenTelemetry does not set this status for a cancelled handler
             raise
 
 
 def _propagators() -> tuple[Any, ...]:
-    """Return the propagators of the W3C formats. Baggage is left out if the program's own propagators omit it."""
+    """Return the propagators for the W3C formats.
+
+    Baggage is included only if the program's own propagators include it.
+    """
     from opentelemetry.propagate import get_global_textmap
 
     return _w3c_propagators("baggage" in get_global_textmap().fields)

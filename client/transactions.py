@@ -1,4 +1,6 @@
-"""Operations of a transaction: `client.transact([Ack("orders", [receipt]), Enqueue("invoices", [message])])`."""
+"""The operations of an atomic transaction: `client.transact([Ack("orders", [receipt]), Enqueue("invoices",
+[message])])`.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +22,10 @@ class Enqueue(msgspec.Struct, frozen=True):
 
 
 class Ack(SettleOperation, frozen=True):
-    """The work of these messages is done.
+    """Ack messages: their work is done.
 
-    results: what it has returned: a JSON value for each receipt. Queues with `result_seconds` keep it."""
+    results: the job results, one JSON value per receipt. Queues with `result_seconds` store them.
+    """
 
     results: Sequence[Any] | None = None
 
@@ -32,20 +35,20 @@ class Nack(NackOperation, frozen=True):
 
 
 class Release(ReleaseOperation, frozen=True):
-    """Return messages to the queue without counting a failure. They are ready again after `delay_seconds`."""
+    """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
 
 
 class Reject(RejectOperation, frozen=True):
     """Dead-letter messages at once."""
 
 
-#: One of these, or a mapping with the API's field names: `{"ack": {"queue": "orders", "receipts": [...]}}`. A handler's
-#: message, `handler.message(body)`, is enqueued.
+#: An operation of a transaction: one of the classes above, a mapping with the API's field names (`{"ack": {"queue":
+#: "orders", "receipts": [...]}}`), or a message from `handler.message(body)`, which is enqueued.
 Operation = Enqueue | Ack | Nack | Release | Reject | NextMessage | Mapping[str, Any]
 
 
 def to_api_operation(operation: Operation) -> Mapping[str, Any]:
-    """Return the operation as the API expects it."""
+    """Return the operation in the API's format: a mapping from its name, such as `ack`, to its fields."""
     if isinstance(operation, Mapping):
         return operation
     if isinstance(operation, NextMessage):
@@ -61,13 +64,16 @@ def to_api_operation(operation: Operation) -> Mapping[str, Any]:
 
 
 def unsupported_field(error: Refused) -> str | None:
-    """Return the field that a node refused because it is older. Then repeat the request without it."""
+    """Return the optional field that an older node refused as unknown, or None.
+
+    The caller then retries without that field.
+    """
     found = re.search(r"\b(reason|results|progress): there is no such field", error.detail)
     return found and found[1]
 
 
 def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]:
-    """Return the operation for a node that does not know the field."""
+    """Return the operation without `field`, for an older node that does not know it."""
     [(kind, value)] = operation.items()
     fields = value if isinstance(value, Mapping) else msgspec.to_builtins(value)
     return {kind: {name: value for name, value in fields.items() if name != field}}

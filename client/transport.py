@@ -1,6 +1,7 @@
-"""One HTTP exchange with one node, without retries and redirects. (aiohttp may repeat a GET if a connection breaks.)
+"""The HTTP transport: sends one request to one node, without retries or redirects. (aiohttp may retry a GET if a
+connection breaks.)
 
-There are two kinds of errors: `NotSent`, if the node cannot have received the request, and `Lost`, if it may have. An
+There are two kinds of errors: `NotSent` if the node cannot have received the request, and `Lost` if it may have. An
 error is `Lost` unless it is certain that nothing was sent.
 """
 
@@ -19,29 +20,30 @@ import aiohttp
 from raftq.tls_trust import TrustStore, extension_hint, handshake_failure_reason
 
 _CHUNK_BYTES = 256 * 1024
-#: Methods that need no protection from repetition: aiohttp does not repeat a POST or PATCH, and a GET may be repeated.
+#: Methods that need no protection against aiohttp's automatic retry: it never retries a POST or PATCH, and a GET is
+#: safe to retry.
 _NOT_REPEATED = frozenset(("GET", "POST", "PATCH"))
-#: Timeout of a WebSocket's handshake, and the time after which a silent node gets a ping.
+#: Timeout of a WebSocket handshake, and the idle time after which the client pings the node.
 _HANDSHAKE_SECONDS = 5.0
 _HEARTBEAT_SECONDS = 20.0
-#: Errors of OpenSSL if a server answers a TLS handshake in plain HTTP.
+#: OpenSSL's errors when a server responds to a TLS handshake in plain HTTP.
 _PLAIN_HTTP_ERRORS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 
 class NotSent(Exception):
-    """The node was not reached: the request cannot have been applied."""
+    """The node was not reached, so the request cannot have been applied."""
 
 
 class Distrusted(NotSent):
-    """The server has no certificate of a trusted CA, or does not use TLS. Nothing was sent."""
+    """The server's certificate is not from a trusted CA, or the server does not use TLS. Nothing was sent."""
 
 
 class Lost(Exception):
-    """The request was sent, but no complete answer arrived."""
+    """The request may have been sent, but no complete response arrived."""
 
 
 class Headers(dict[str, str]):
-    """Headers of a request. Their repr hides the token, so that it does not get into tracebacks and logs."""
+    """Request headers whose repr hides the token, so that it does not leak into tracebacks and logs."""
 
     def __repr__(self) -> str:
         return repr({name: "..." if name == "Authorization" else value for name, value in self.items()})
@@ -63,11 +65,11 @@ class Response(NamedTuple):
 
 class Socket(Protocol):
     async def send(self, frame: bytes) -> None:
-        """Raises Lost."""
+        """Send one frame. Raises Lost if the connection is broken."""
         ...
 
     async def receive(self) -> bytes:
-        """Return the next frame. Raises Lost after the end of the connection."""
+        """Return the next frame. Raises Lost once the connection has closed."""
         ...
 
     async def close(self) -> None: ...
@@ -75,28 +77,32 @@ class Socket(Protocol):
 
 class Transport(Protocol):
     async def send(self, exchange: Exchange) -> Response:
-        """Raises NotSent or Lost."""
+        """Send one request and return its response. Raises NotSent or Lost."""
         ...
 
     async def receive(self, exchange: Exchange, take: Callable[[bytes], Awaitable[None]]) -> Response:
-        """Like `send`, but pass the body of a 200 to `take` in pieces. The answer has no body then. The timeout applies
-        to the time between two pieces. Errors of `take` are raised, except for OSError and TimeoutError, which look
-        like errors of the connection."""
+        """Like `send`, but stream the body of a 200 response to the callback `take` in chunks, and return the response
+        without a body. The timeout applies to the time between two chunks. Errors of `take` propagate, except OSError
+        and TimeoutError, which are treated as connection errors.
+        """
         ...
 
     async def connect(self, url: str, headers: Mapping[str, str], protocol: str) -> Socket | Response:
-        """Open a WebSocket, or return the answer that refuses it, without its body. Raises NotSent or Lost."""
+        """Open a WebSocket. If the node refuses the handshake, return its response without the body.
+
+        Raises NotSent or Lost.
+        """
         ...
 
     async def close(self) -> None: ...
 
 
 class AiohttpTransport:
-    """A pool of connections. It opens with the first exchange, and closes with the event loop at the latest. In another
-    loop it opens again.
+    """The default transport: an aiohttp connection pool. It opens with the first request, and closes with the event
+    loop at the latest. In another loop it opens again.
 
-    ca_file: CA certificates of the nodes, in PEM; None: those of the system. New connections use its current content.
-    Raises ValueError for an invalid file.
+    ca_file: CA certificates of the nodes, in PEM; None: the system's certificates. New connections use the file's
+    current content. Raises ValueError for an invalid file.
     """
 
     def __init__(self, *, connect_seconds: float = 2.0, ca_file: str | Path | None = None) -> None:
@@ -145,7 +151,10 @@ class AiohttpTransport:
     async def _request(
         self, exchange: Exchange, timeout: aiohttp.ClientTimeout
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """Send a request and yield the response. Raises NotSent and Lost for errors of the connection in the block."""
+        """Send a request and yield the response.
+
+        Connection errors, also inside the block, are raised as NotSent or Lost.
+        """
         try:
             session = await self._opened()
             async with session.request(
@@ -169,13 +178,16 @@ class AiohttpTransport:
             raise Lost(str(error) or type(error).__name__) from error
 
     def _ssl(self, url: str) -> ssl.SSLContext | bool:
-        """aiohttp uses a connection again only with the same context, so never one that an older CA file allowed."""
+        """Return the TLS context for a URL. aiohttp reuses a connection only with the same context, so it never reuses
+        one that an older CA file allowed.
+        """
         return self._trust.context() if url.startswith("https:") else True
 
     async def _opened(self) -> aiohttp.ClientSession:
         open_session = self._open_session
         if open_session is None or open_session.session.closed or open_session.loop.is_closed():
-            # No limit: a request that waits for a free connection would lose a part of its timeout before it is sent.
+            # No connection limit: a request that waited for a free connection would use up part of its timeout before
+            # it is sent.
             session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
             open_session = self._open_session = _OpenSession(
                 session, asyncio.get_running_loop(), _close_with_loop(session)
@@ -196,7 +208,9 @@ class _OpenSession(NamedTuple):
 
 
 async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
-    """Close the connections at the end of the loop: `asyncio.run` closes async generators before it closes the loop."""
+    """Close the session when the event loop shuts down: `asyncio.run` closes async generators before it closes the
+    loop.
+    """
     try:
         yield
     finally:
@@ -204,7 +218,7 @@ async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[Non
 
 
 class _AiohttpSocket:
-    """Implements Socket, with binary frames."""
+    """Implements `Socket` with binary WebSocket frames."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self._socket = socket
@@ -227,13 +241,15 @@ class _AiohttpSocket:
 
 
 def _no_retry_arguments(exchange: Exchange) -> dict[str, Any]:
-    """Return body and headers for aiohttp, so that it does not repeat the request. If a connection breaks, aiohttp
-    repeats a PUT or DELETE, except if its body comes from a generator."""
+    """Return body and header arguments with which aiohttp does not retry the request.
+
+    If a connection breaks, aiohttp retries a PUT or DELETE, unless its body comes from a generator.
+    """
     body, headers = exchange.body or b"", exchange.headers
     if exchange.method in _NOT_REPEATED and len(body) <= _CHUNK_BYTES:
         return {"data": exchange.body, "headers": headers}
     headers = {**headers, "Content-Length": str(len(body))}
-    # Otherwise aiohttp would add a content type to an empty body.
+    # Without `skip_auto_headers`, aiohttp would add a content type to an empty body.
     return {"data": _chunks(body), "headers": headers, "skip_auto_headers": ["Content-Type"]}
 
 
@@ -251,7 +267,7 @@ def _distrusted(url: str, error: Exception) -> Distrusted:
 
 
 def _cause(error: Exception) -> str:
-    """Return the message of the system, without the text that aiohttp adds."""
+    """Return the underlying OS or TLS error message, without the text that aiohttp adds."""
     if isinstance(underlying := getattr(error, "certificate_error", None), ssl.SSLError):
         return handshake_failure_reason(underlying)
     underlying = getattr(error, "os_error", error)

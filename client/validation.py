@@ -1,4 +1,7 @@
-"""Checks of arguments before anything is sent: names, tokens, durations and lists. Errors say what to write instead."""
+"""Validates arguments before a request is sent: names, tokens, durations and lists.
+
+Each error says what to write instead.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,12 @@ _TOKEN = re.compile(r"rq_[0-9a-f]{12}_[A-Za-z0-9_-]{43}")
 _NAME = re.compile(NAME_PATTERN)
 
 
-@lru_cache(maxsize=1024)  # programs take a handle for each message
+@lru_cache(maxsize=1024)  # cached, because programs often call `client.queue(name)` for each message
 def queue_name(name: str) -> str:
-    """Return the name of a queue, topic or schedule. Raises ValueError if it is invalid, and TypeError if it is not a
-    string."""
+    """Validate the name of a queue, topic or schedule, and return it.
+
+    Raises ValueError if it is invalid, and TypeError if it is not a string.
+    """
     if not isinstance(name, str):
         raise TypeError(f"the name of a queue must be a string, not {name!r}")
     if not _NAME.fullmatch(name):
@@ -29,20 +34,24 @@ def queue_name(name: str) -> str:
 
 
 def batch_name(batch: Any) -> str:
-    """Return the name of a batch, which may be given as a `Batch`. Raises like `queue_name`."""
+    """Return the validated name of a batch, given as a string or a `Batch`. Raises the same errors as `queue_name`."""
     return queue_name(getattr(batch, "name", batch))
 
 
 def qualified_name(namespace: str | None, queue: str) -> str:
-    """Return a name that is unique in all namespaces: `jobs` for the default one, `billing:jobs` for another. Raises
-    ValueError."""
+    """Return the queue name qualified with its namespace: `jobs` in the default namespace, `billing:jobs` in another.
+
+    Raises ValueError for an invalid name.
+    """
     prefix = "" if namespace is None or namespace == "default" else f"{queue_name(namespace)}:"
     return prefix + queue_name(queue)
 
 
 def checked_token(text: str) -> str:
-    """Return the token without surrounding blanks and quotes. Raises ValueError if it is invalid. The error does not
-    show it."""
+    """Return the token without surrounding whitespace and quotes.
+
+    Raises ValueError if it is malformed. The error message never contains the token.
+    """
     if not isinstance(text, str):
         raise TypeError(f"a token must be a string, not {type(text).__name__}")
     token = units.strip_quotes(text)
@@ -52,8 +61,10 @@ def checked_token(text: str) -> str:
 
 
 def check_seconds(**values: Any) -> None:
-    """Raises TypeError for a duration that is not a number, and ValueError for one below 0. None is the default, and
-    infinity means no limit."""
+    """Validate durations. Raises TypeError for a value that is not a number, and ValueError for a negative number.
+
+    None (the default) and infinity (no limit) are valid.
+    """
     for name, value in values.items():
         if value is None:
             continue
@@ -64,7 +75,9 @@ def check_seconds(**values: Any) -> None:
 
 
 def check_eta(eta: Any, delay_seconds: float | None) -> None:
-    """Raises TypeError for anything but a datetime, and ValueError for one without a time zone, or next to a delay."""
+    """Raises TypeError if `eta` is not a datetime, and ValueError if it has no time zone or is combined
+    with a delay.
+    """
     if not isinstance(eta, datetime):
         raise TypeError(f"eta must be a datetime, not {eta!r}: for a delay, use delay_seconds")
     if eta.utcoffset() is None:
@@ -74,7 +87,10 @@ def check_eta(eta: Any, delay_seconds: float | None) -> None:
 
 
 def check_when(when: Any) -> None:
-    """Raises TypeError for a time, and ValueError for any other value that is not an outcome."""
+    """Validate the `when` of a follow-up message.
+
+    Raises TypeError for a time or duration, and ValueError for any other value than `succeeded`, `failed` or `always`.
+    """
     if when in get_args(When):
         return
     problem = f"when must be 'succeeded', 'failed' or 'always', not {when!r}"
@@ -98,13 +114,13 @@ def check_fields(fields: Mapping[str, Any]) -> None:
 
 
 def check_list(name: str, value: Any, example: str) -> None:
-    """Raises TypeError for a single item instead of a list."""
+    """Raises TypeError if a single item was passed where a list is expected."""
     if isinstance(value, str | bytes | Mapping | msgspec.Struct):
         raise TypeError(f"{name} must be a list: write {example}, not {str(value)[:60]!r}")
 
 
 def check_attempts(retries: int | None, timeout_seconds: float | None) -> None:
-    """Raises TypeError and ValueError."""
+    """Validate a handler's `retries` and `timeout_seconds`. Raises TypeError or ValueError."""
     check_count("retries", retries, 0)
     check_seconds(timeout_seconds=timeout_seconds)
     if timeout_seconds == 0:
@@ -112,7 +128,7 @@ def check_attempts(retries: int | None, timeout_seconds: float | None) -> None:
 
 
 def check_count(name: str, value: Any, minimum: int) -> None:
-    """Raises TypeError and ValueError, unless the value is an integer of at least `minimum`, or None."""
+    """Raises TypeError or ValueError unless the value is None or an integer of at least `minimum`."""
     if value is not None and type(value) is not int:
         raise TypeError(f"{name} must be an integer, not {value!r}")
     if value is not None and value < minimum:

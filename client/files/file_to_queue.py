@@ -1,27 +1,26 @@
-"""`FileWriter`: writes a file into a queue, line by line. The order is kept, and each line is written exactly once,
-even if processes are killed.
+"""`raftq write`: copies a file into a queue, one message per line, in order and exactly once, even if processes are
+killed.
 
-Invariant: the part of the file before `offset` in the sidecar is in the queue. Every batch after it is sent with a
-request id that depends only on the run and the number of the batch, and its content depends only on the file and the
-offset. So a writer that continues from an old sidecar sends the same batches with the same ids, and nodes answer
-repeated ones without enqueueing them again. The sidecar may be behind the queue, but never ahead of it.
+The writer checkpoints its state in a sidecar file. Invariant: the part of the file before the sidecar's `offset` is in
+the queue. Every later chunk of lines is sent with a request id that depends only on the run id and the chunk number,
+and its content depends only on the file and the offset. So a writer that resumes from an old sidecar sends the same
+chunks with the same ids, and the nodes deduplicate them. The sidecar may be behind the queue, but never ahead of it.
 
-What happens after a kill at each step of `FileWriter.run`:
+What happens if the process is killed at each step of `FileWriter.run`:
 
-before the first save    nothing was sent: the next process checks the file again, and starts with a new run id
-before a send            the next process sends the batch
-during or after a send   the next process sends the batch again, with the same id: it is in the queue once
-after the answer         the same, until the next save, which follows within a second
-during a save            the sidecar has the old state or the new one, and both are correct
-between parts of a line  the parts are sent again with the same ids
-after all parts          `parts_sent` is set: only their pointer is sent again. A reader may already have deleted the
-side
-                         queue with the ids of the parts, so sending them again would leave them there forever
-after the last save      `finished` is set: the next process writes nothing and says so. If the sidecar were deleted
-                         instead, the next process would write the whole file a second time
+- Before the first save: nothing was sent. The next process checks the file again, and starts with a new run id.
+- Before a send: the next process sends the chunk.
+- During or after a send: the next process sends the chunk again with the same id, so it is enqueued once.
+- After the response: the same, until the next save, which follows within a second.
+- During a save: the sidecar has the old state or the new one, and both are correct.
+- Between the parts of a long line: the parts are sent again with the same ids.
+- After all parts: `parts_sent` is set, and only their pointer is sent again. A reader may already have deleted the side
+  queue, and with it the request ids of the parts, so resending the parts would leave them there forever.
+- After the last save: `finished` is set, so the next process writes nothing and says so. If the sidecar were deleted
+  instead, the next process would write the whole file a second time.
 
-One batch is in flight at a time, to keep the order, while the next one is read. Nodes forget a request id after
-KEEP_SECONDS. An older sidecar is refused, since nobody can tell whether its last batch arrived.
+To keep the order, one chunk is in flight at a time, while the next one is read. Nodes forget a request id after
+REPLY_CACHE_SECONDS. An older sidecar is refused, since nobody can tell whether its last chunk arrived.
 """
 
 from __future__ import annotations
@@ -51,13 +50,13 @@ from raftq.client.files.source_file import Chunk, FileIdentity, Limits, LongLine
 from raftq.client.models import NewMessage
 from raftq.client.validation import qualified_name, queue_name
 
-#: Time between two saves. After a crash, batches since the last save are sent again.
+#: Interval between checkpoints. After a crash, the chunks since the last checkpoint are sent again.
 SAVE_SECONDS = 1.0
 
 
 class WriteState(msgspec.Struct, kw_only=True):
     format: int = 1
-    #: With its namespace: see `qualified_name`.
+    #: The queue's name, qualified with its namespace: see `qualified_name`.
     queue: str
     cluster_id: str
     #: Random prefix of the request ids of this run.
@@ -65,19 +64,19 @@ class WriteState(msgspec.Struct, kw_only=True):
     file: FileIdentity
     limits: Limits
     form: LineFormat = "bytes"
-    #: All bytes before this are in the queue.
+    #: All bytes of the file before this offset are in the queue.
     offset: int = 0
-    #: Number of the batch at `offset`.
+    #: Number of the chunk that starts at `offset`.
     batch: int = 0
     #: Number of lines before `offset` that became messages.
     lines: int = 0
-    #: The batch at `offset` is a long line, and all of its parts are in the side queue.
+    #: The chunk at `offset` is a long line, and all of its parts are already in its side queue.
     parts_sent: bool = False
     saved_at: float
     finished: bool = False
 
     def after(self, offset: int, lines: int) -> WriteState:
-        """Return the state after the batch that ends at `offset`."""
+        """Return the state after the chunk that ends at `offset` has been enqueued."""
         return msgspec.structs.replace(
             self, offset=offset, batch=self.batch + 1, lines=self.lines + lines, parts_sent=False, saved_at=time.time()
         )
@@ -85,21 +84,22 @@ class WriteState(msgspec.Struct, kw_only=True):
 
 class WriteResult(msgspec.Struct, frozen=True):
     lines: int
-    #: Offset at which this process started. More than 0 if an earlier one was stopped.
+    #: File offset at which this process started. More than 0 if it resumed an earlier run.
     resumed_at: int
     #: An earlier run had already finished the file, so nothing was sent.
     already: bool = False
-    #: False: `stop` was called before the end.
+    #: False if `stop` was called before the end of the file.
     finished: bool = True
 
 
 class FileWriter:
     """Writes one file into one queue.
 
-    form: what the lines of the file are.
-    check: yields while it checks a file of which nothing was sent yet. Raises FileRefused if nothing may be sent.
+    form: the format of the file's lines.
+    check: validates the file before anything is sent. A generator that yields periodically, and raises FileRefused if
+    the file must not be sent.
     progress: called with the number of bytes that are in the queue.
-    reached: called with the name of each completed step. Tests simulate crashes there.
+    reached: called with the name of each completed step. Tests use it to simulate crashes.
     """
 
     def __init__(
@@ -127,13 +127,15 @@ class FileWriter:
         return self._path.with_name(f"{self._path.name}.raftq-write-{self._qualified_queue}")
 
     def stop(self) -> None:
-        """End after the present batch."""
+        """Stop after the current chunk of lines."""
         self._stopping = True
 
     async def run(self, *, again: bool = False) -> WriteResult:
-        """Write the file. After an error, a later run continues. Raises FileRefused and the errors of the client.
+        """Write the file into the queue. After an error, a later run resumes where this one stopped. Raises FileRefused
+        and the client's errors.
 
-        again: start from the beginning, even if the sidecar has a state."""
+        again: start from the beginning, even if the sidecar has a saved state.
+        """
         with contextlib.closing(SourceFile(self._path)) as self._source:
             cluster_id = (await self._client.cluster()).cluster_id
             with contextlib.closing(Sidecar(self.sidecar_path, WriteState)) as self._sidecar:
@@ -154,8 +156,10 @@ class FileWriter:
         return WriteResult(state.lines, resumed_at, finished=state.finished)
 
     def _resume_state(self, cluster_id: str) -> WriteState | None:
-        """Return the state to continue from, or None to start from the beginning. Raises FileRefused if neither is
-        safe."""
+        """Return the saved state to resume from, or None to start from the beginning.
+
+        Raises FileRefused if neither is safe.
+        """
         state = self._sidecar.state
         if state is None:
             return None
@@ -180,7 +184,10 @@ class FileWriter:
         return FileRefused(f"{self._path} {reason}, or start from the beginning with --again ({written})")
 
     async def _run_check(self) -> bool:
-        """Return False if `stop` was called before the whole file was checked. Raises FileRefused."""
+        """Validate the whole file with the `check` callback.
+
+        Return False if `stop` was called first. Raises FileRefused.
+        """
         checking, is_checked = self._check(self._source), False
         try:
             while not is_checked and not self._stopping:
@@ -213,7 +220,7 @@ class FileWriter:
                 lines, after = await asyncio.gather(self._send(state, chunk), read_next)
             except NotApplied:
                 if self._is_new and not state.batch and isinstance(chunk, Chunk):
-                    self.sidecar_path.unlink()  # nothing was written: the next run may use other limits
+                    self.sidecar_path.unlink()  # nothing was enqueued, so the next run is free to use other limits
                 raise
             self._on_step("answered")
             state = state.after(chunk.end, lines)
@@ -228,7 +235,7 @@ class FileWriter:
         return state
 
     async def _send(self, state: WriteState, chunk: Chunk | LongLine) -> int:
-        """Return the number of messages."""
+        """Enqueue one chunk or long line, and return the number of messages."""
         if new_messages := await self._build_messages(state, chunk):
             request_id = f"{state.run}-{state.batch}"
             await self._client.enqueue(

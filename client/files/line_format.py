@@ -1,12 +1,13 @@
-"""Format of lines in messages, for the writer and the reader.
+"""Defines how the lines of a file are represented as messages, for `raftq write` and `raftq read`.
 
-A line is the body of a message, as bytes, or a whole message in JSON (`LineFormat`). If a body exceeds the body limit, its
-parts are in a queue of their own, the side queue, and the line's message is a pointer with an empty body. Attributes:
+A line is either the body of a message, as bytes, or a whole message in JSON (see `LineFormat`). A line that exceeds the
+body limit is split into parts, which go into a queue of their own, the side queue. The line's own message is then a
+pointer with an empty body. The messages have these attributes:
 
-raftq_open_end  true: the file ended without a `\\n` after this line
-raftq_line      only on a pointer: name of the side queue
-raftq_parts     only on a pointer: number of messages in the side queue
-raftq_bytes     only on a pointer: length of the line
+- `raftq_open_end`: true if the file ended without a `\\n` after this line
+- `raftq_line`: on a pointer, the name of the side queue
+- `raftq_parts`: on a pointer, the number of messages in the side queue
+- `raftq_bytes`: on a pointer, the length of the line
 """
 
 from __future__ import annotations
@@ -23,15 +24,14 @@ from raftq.client.body_encoding import encode_json
 from raftq.client.models import Attribute, LeasedMessage, NewMessage
 from raftq.requests import MessageFields
 
-#: Kind of the lines of a file.
-#: bytes: bodies.
-#: json: bodies too, but blank lines and a byte-order mark are skipped.
-#: messages: what `to_json_line` returns, or another message as the API accepts it.
+#: What each line of a file contains. `bytes`: a message body. `json`: also a body, but blank lines and a byte-order
+#: mark are skipped. `messages`: a whole message in the API's JSON format, such as `to_json_line` returns.
 LineFormat = Literal["bytes", "json", "messages"]
 
 _OPEN_END: dict[str, Attribute] = {"raftq_open_end": True}
 _NAME_BYTES_MAX = 128
-#: A reader deletes the side queue that a message names. So only names that a writer generates are accepted.
+#: Pattern of the side queue names that a writer generates. No other name is accepted in a pointer, because the reader
+#: deletes the queue that a pointer names.
 _SIDE_QUEUE = re.compile(r"[A-Za-z0-9._-]{1,80}\.line-[0-9a-f]{32}-[0-9]{1,12}")
 
 
@@ -51,7 +51,7 @@ class Pointer(msgspec.Struct, frozen=True):
 
 
 class OutputLine(msgspec.Struct, frozen=True):
-    """Line of a message, or the pointer to a long line."""
+    """The line to write for one message, or a pointer to the parts of a long line."""
 
     content: bytes | Pointer
     open_end: bool
@@ -64,7 +64,7 @@ def side_queue(queue: str, run: str, chunk: int) -> str:
 
 
 def messages(lines: list[bytes], *, open_end: bool) -> list[NewMessage]:
-    """open_end: the last line has no `\\n`."""
+    """Return one message per line. `open_end` is true if the last line has no trailing `\\n`."""
     new_messages = [NewMessage(body=line) for line in lines]
     if open_end:
         new_messages[-1].attributes = dict(_OPEN_END)
@@ -72,14 +72,20 @@ def messages(lines: list[bytes], *, open_end: bool) -> list[NewMessage]:
 
 
 def json_values(lines: list[bytes], *, at_start: bool) -> list[bytes]:
-    """Return the lines without blank ones. at_start: they begin the file, so a byte-order mark is removed."""
+    """Return the non-blank lines.
+
+    If `at_start` is true, they are the first lines of the file, and a byte-order mark is removed.
+    """
     if at_start:
         lines = [lines[0].removeprefix(codecs.BOM_UTF8), *lines[1:]]
     return [line for line in lines if line.strip()]
 
 
 def json_message(line: bytes) -> NewMessage:
-    """Return the message of a line that `to_json_line` has returned. Its JSON text is not changed. Raises ValueError."""
+    """Parse a line in the format of `to_json_line` into a message.
+
+    The JSON text of the body is preserved. Raises ValueError.
+    """
     decoded = _json_message.decode(line)
     text, encoding = bytes(decoded.body), decoded.encoding
     body = text.decode() if encoding is None else msgspec.json.decode(text, type=str)
@@ -99,11 +105,11 @@ def pointer_message(pointer: Pointer, *, open_end: bool) -> NewMessage:
 
 
 class NotALine(Exception):
-    """A message cannot be a line of the file."""
+    """A message cannot be written as one line of the output file."""
 
 
 def check_is_line(message: LeasedMessage, *, json_lines: bool) -> None:
-    """Raises Unfit."""
+    """Raises NotALine if the message cannot be written as one line in the chosen format."""
     if json_lines and _pointer(message.attributes):
         raise NotALine(
             f"message {message.id} is a line of more than 1 MiB: read it into another file without --json-lines"
@@ -121,7 +127,7 @@ def to_json_line(message: LeasedMessage) -> OutputLine:
 
 
 def to_line(message: LeasedMessage) -> OutputLine:
-    """Return the body as a line: bytes unchanged, text as UTF-8, and other values as JSON."""
+    """Return the message's body as a line: bytes unchanged, text as UTF-8, and other values as JSON."""
     open_end = message.attributes.get("raftq_open_end") is True
     return OutputLine(_pointer(message.attributes) or _body(message.body), open_end)
 

@@ -1,11 +1,12 @@
-"""The lines of `raftq read` on disk: the spool, until they are acked, and then the output.
+"""The files that `raftq read` writes: a spool file that holds leased lines until they are acked, and the output file.
 
-For each lease the spool is written from the start, and synced before the sidecar refers to it (`SpooledLines`). Then it
-is not changed until the sidecar no longer needs it. Another process checks the spool before it uses it.
+For each lease request, the spool is rewritten from the start and fsynced before the sidecar (the checkpoint file)
+refers to it (`SpooledLines`). It then stays unchanged until the sidecar no longer needs it. A process that resumes
+after a crash verifies the spool before using it.
 
-Up to the offset in the sidecar, the output has lines that were acked. After the offset there can only be lines of a
-reader that was killed while it appended them. If another program has changed the file, it is refused and not
-overwritten.
+Up to the offset in the sidecar, the output file contains lines that were acked. Beyond that offset there can only be
+lines from a reader that was killed while appending them. If another program has changed the file, the reader refuses to
+continue instead of overwriting it.
 """
 
 from __future__ import annotations
@@ -26,33 +27,39 @@ from raftq.client.files.sidecar import sync_folder, write_all
 from raftq.client.models import LeasedMessage
 
 _BLOCK_BYTES = 1024 * 1024
-#: Parts of a long line that are in memory at once.
+#: Number of parts of a long line that are fetched, and held in memory, at a time.
 _PAGE_PARTS = 4
 
 
 class SpooledLines(msgspec.Struct, kw_only=True):
-    """Content of the spool: one piece for each receipt. A piece is a line with its `\\n`, if it has one."""
+    """Describes the content of the spool file: one line per receipt.
+
+    Each length includes the line's `\\n`, if it has one.
+    """
 
     receipts: list[str]
     lengths: list[int]
-    #: Positions of the pieces without `\\n`.
+    #: Indexes of the lines that have no trailing `\\n`.
     open_ends: list[int]
-    #: Receipt of a pointer -> the side queue to delete after the ack.
+    #: Receipt of a long line's pointer message -> the side queue with its parts, to delete after the ack.
     side_queues: dict[str, str]
     crc: int
 
 
 class Segment(NamedTuple):
-    """Neighbouring pieces of the spool that are copied together."""
+    """A byte range of consecutive lines in the spool file, which is copied to the output in one go."""
 
     start: int
     end: int
-    #: The last piece has no `\\n`.
+    #: The last line has no trailing `\\n`.
     open_end: bool
 
 
 def segments(lines: SpooledLines, done: Sequence[bool]) -> Iterator[Segment]:
-    """Yield the segments of all pieces that are `done`. A piece without `\\n` ends its segment."""
+    """Yield the byte ranges of all spooled lines for which `done` is true.
+
+    A line without a trailing `\\n` ends its range.
+    """
     open_ends = set(lines.open_ends)
     start = position = 0
     for number, length in enumerate(lines.lengths):
@@ -70,7 +77,7 @@ def segments(lines: SpooledLines, done: Sequence[bool]) -> Iterator[Segment]:
 
 
 def check_spool(lines: SpooledLines, spool: Path) -> None:
-    """Raises FileRefused unless the spool has the content that the sidecar describes."""
+    """Raises FileRefused unless the spool file has the length and checksum that the sidecar records."""
     crc = length = 0
     if spool.is_file():
         with spool.open("rb") as file:
@@ -82,22 +89,24 @@ def check_spool(lines: SpooledLines, spool: Path) -> None:
 
 
 class Spooler:
-    """Writes the lines of a lease into the spool, including the parts of long lines, and extends the lease
-    meanwhile."""
+    """Writes leased messages as lines into the spool file.
+
+    Fetches the parts of long lines, and extends the leases while doing so.
+    """
 
     def __init__(self, client: AsyncClient, queue: str, spool: Path, lease_seconds: float, *, json_lines: bool) -> None:
         self._client, self._queue, self._spool, self._lease_seconds = client, queue, spool, lease_seconds
         self._json_lines = json_lines
 
     async def write(self, leased: Sequence[LeasedMessage]) -> SpooledLines | None:
-        """Write the lines durably. Return None if the lease has expired meanwhile.
+        """Write the messages durably to the spool. Return None if their lease has expired meanwhile.
 
-        If a message cannot be a line, it is released with all messages after it. Raises Unfit if it is the first one,
-        and FileRefused if parts of a long line are missing although its lease is valid.
+        A message that cannot be written as a line is released, together with all messages after it. Raises NotALine if
+        that is the first message, and FileRefused if parts of a long line are missing although its lease is valid.
         """
         leased = await self._valid_prefix(leased)
         self._receipts = [message.receipt for message in leased]
-        # The lease may be old if the request was repeated, so the first long line extends it at once.
+        # If the lease request was a retry, the leases may be old. So the first long line extends them at once.
         self._extended_at = float("-inf")
         writer = _SpoolWriter(self._spool)
         try:
@@ -137,7 +146,8 @@ class Spooler:
                 writer.add(part)
                 await self._extend_if_due()
         except _PartsMissing as error:
-            # A reader that acks the pointer deletes the parts. If this lease is valid, no other reader has done so.
+            # A reader deletes the parts after it has acked the pointer message. If our lease is still valid, no other
+            # reader can have done that, so the parts are really lost.
             [extended] = await self._client.extend(self._queue, [receipt], lease_seconds=self._lease_seconds)
             if extended.status == "done":
                 give_up = f"to give up the line: raftq ack {self._queue} {receipt}"
@@ -156,8 +166,11 @@ class _PartsMissing(Exception):
 
 
 async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
-    """Yield the parts of a long line in order. They need no lease, since the pointer has one. Raises _PartsMissing,
-    possibly only at the end."""
+    """Yield the parts of a long line in order.
+
+    They are read without a lease, since the pointer message is leased. Raises _PartsMissing, possibly only after the
+    last part.
+    """
     count = line_bytes = 0
     cursor: str | None = None
     while True:
@@ -176,24 +189,24 @@ async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
 
 
 class _SpoolWriter:
-    """Writes pieces one after the other. They are durable when `finish` has returned."""
+    """Appends lines to the spool file through a buffer. They are durable once `finish` has returned."""
 
     def __init__(self, path: Path) -> None:
         self._fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         self._buffer = bytearray()
         self._lines = SpooledLines(receipts=[], lengths=[], open_ends=[], side_queues={}, crc=0)
-        #: Length of the present piece.
+        #: Number of bytes written so far for the current line.
         self._length = 0
 
     def add(self, data: bytes) -> None:
-        """Add data to the present piece."""
+        """Append data to the current line."""
         self._buffer += data
         self._length += len(data)
         if len(self._buffer) >= _BLOCK_BYTES:
             self._flush()
 
     def end(self, receipt: str, *, open_end: bool, side_queue: str | None = None) -> None:
-        """End the present piece."""
+        """Finish the current line, and record its receipt and length."""
         if open_end:
             self._lines.open_ends.append(len(self._lines.lengths))
         else:
@@ -219,7 +232,7 @@ class _SpoolWriter:
 
 
 def check_output_is_new(path: Path) -> None:
-    """Raises FileRefused if there is a file with content that no reader has started, or no regular file."""
+    """Raises FileRefused if the path is a non-empty file that `raftq read` did not create, or is not a regular file."""
     if path.exists() and not path.is_file():
         raise FileRefused(f"{path} is not a regular file, so it could not be continued after a crash: name a file")
     if path.exists() and path.stat().st_size:
@@ -227,7 +240,7 @@ def check_output_is_new(path: Path) -> None:
 
 
 class OutputFile:
-    """The file into which a queue is read. Opens the file, and creates it if it is missing. Raises OSError."""
+    """The file into which a queue is read. The constructor opens or creates the file, and raises OSError."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -238,8 +251,9 @@ class OutputFile:
         os.close(self._fd)
 
     def check(self, offset: int, spooled_bytes: int) -> None:
-        """Raises FileRefused unless the file still has its name, and ends at `offset` or up to `spooled_bytes` after
-        it."""
+        """Raises FileRefused if the file was moved or replaced, or if its size is not between `offset` and
+        `offset + spooled_bytes`.
+        """
         stat, changed = os.fstat(self._fd), ""
         if not self.path.exists() or not os.path.samestat(stat, self.path.stat()):
             changed = f"{self.path} was moved or replaced while raftq read wrote it"
@@ -249,11 +263,13 @@ class OutputFile:
             raise FileRefused(f"{changed}: restore the file, or choose another name")
 
     def append(self, offset: int, open_line: bool, spool: Path, segments: Iterator[Segment]) -> tuple[int, bool]:
-        """Cut the file at `offset`, and append segments of the spool durably.
+        """Truncate the file at `offset`, then durably append segments of the spool.
 
-        Returns the new offset, and whether the last line has no `\\n`. If more lines follow such a line, it gets one.
+        Returns the new offset, and whether the last line lacks a trailing `\\n`. Such a line gets its `\\n` when more
+        lines follow.
 
-        open_line: the line before `offset` has no `\\n`."""
+        open_line: the line before `offset` has no trailing `\\n`.
+        """
         os.ftruncate(self._fd, offset)
         os.lseek(self._fd, offset, os.SEEK_SET)
         with spool.open("rb") as lines:

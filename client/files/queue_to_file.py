@@ -1,34 +1,34 @@
-"""`FileReader`: reads a queue into a file, line by line. The order is kept, and each line is read exactly once, even if
-processes are killed.
+"""`raftq read`: copies a queue into a file, one line per message, in order and exactly once, even if processes are
+killed.
 
-Invariant: up to `offset` in the sidecar, the file has exactly the lines for which an ack of this reader was answered
-`done`. The reader works in turns. Each step of a turn is durable before the next one starts:
+The reader checkpoints its state in a sidecar file. Invariant: up to the sidecar's `offset`, the file contains exactly
+the lines for which an ack of this reader returned `done`. The reader works in turns. Each step of a turn is durable
+before the next one starts:
 
-saved      the sidecar has the number of the turn, which determines the request ids of the lease and of the ack
-leased     the queue has leased lines to this reader, or had none
-spooled    the lines are in the spool
-saved      the sidecar has the receipts (`spooled`)
-acked      the queue has answered for each receipt
-appended   lines that were answered `done` are in the file. The others are `gone`: another reader gets them
-saved      the sidecar has the new offset and the number of the next turn
-deleted    the side queues of appended long lines are deleted
+1. saved: the sidecar has the turn number, which determines the request ids of the lease and of the ack.
+2. leased: the queue has leased messages to this reader, or had none.
+3. spooled: the lines are in the spool file.
+4. saved: the sidecar has the receipts (`spooled`).
+5. acked: the cluster has returned a status for each receipt.
+6. appended: the lines with status `done` are in the file. The others are `gone`: another reader gets them.
+7. saved: the sidecar has the new offset and the next turn number.
+8. deleted: the side queues of the appended long lines are deleted.
 
-If the reader is killed, the next process continues from the sidecar:
+If the reader is killed, the next process resumes from the sidecar:
 
-without `spooled`  It repeats the lease with the same request id. The queue returns the messages that are still leased,
-or
-                   leases some now. The spool is written again, since none of its lines was acked. Side queues are
-                   deleted again, if they still exist. (If the turn were not saved before the lease, lines of a lost
-                   answer would come after the lease has expired, and so after later lines.)
-with `spooled`     It repeats the ack with the same request id. The queue acks the messages now, or returns the first
-                   answer, even if the lease has expired since. The file is cut at `offset`, and the lines that are
-                   `done` are appended again.
+- Without `spooled`, it repeats the lease request with the same request id. The cluster returns the messages that are
+  still leased, or leases some now. The spool is rewritten, since none of its lines was acked. Side queues that still
+  exist are deleted again. (If the turn number were not saved before the lease, the lines of a lost response would
+  arrive after their lease had expired, and so out of order.)
+- With `spooled`, it repeats the ack with the same request id. The cluster acks the messages now, or returns its cached
+  reply, even if the lease has expired since. The file is truncated at `offset`, and the `done` lines are appended
+  again.
 
-If the lease expires before the ack, the lines are `gone` here, and are read by the next process that leases them. A
-line could be lost only if the nodes had forgotten their answer to an ack, after KEEP_SECONDS. So an older sidecar with
-`spooled` is refused, and the spool is kept.
+If the lease expires before the ack, the lines are `gone` for this reader, and are read by the next process that leases
+them. A line could be lost only if the reply to an ack had left the nodes' reply cache, after REPLY_CACHE_SECONDS. So an
+older sidecar with `spooled` is refused, and the spool is kept.
 
-A turn without lines also gets a new number: a repeated lease request whose messages are settled stays empty.
+A turn without lines also gets a new number, because a repeated lease request whose messages are settled stays empty.
 """
 
 from __future__ import annotations
@@ -53,18 +53,18 @@ from raftq.client.files.sidecar import REPLY_CACHE_SECONDS, RESUME_SECONDS_MAX, 
 from raftq.client.models import LeasedMessage
 from raftq.client.validation import qualified_name, queue_name
 
-#: Lines per lease. Nodes lease no more at once.
+#: Maximum number of lines per lease request, which is also the nodes' limit.
 LINES_MAX = 1000
 LEASE_SECONDS = 60.0
-#: Maximum waiting time of a lease request. After each one the sidecar is saved.
+#: Maximum duration of one long poll. The sidecar is saved after each poll.
 POLL_SECONDS = 5.0
-#: Time between two checks if the queue does not exist, or if none of its messages can be leased now.
+#: Poll interval while the queue does not exist, or while none of its messages can be leased.
 CHECK_SECONDS = 1.0
 
 
 class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_queues": "forget"}):
     format: int = 1
-    #: With its namespace: see `qualified_name`.
+    #: The queue's name, qualified with its namespace: see `qualified_name`.
     queue: str
     cluster_id: str
     #: Random prefix of the request ids for this file.
@@ -72,9 +72,9 @@ class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_q
     turn: int = 0
     offset: int = 0
     lines: int = 0
-    #: The last line of the file has no `\\n`.
+    #: The last line of the file has no trailing `\\n`.
     open_line: bool = False
-    #: Side queues to delete, since their lines are in the file.
+    #: Side queues to delete, because the long lines whose parts they hold are now in the file.
     side_queues: list[str] = []
     spooled: SpooledLines | None = None
     saved_at: float = 0.0
@@ -84,11 +84,11 @@ class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_q
 class FileReader:
     """Reads a queue into one file.
 
-    until_empty: end if there was no line for this many seconds and the queue is empty. Delayed messages and leases of
-        others count, since the messages may come back. None: read until `stop`.
+    until_empty: stop if no line has arrived for this many seconds and the queue is empty. Delayed messages and messages
+    leased by others count as content, since they may become ready. None: read until `stop` is called.
     json_lines: write each message as a line of JSON. Otherwise write only the body, which must be a single line.
     progress: called with the number of bytes and lines in the file.
-    reached: called with the name of each completed step. Tests simulate crashes there.
+    reached: called with the name of each completed step. Tests use it to simulate crashes.
     """
 
     def __init__(
@@ -119,12 +119,14 @@ class FileReader:
         return self._path.with_name(self._path.name + ".raftq-read")
 
     def stop(self) -> None:
-        """End after the present turn."""
+        """Stop after the current turn of lease, ack and append."""
         self._stop.set()
 
     async def run(self) -> ReadState:
-        """Read the queue, and return the state at the end. After an error, a later run continues. Raises FileRefused
-        and the errors of the client."""
+        """Read the queue and return the final state.
+
+        After an error, a later run resumes where this one stopped. Raises FileRefused and the client's errors.
+        """
         if not self.sidecar_path.exists():
             check_output_is_new(self._path)
         cluster_id = (await self._client.cluster()).cluster_id
@@ -159,7 +161,7 @@ class FileReader:
         return state
 
     async def _resume(self) -> None:
-        """Finish the turn that an earlier process has started."""
+        """Complete the turn (lease, ack, append) that an earlier process left unfinished."""
         state, spooled = self._state, self._state.spooled
         self._output.check(state.offset, sum(spooled.lengths) + len(spooled.lengths) if spooled else 0)
         if spooled is not None:
@@ -183,7 +185,7 @@ class FileReader:
                 await self._pause(CHECK_SECONDS)
 
     async def _turn(self, wait_seconds: float) -> bool:
-        """Return False if there was no line."""
+        """Lease, spool, ack and append one set of lines. Return False if the queue had none."""
         leased = await self._lease(wait_seconds)
         self._on_step("leased")
         if not leased and self._stop.is_set():
@@ -208,7 +210,7 @@ class FileReader:
         return True
 
     async def _lease(self, wait_seconds: float) -> list[LeasedMessage]:
-        """Lease lines. Waits up to `wait_seconds` for the first one, or until `stop` is called."""
+        """Lease messages. Waits up to `wait_seconds` for the first one, or until `stop` is called."""
         lease = partial(
             self._client.lease,
             self._queue,
@@ -223,7 +225,8 @@ class FileReader:
             await asyncio.wait((polling, stopping), return_when=asyncio.FIRST_COMPLETED)
             return await (polling if polling.done() else lease())
         except (NotFound, OutcomeUnknown) as error:
-            # If an earlier attempt has leased messages, they were deleted with the queue.
+            # If an earlier attempt did lease messages, they were deleted with the queue, so a missing queue counts as
+            # empty.
             if not isinstance(error, NotFound) and not isinstance(error.__cause__, NotFound):
                 raise
             await self._pause(min(wait_seconds, CHECK_SECONDS))
@@ -233,7 +236,7 @@ class FileReader:
             stopping.cancel()
 
     async def _settle(self, spooled: SpooledLines) -> None:
-        """Ack the spooled lines, and append those that are `done` to the file."""
+        """Ack the spooled lines, and append those whose ack succeeded to the file."""
         state = self._state
         request_id = f"{state.run}-{state.turn}.ack"
         try:
@@ -271,7 +274,7 @@ class FileReader:
         self._on_step("saved")
 
     async def _pause(self, seconds: float) -> None:
-        """Wait until `stop` is called, or until the time is over."""
+        """Sleep for `seconds`, or until `stop` is called."""
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._stop.wait(), seconds)
 

@@ -1,11 +1,12 @@
-"""`Sidecar`: the state of a file that is being written or read, for the next process if this one is killed.
+"""The checkpoint file (sidecar) from which `raftq write` and `raftq read` resume after their process was killed.
 
-It is a small JSON document next to the file. One process owns it at a time. To replace it, the new document is written
-to another name, synced and renamed, and the folder is synced. So after a SIGKILL or a power cut, the document has
-either the old state or the new one. When `save` has returned, no crash can restore the old state.
+The sidecar is a small JSON document next to the data file, locked by one process at a time. It is replaced atomically:
+the new document is written under another name, fsynced and renamed, and then the folder is fsynced. So after a SIGKILL
+or a power failure, the sidecar has either the old state or the new one. Once `save` has returned, no crash can bring
+the old state back.
 
-The lock is on the document, and each new document is locked before it is renamed. If a process locks a document that
-was just replaced, it sees that the name belongs to another inode, and tries again.
+The lock is on the sidecar itself, and each new version is locked before it is renamed. A process that locks a version
+that was just replaced sees that the name now refers to another inode, and tries again.
 """
 
 from __future__ import annotations
@@ -21,22 +22,26 @@ from raftq.client.errors import FileInUse, FileRefused
 
 State = TypeVar("State")
 
-#: How long nodes keep the answers to requests that another process may have to repeat.
+#: How long nodes cache the replies to requests that a resuming process may have to repeat.
 REPLY_CACHE_SECONDS = 7 * 86_400
-#: Maximum age of a sidecar whose last request is repeated. The difference covers wrong clocks and slow requests.
+#: Maximum age of a sidecar from which a process may resume by repeating the last request. The margin of one day covers
+#: wrong clocks and slow requests.
 RESUME_SECONDS_MAX = REPLY_CACHE_SECONDS - 86_400
 
 _FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
 
 
 class Sidecar(Generic[State]):
-    """Opens the document. Raises FileInUse, FileRefused if the document is invalid, and OSError."""
+    """Opens and locks the checkpoint file.
+
+    Raises FileInUse if another process holds it, FileRefused if it is invalid, and OSError.
+    """
 
     def __init__(self, path: Path, kind: type[State]) -> None:
         self.path = path
         self._fd = _open_locked(path)
         try:
-            #: State that was saved last, or None at the first start.
+            #: The last saved state, or None on the first run.
             self.state = _load(path, kind)
         except BaseException:
             self.close()
@@ -45,7 +50,8 @@ class Sidecar(Generic[State]):
     def save(self, state: State) -> None:
         """Save the state durably."""
         new = self.path.with_name(self.path.name + ".new")
-        # Only the owner of the lock gets here. If the file exists, an earlier owner was killed.
+        # Only the lock holder gets here. If the temporary file exists, an earlier holder was killed, so it is safe to
+        # truncate.
         fd = os.open(new, _FLAGS | os.O_TRUNC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -71,7 +77,7 @@ def write_all(fd: int, data: bytes | bytearray) -> None:
 
 
 def sync_folder(path: Path) -> None:
-    """Make the name `path` durable."""
+    """Fsync the parent folder of `path`, to make its directory entry durable."""
     fd = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)
@@ -96,7 +102,7 @@ def _open_locked(path: Path) -> int:
 
 def _load(path: Path, kind: type[State]) -> State | None:
     data = path.read_bytes()
-    if not data:  # its creator was killed before the first save
+    if not data:  # the process that created the file was killed before its first save
         return None
     try:
         return msgspec.json.decode(data, type=kind)

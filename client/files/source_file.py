@@ -1,7 +1,7 @@
-"""`SourceFile`: a file that is written into a queue, cut into batches of lines.
+"""Reads the input file of `raftq write` in chunks of lines, one chunk per enqueue request.
 
-A batch depends only on the file, the offset and the limits. So after a crash, a writer that knows the offset can send
-exactly the same batch again. Lines end with `\\n` and may contain any other bytes, including `\\r`. They are not
+A chunk depends only on the file, the offset and the limits. So after a crash, a writer that knows the offset can send
+exactly the same chunk again. Lines end with `\\n` and may contain any other bytes, including `\\r`. They are not
 decoded.
 """
 
@@ -21,17 +21,21 @@ _SCAN_BYTES = 1024 * 1024
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Sizes of batches. They are saved in the sidecar, so that another version of raftq continues with the same
-    sizes."""
+    """Size limits of chunks. They are saved in the sidecar, so that another version of raftq resumes with the same
+    chunk boundaries.
+    """
 
     batch_lines: int = 1000
-    #: Body limit of the nodes, and maximum size of a batch. Longer lines are sent in parts.
+    #: The nodes' limit for a message body, and the maximum size of a chunk. Longer lines are sent in parts.
     line_bytes: int = 1024 * 1024
     part_bytes: int = 512 * 1024
 
 
 class FileIdentity(msgspec.Struct, frozen=True):
-    """Identifies a file by its content and time. A restored copy with the same time counts as the same file."""
+    """Identifies a file by its size, modification time and content.
+
+    A restored copy with the same time counts as the same file.
+    """
 
     size: int
     mtime_ns: int
@@ -40,17 +44,17 @@ class FileIdentity(msgspec.Struct, frozen=True):
 
 
 class Chunk(msgspec.Struct, frozen=True):
-    """Complete lines from `offset` to `end`, without their `\\n`."""
+    """The complete lines between the byte offsets `offset` and `end`, without their `\\n`."""
 
     offset: int
     end: int
     lines: list[bytes]
-    #: The last line has no `\\n`, since the file ends there.
+    #: The last line has no trailing `\\n`, because the file ends there.
     open_end: bool
 
 
 class LongLine(msgspec.Struct, frozen=True):
-    """One line over the limit, from `offset` to `end`, including its `\\n`. It is read only in parts."""
+    """A line that exceeds the body limit, from `offset` to `end`, including its `\\n`. It is read only in parts."""
 
     offset: int
     end: int
@@ -62,11 +66,11 @@ class LongLine(msgspec.Struct, frozen=True):
 
 
 class SourceFile:
-    """Opens the file. Raises OSError, and FileRefused if it is not a regular file."""
+    """The input file. The constructor opens it, and raises OSError, or FileRefused if it is not a regular file."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        # O_NONBLOCK: opening a pipe would wait for a program that writes it.
+        # Without O_NONBLOCK, opening a named pipe would block until another program opens it for writing.
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         try:
             if not path.is_file():
@@ -88,7 +92,7 @@ class SourceFile:
             )
 
     def read_chunk(self, offset: int, limits: Limits) -> Chunk | LongLine | None:
-        """Return the batch or the long line at `offset`, or None at the end of the file."""
+        """Return the chunk of lines, or the long line, that starts at `offset`. Return None at the end of the file."""
         block = os.pread(self._fd, limits.line_bytes + 1, offset)
         if not block:
             return None
@@ -107,7 +111,7 @@ class SourceFile:
             yield os.pread(self._fd, min(part_bytes, stop - offset), offset)
 
     def as_chunk(self, line: LongLine) -> Chunk:
-        """Return a batch of only this line."""
+        """Read a long line completely into memory, as a chunk of one line."""
         return Chunk(line.offset, line.end, list(self.parts(line, line.line_bytes)), open_end=line.open_end)
 
     def _long_line(self, offset: int, scanned: int) -> LongLine:

@@ -1,11 +1,11 @@
-"""`LeaseGuard`: a second process that extends leases while this one is blocked, and would lose them.
+"""The lease guard: a helper process that extends leases while the client's own process is blocked and would lose them.
 
-A function that keeps the interpreter to itself, such as `sum` or a slow regular expression, also stops the event loop
-that extends leases. So does blocking code in a coroutine. The guard acts only then. It ends with this process. After
-some time it gives up on a process that hangs, so that other programs get its messages.
+A function that holds the GIL, such as `sum` or a slow regular expression, also stops the event loop that extends
+leases. So does blocking code in a coroutine. The guard acts only in those cases, and exits with this process. After
+some time it gives up on a process that hangs, so that other workers get its messages.
 
-It runs `process.py` in a bare interpreter, which needs about 5 MB. The token goes through a pipe, so that no list of
-processes shows it.
+This module is the client's side. It runs `process.py` in a bare interpreter, which needs about 5 MB. The token is
+passed through a pipe, so that it never appears in a process list.
 """
 
 from __future__ import annotations
@@ -30,24 +30,26 @@ from raftq.client.lease_guard import process
 from raftq.client.lease_guard.process import EXTENDED, EXTENDED_AT, HEADER, HELD, MEMORY_BYTES, RECORD_BYTES, TEXT_BYTES
 from raftq.client.log import Log
 
-#: The first fields of `HELD`.
+#: Formats and offsets of the leading fields of a `HELD` record, for updating a single field.
 _NUMBER, _TIME = Struct("<Q"), Struct("<d")
 _UNTIL_AT, _LIMIT_AT = 8, 16
 
 
 class GuardSlot(NamedTuple):
-    """A record of the memory, and the number of the delivery for which it is used."""
+    """A lease's record in the memory shared with the guard: its byte offset, and the unique number of the lease that
+    occupies it.
+    """
 
     offset: int
     number: int
 
 
 class SharedLeases:
-    """The memory through which a program tells its lease guard what it works on.
+    """The shared memory through which the client tells its lease guard which leases it holds.
 
-    A new delivery costs no system call. Each process writes only its own fields, which `process.py` defines.
+    Adding a delivery needs no system call. Each process writes only its own fields, which `process.py` defines.
 
-    file: a result of `shared_file`.
+    file: a file returned by `shared_file`.
     """
 
     def __init__(self, file: IO[bytes]) -> None:
@@ -57,7 +59,7 @@ class SharedLeases:
         self._heartbeat_at = monotonic()
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Return None if there is no room. The arguments are the fields of `HELD`."""
+        """Store a lease in a free record, or return None if it does not fit. The arguments are the fields of `HELD`."""
         encoded = text.encode()
         if not self._free or len(encoded) > TEXT_BYTES:
             return None
@@ -75,11 +77,11 @@ class SharedLeases:
         _TIME.pack_into(self._memory, slot.offset + _UNTIL_AT, until)
 
     def set_limit(self, slot: GuardSlot, limit: float) -> None:
-        """Change until when the guard may extend the lease."""
+        """Set the monotonic time after which the guard stops extending the lease."""
         _TIME.pack_into(self._memory, slot.offset + _LIMIT_AT, limit)
 
     def extended_until(self, slot: GuardSlot) -> float:
-        """Return the monotonic time until which the guard has extended the lease, or 0."""
+        """Return the monotonic time until which the guard has extended the lease, or 0 if it has not."""
         number, until = EXTENDED.unpack_from(self._memory, slot.offset + EXTENDED_AT)
         return float(until) if number == slot.number else 0.0
 
@@ -88,21 +90,24 @@ class SharedLeases:
         self._free.append(slot.offset)
 
     def heartbeat(self) -> None:
-        """Note that this process is not blocked."""
+        """Record in shared memory that this process is not blocked."""
         self._heartbeat_at = monotonic()
         HEADER.pack_into(self._memory, 0, self._heartbeat_at, self._end)
 
     @property
     def silent_seconds(self) -> float:
-        """Time since the last `seen`."""
+        """Seconds since the last heartbeat."""
         return monotonic() - self._heartbeat_at
 
 
 def shared_file() -> IO[bytes]:
-    """Return a file without a name, in memory if the system can do that: the disk may be read-only. Raises OSError."""
-    in_memory = hasattr(os, "memfd_create")  # not on macOS, nor in a Python made for old versions of Linux
+    """Return an anonymous file for the shared memory.
+
+    It is in RAM where possible, since the disk may be read-only. Raises OSError.
+    """
+    in_memory = hasattr(os, "memfd_create")  # missing on macOS, and in Python builds for old Linux versions
     file = os.fdopen(os.memfd_create("raftq-leases"), "w+b") if in_memory else tempfile.TemporaryFile()  # noqa: SIM115
-    file.write(bytes(MEMORY_BYTES))  # a full disk fails here, and not at a later access
+    file.write(bytes(MEMORY_BYTES))  # allocate now, so that a full disk fails here and not on a later memory access
     file.flush()
     return file
 
@@ -111,39 +116,42 @@ _log = Log("raftq.client")
 
 
 class ClusterAccess(NamedTuple):
-    """How to reach the cluster."""
+    """What the guard process needs to send requests to the cluster."""
 
-    #: The first one is asked first.
+    #: Node URLs, in the order in which to try them.
     nodes: list[str]
     headers: dict[str, str]
     ca_file: str | None
 
 
 class LeaseGuard:
-    """access: returns how to reach the cluster at the moment. Raises OSError if the process cannot start."""
+    """Starts and controls the guard process. Raises OSError if the process cannot start.
+
+    access: returns the current node URLs, headers and CA file.
+    """
 
     def __init__(self, access: Callable[[], ClusterAccess]) -> None:
         self._access = access
         self._shortest_seconds = math.inf
-        #: The last line that was sent.
+        #: The last configuration line that was sent to the guard process.
         self._last_config = b""
         with shared_file() as file:
             self.leases = SharedLeases(file)
             self._process = _spawn(file.fileno())
         assert self._process.stdin is not None
         os.set_blocking(self._process.stdin.fileno(), False)
-        #: Ends the process, also when this object is dropped or the program ends.
+        #: Kills the guard process. Also runs when this object is garbage collected or the program exits.
         self.close = weakref.finalize(self, _kill, self._process, os.getpid())
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Guard a lease: see `SharedLeases.add`."""
+        """Register a lease with the guard: see `SharedLeases.add`."""
         if lease_seconds < self._shortest_seconds:
             self._shortest_seconds = lease_seconds
             self.heartbeat()
         return self.leases.add(text, lease_seconds, until, limit)
 
     def heartbeat(self) -> None:
-        """Note that this process is not blocked, and tell the guard how to reach the cluster if that has changed."""
+        """Record that this process is not blocked, and send the guard its configuration if that has changed."""
         self.leases.heartbeat()
         config = {"process": os.getpid(), "lease_seconds": self._shortest_seconds, **self._access()._asdict()}
         line = json.dumps(config).encode() + b"\n"
@@ -158,8 +166,10 @@ class LeaseGuard:
 
 
 def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
-    """Return None if this system cannot start it. Then leases expire while the program is blocked."""
-    if not hasattr(signal, "pthread_sigmask") or not _can_start_processes():  # Windows, gevent
+    """Start a lease guard. Return None if this platform cannot start one: leases then expire while the program is
+    blocked.
+    """
+    if not hasattr(signal, "pthread_sigmask") or not _can_start_processes():  # on Windows, or under gevent
         return None
     try:
         return LeaseGuard(access)
@@ -169,7 +179,7 @@ def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
 
 
 def _can_start_processes() -> bool:
-    """Return False in a thread in which gevent cannot start processes: in all but the main thread."""
+    """Return whether this thread can start a subprocess. Under gevent, only the main thread can."""
     monkey: Any = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("subprocess"):
         return True
@@ -177,8 +187,8 @@ def _can_start_processes() -> bool:
 
 
 def _spawn(file: int) -> subprocess.Popen[bytes]:
-    # These may go to all processes of a terminal or service, while the program still finishes its work. A new process
-    # begins with the blocked signals of this thread.
+    # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
+    # and the guard must survive them. A child process inherits the signal mask of the thread that starts it.
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
     try:
         return subprocess.Popen(  # noqa: S603 - our own program
@@ -195,7 +205,10 @@ def _spawn(file: int) -> subprocess.Popen[bytes]:
 
 
 def _interpreter() -> str:
-    """Return the path of Python. Raises FileNotFoundError in a program that only contains it."""
+    """Return the path of the Python interpreter.
+
+    Raises FileNotFoundError in a frozen or embedding program that has none.
+    """
     here = Path(sys.executable or "")
     for found in (here, Path(sys.exec_prefix, "bin", "python3")):
         if found.name.startswith(("python", "pypy")) and found.exists() and not getattr(sys, "frozen", False):
@@ -204,6 +217,6 @@ def _interpreter() -> str:
 
 
 def _kill(guard: subprocess.Popen[bytes], owner: int) -> None:
-    if owner == os.getpid():  # not in a fork
+    if owner == os.getpid():  # a forked child must not kill its parent's guard
         guard.kill()
         guard.communicate()

@@ -1,8 +1,8 @@
-"""The program of the process that extends leases while the process that holds them is blocked: see `guard.py`.
+"""The main program of the lease guard, a helper process that extends leases while its parent, the client, is blocked.
 
-It imports only the standard library, and little of that until it has to extend a lease. Both processes share a memory
-with one record for each message that the program works on. Each process writes only its own fields, and reads the
-other's. Lines of JSON on standard input say how to reach the cluster.
+`guard.py` starts this program. It imports only the standard library, and little of that until it has to extend a lease.
+The two processes share memory with one record for each message that the parent holds. Each process writes only its own
+fields, and reads the other's. JSON lines on standard input tell the guard how to reach the cluster.
 """
 
 from __future__ import annotations
@@ -17,29 +17,30 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-#: How long leases are extended for a silent process, if its work has no limit of its own.
+#: How long the guard extends the leases of a blocked parent process, if the job has no timeout of its own.
 SILENT_SECONDS_MAX = 1800.0
-#: A lease is extended if less than half of it is left, and the other process was silent for a quarter of it. That
-#: process would have extended the lease long before.
+#: The guard extends a lease if less than half of it is left and the parent has sent no heartbeat for a quarter of it. A
+#: responsive parent would have extended the lease long before.
 REMAINING_FRACTION = 0.5
 SILENT_FRACTION = 0.25
-#: The same for messages that the other process has leased, but not read. Later it extends leases that are older than
-#: half their length before it uses them, and so notices that they were given back.
+#: Like REMAINING_FRACTION, for a lease request whose response the blocked parent has not read: the guard releases those
+#: messages. The parent extends any lease older than half its length before using it, and so notices the release.
 UNREAD_REMAINING_FRACTION = 0.4
 #: Number of checks during the shortest lease.
 CHECKS_PER_LEASE = 12
-#: Longest wait for the answer of a node.
+#: Maximum timeout of a request to a node.
 REQUEST_TIMEOUT_SECONDS_MAX = 5.0
 
-#: The memory begins with the monotonic time at which the other process was seen last, and the end of the used
-#: records.
+#: Header of the shared memory: the monotonic time of the parent's last heartbeat, and the offset at which the used
+#: records end.
 HEADER = struct.Struct("<dQ")
-#: Fields of a record: number of the delivery (0: none); monotonic time until which the lease lasts, and until which it
-#: may be extended (0: no limit); length of the lease; length of the text that follows: queue, blank and receipt.
-#: A lease request without an answer has its JSON instead of a receipt.
+#: Fields that the parent writes in each record (`HELD`): lease number (0: unused); monotonic time at which the lease
+#: expires; monotonic time until which it may be extended (0: no limit); lease length; length of the text that follows.
+#: The text is the queue name, a space and the receipt. A pending lease request has its JSON instead of a receipt.
 TEXT_BYTES = 440
 HELD = struct.Struct("<QdddH")
-#: Fields of the answer: number of the delivery, and monotonic time until which this process has extended the lease.
+#: Fields that the guard writes in each record: the lease number, and the monotonic time until which it has extended the
+#: lease.
 EXTENDED = struct.Struct("<Qd")
 EXTENDED_AT = 496
 RECORD_BYTES = 512
@@ -48,7 +49,7 @@ MEMORY_BYTES = RECORD_BYTES * RECORDS
 
 
 class OverdueLease(NamedTuple):
-    """A lease that the other process should have extended."""
+    """A lease that the parent process should have extended by now."""
 
     offset: int
     number: int
@@ -80,13 +81,14 @@ def overdue_leases(memory: mmap.mmap, now: float) -> Iterator[OverdueLease]:
 class Guard:
     def __init__(self, memory: mmap.mmap) -> None:
         self._memory = memory
-        #: The newest line of the other process.
+        #: The latest configuration that the parent process sent on standard input.
         self._access: dict[str, Any] = {}
-        #: Deliveries that the cluster has taken away, and requests whose messages were given back.
+        #: Numbers of the records to skip: leases that are gone, and lease requests whose messages the guard has
+        #: released.
         self._gone: set[int] = set()
 
     def run(self) -> None:
-        """Return when the other process has ended."""
+        """Check the leases periodically, until the parent process has exited."""
         line = b""
         while True:
             lease_seconds = self._access.get("lease_seconds", 1.0)
@@ -99,11 +101,12 @@ class Guard:
                     import json
 
                     self._access = json.loads(lines[-1])
-            # A process that it has forked may hold the pipe open.
+            # Also check the parent's pid: a process that the parent forked may hold the pipe open after the parent has
+            # exited.
             if self._access and os.getppid() != self._access["process"]:
                 return
             if self._access and not _is_stopped(self._access["process"]):
-                with suppress(Exception):  # an answer that is not understood must not end the guard
+                with suppress(Exception):  # an unexpected response must not crash the guard
                     self._handle_overdue()
 
     def _handle_overdue(self) -> None:
@@ -130,7 +133,10 @@ class Guard:
                     self._gone.add(lease.number)
 
     def _release_unread(self, request: OverdueLease) -> None:
-        """Release the messages of a lease request. Repeated with its id, it returns them."""
+        """Release the messages of a lease request whose response the parent has not read.
+
+        Repeating the request with the same id returns their receipts.
+        """
         import json
 
         leased = self._request(request.queue, "lease", request.lease_seconds, **json.loads(request.receipt))
@@ -142,7 +148,7 @@ class Guard:
                 self._request(request.queue, "release", request.lease_seconds, receipts=receipts)
 
     def _request(self, queue: str, verb: str, lease_seconds: float, /, **body: Any) -> dict[str, Any] | None:
-        """Return the answer of the first node that does what it is asked, or None."""
+        """POST the request to each node in turn. Return the first successful response, or None."""
         import http.client
         import json
 
@@ -153,7 +159,7 @@ class Guard:
                 if status == 200:
                     found: dict[str, Any] = json.loads(response_body)
                     return found
-            except (OSError, http.client.HTTPException, ValueError):  # the next node may answer
+            except (OSError, http.client.HTTPException, ValueError):  # try the next node
                 continue
         return None
 
@@ -188,14 +194,17 @@ def _ssl_context(ca_file: str | None) -> Any:
             data = file.read()
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # refuses an empty text
-    # The same as in `raftq.tls_trust`, which this process cannot import.
+        context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # raises for an empty file
+    # The same flags as in `raftq.trust`, which this process cannot import.
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
 
 
 def _is_stopped(process: int) -> bool:
-    """Return whether a signal has stopped the process (Linux). Then others may have its messages."""
+    """Return whether a signal has stopped the process (Linux only).
+
+    The guard then lets its leases expire, so that other workers get the messages.
+    """
     try:
         with open(f"/proc/{process}/stat", "rb") as file:  # noqa: PTH123 - pathlib is large
             return file.read().rpartition(b") ")[2][:1] == b"T"

@@ -1,7 +1,8 @@
-"""`ConcurrencyLimit`: limits the number of messages that several handlers work on at once.
+"""A concurrency limit that several handlers of a worker share, with a fair (round robin) order among their queues.
 
-A handler takes a place before it leases a message. If its queue is empty, it gives the place back and goes on waiting
-at the queue. So handlers with messages take turns, none starves, and other workers can lease the messages that wait.
+A handler acquires a slot before it leases a message. If its queue is empty, it releases the slot and keeps long-polling
+the queue. So handlers with messages take turns, none starves, and other workers can lease the messages that would
+otherwise wait here.
 """
 
 from __future__ import annotations
@@ -13,24 +14,27 @@ from collections import deque
 from raftq.client.consumer import Consumer
 from raftq.client.delivery import Delivery
 
-#: How long a leased message waits for a place, before it returns to its queue.
+#: How long a leased message waits for a free slot before it is released to its queue.
 SLOT_WAIT_SECONDS = 0.5
-#: How long a place waits for the message of the handler whose turn it is. After that, its queue counts as empty.
+#: How long a handler holds a slot while it waits for a message. After that, its queue counts as empty and the slot is
+#: released.
 MESSAGE_WAIT_SECONDS = 0.1
 
 
 class ConcurrencyLimit:
-    """count: None means no limit."""
+    """A semaphore with `count` slots for running jobs. None means no limit."""
 
     def __init__(self, count: int | None) -> None:
         self.has_limit = count is not None
         self._free = math.inf if count is None else count
-        #: Handlers that wait for a place. Those with a message come first.
+        #: Handlers that wait for a slot. Those that already hold a message are at the front.
         self._waiters: deque[asyncio.Future[None]] = deque()
 
     async def next(self, consumer: Consumer) -> tuple[Delivery, bool]:
-        """Return the next message, and whether it has a place. With a limit, only one task may wait at each queue.
-        Raises like the iteration over the consumer."""
+        """Return the consumer's next message, and whether a slot was acquired for it.
+
+        With a limit, only one task per queue may wait here. Raises the errors of iterating over the consumer.
+        """
         if self.has_limit:
             await self._acquire()
             try:
@@ -44,7 +48,7 @@ class ConcurrencyLimit:
         return await anext(consumer), False
 
     async def try_acquire(self) -> bool:
-        """Take a place for a message. Return False if there is none for a while."""
+        """Acquire a slot for an already leased message. Return False if none becomes free within SLOT_WAIT_SECONDS."""
         try:
             async with asyncio.timeout(None if self._free else SLOT_WAIT_SECONDS):
                 await self._acquire(has_message=True)
@@ -69,10 +73,10 @@ class ConcurrencyLimit:
             raise
 
     def release(self) -> None:
-        """Give the place to the next handler."""
+        """Release a slot, handing it to the next waiting handler if there is one."""
         while self._waiters:
             waiter = self._waiters.popleft()
-            if not waiter.done():  # else it was cancelled
+            if not waiter.done():  # skip waiters that were cancelled
                 waiter.set_result(None)
                 return
         self._free += 1

@@ -1,6 +1,8 @@
-"""`HandlerDelivery`: the delivery that a handler gets; and `Rejected`, with which a handler rejects its message.
+"""The delivery object that a worker passes to a handler, and the `Rejected` exception, with which a handler rejects its
+message.
 
-In the worker's event loop the methods of the delivery are awaited. In a thread they return when they are done.
+In the worker's event loop, the methods of a `HandlerDelivery` must be awaited. In a handler's thread they block until
+they are done.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ class Rejected(Exception):
     the text of this exception as the reason."""
 
 
-#: Users of other queues expect the body in a parameter without a type.
+#: Parts of an error message for users of other task queues, who expect an untyped parameter to receive the body.
 _NOT_THE_BODY = "this is the delivery, not its body"
 _TAKE_THE_BODY = "Use `.body`, or annotate the parameter of the handler with the type of the body, as `order: dict`"
 
 
 class WorkerLoop(LoopThread):
-    """The event loop of a worker, for its other threads."""
+    """Lets handler threads run coroutines in the worker's event loop."""
 
     def __init__(self) -> None:
         self._worker_loop = asyncio.get_running_loop()
@@ -38,7 +40,7 @@ class WorkerLoop(LoopThread):
 
     @property
     def is_current_thread(self) -> bool:
-        """The caller runs in the thread of the loop."""
+        """Whether the caller is running in the event loop's own thread."""
         return threading.get_ident() == self._thread and os.getpid() == self._process
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -54,7 +56,10 @@ class WorkerLoop(LoopThread):
 
 
 class CompletedAwaitable:
-    """A coroutine that has nothing left to do: awaiting it returns `_answer`."""
+    """A coroutine-like object for work that is already done.
+
+    Awaiting it is optional, and returns `_await_result()` at once.
+    """
 
     __slots__ = ()
 
@@ -85,21 +90,27 @@ def _in_any_thread(method: Callable[..., Coroutine[Any, Any, Any]]) -> Any:
 
 
 class HandlerDelivery(Delivery):
-    """Shares its attributes with the delivery that it wraps."""
+    """A delivery whose methods work both in the event loop and in threads.
+
+    It shares its attributes with the delivery that it wraps.
+    """
 
     __slots__ = ("_loop", "_wrapped", "was_called")
 
     def __init__(self, wrapped: Delivery, loop: WorkerLoop) -> None:
         self.__dict__ = wrapped.__dict__
         self._wrapped, self._loop = wrapped, loop
-        #: The handler has called a method that settles the message or extends its lease.
+        #: True once the handler has called a method that settles the message or extends its lease.
         self.was_called = False
 
     def __del__(self) -> None:
-        """The wrapped delivery warns if nothing settled it."""
+        """Do nothing: the wrapped delivery already warns if the message was not settled."""
 
     def call_method(self, method: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]) -> Any:
-        """Return the result of a method of the wrapped delivery. In the event loop, it must be awaited."""
+        """Call a method of the wrapped delivery.
+
+        In the event loop, return its coroutine; in another thread, wait for its result.
+        """
         coroutine = method(self._wrapped, *arguments, **options)
         return coroutine if self._loop.is_current_thread else self._loop.run(coroutine)
 
@@ -119,13 +130,14 @@ class HandlerDelivery(Delivery):
         raise AttributeError(f"{_NOT_THE_BODY}: it has no {name!r}. {_TAKE_THE_BODY}", name=name, obj=self)
 
     def finish(self) -> None:
-        """Called by the worker, in any thread, when the function has returned. See `Leases.finish`."""
+        """Called by the worker, in any thread, when the handler function has returned. See `Leases.finish`."""
         if self.place is not None:
             self._leases.finish(self._wrapped)
 
     def intercept_nack(self, interceptor: Callable[[str | None], Awaitable[bool]] | None) -> None:
-        """Called by the worker. The next `nack` passes its reason to `interceptor`, which returns whether it has
-        settled the message."""
+        """Called by the worker. The next `nack` first passes its reason to `interceptor`, which returns True if it has
+        settled the message instead.
+        """
         self._nack_interceptor = interceptor
 
     def for_threads(self) -> SyncDelivery:

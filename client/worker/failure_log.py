@@ -1,7 +1,7 @@
-"""Logs failed deliveries: one line each, as a warning if the message is retried, else as an error.
+"""Logs a worker's failed deliveries, with rate limiting: a warning if the message will be retried, otherwise an error.
 
-Errors have their traceback, and so has the first warning of a kind. If many deliveries fail in the same way, only some
-of them are logged, and then the number of the others.
+Errors include the traceback, as does the first warning of each kind of failure. If many deliveries fail in the same
+way, only some of them are logged, followed by the number that was suppressed.
 """
 
 from __future__ import annotations
@@ -16,15 +16,16 @@ from raftq.client.log import Log
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.processes.messages import JobCrashed, RemoteTraceback
 
-#: Lines about failures of one kind within a period.
+#: Maximum number of log lines per kind of failure within PERIOD_SECONDS.
 LINES_MAX = 10
 PERIOD_SECONDS = 60.0
-#: Number of messages for which the log remembers that it has reported them as stuck.
+#: Maximum number of messages that are remembered as already reported by `log_stuck`.
 STUCK_MAX = 10_000
 
 _log = Log("raftq.worker")
 
-#: Level, queue, type of the error, and where it was raised. The text is left out, since it may differ between messages.
+#: Identifies a kind of failure: log level, queue, exception type, and where it was raised. The exception's text is left
+#: out, since it may differ between messages.
 _FailureKey = tuple[int, str, str, str]
 
 
@@ -32,14 +33,14 @@ _FailureKey = tuple[int, str, str, str]
 class _Period:
     timer: asyncio.TimerHandle
     lines: int = 0
-    #: Failures that were counted, but not logged.
+    #: Number of failures in this period that the rate limit kept out of the log.
     omitted: int = 0
 
 
 class FailureLog:
     def __init__(self) -> None:
         self._periods: dict[_FailureKey, _Period] = {}
-        #: Queue and id of the messages that `log_stuck` has seen, the oldest first.
+        #: Queue and id of each message that `log_stuck` has reported, oldest first.
         self._stuck: dict[tuple[str, str], None] = {}
 
     def log(self, delivery: Delivery, error: BaseException, *, is_retried: bool) -> None:
@@ -51,11 +52,12 @@ class FailureLog:
         has_trace = (is_new or not is_retried) and not isinstance(error, Rejected | JobCrashed)
         trace = error if has_trace else None
         if trace is not None and isinstance(error.__cause__, RemoteTraceback):
-            trace = error.with_traceback(None)  # its cause has the lines of the program
+            # drop the worker's own frames: the cause has the traceback from the handler's process
+            trace = error.with_traceback(None)
         _log.log(level, "%s failed: %s", label(delivery), one_line(error), exc_info=trace)
 
     def log_stuck(self, delivery: Delivery, reason: str, error: BaseException | None) -> None:
-        """Log an error, once for each message, that it keeps failing and is retried forever."""
+        """Log an error, once per message, that the message keeps failing and will be retried forever."""
         if (delivery.queue, delivery.id) in self._stuck:
             return
         self._stuck[delivery.queue, delivery.id] = None
@@ -72,7 +74,7 @@ class FailureLog:
             )
 
     def _admit(self, kind: _FailureKey) -> bool:
-        """Count a failure, and return whether it gets a line."""
+        """Count a failure, and return whether the rate limit allows a log line for it."""
         if kind not in self._periods:
             self._periods[kind] = _Period(self._timer(kind))
         period = self._periods[kind]
@@ -92,7 +94,10 @@ class FailureLog:
         return asyncio.get_running_loop().call_later(PERIOD_SECONDS, self._roll_over, kind)
 
     def _roll_over(self, kind: _FailureKey) -> None:
-        """Start the next period. After a period without failures, the kind counts as new again."""
+        """Log the number of suppressed failures and start the next period.
+
+        After a period without failures, this kind of failure counts as new again.
+        """
         ended = self._periods.pop(kind)
         _log_omitted(kind, ended)
         if ended.lines:
@@ -106,12 +111,12 @@ def _log_omitted(kind: _FailureKey, period: _Period) -> None:
 
 
 def label(delivery: Delivery) -> str:
-    """Return the name of a delivery for log messages."""
+    """Return a description of the delivery for log messages."""
     return f"message {delivery.id} of {delivery.queue}, delivery {delivery.deliveries}"
 
 
 def one_line(error: BaseException) -> str:
-    """Return type and text of the error in one line, or only the text of a Rejected."""
+    """Return the exception's type and message in one line. For Rejected, return only the message."""
     text = errors.one_line(error)
     return text.partition(": ")[2] or text if isinstance(error, Rejected) else text
 

@@ -1,6 +1,6 @@
-"""`Handler`: calls a function with the messages of one queue, and settles each message by the result.
+"""Runs one job: `Handler` calls the program's function with a message, then acks, retries or dead-letters the message.
 
-A message is acked if its work ran and the function returned. Everything else counts as one failure of the message.
+A message is acked only if the function ran and returned. Any other outcome counts as one failure of the message.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ from raftq.client.worker.thread_pool import (
     wait,
 )
 
-if TYPE_CHECKING:  # slow to import, and few workers need it
+if TYPE_CHECKING:  # slow to import, and few workers use processes
     from raftq.client.worker.processes.pool import ProcessPool
 
-#: Maximum delay between two attempts.
+#: Maximum retry delay for a handler with `backoff_seconds`.
 BACKOFF_SECONDS_MAX = 3600.0
-#: First and maximum delay if neither the handler nor its queue sets one. Jitter shortens each delay by up to this
-#: share.
+#: Initial and maximum retry delay if neither the handler nor its queue sets a backoff. Jitter shortens each delay by up
+#: to the fraction JITTER.
 DEFAULT_BACKOFF_SECONDS = 1.0
 DEFAULT_BACKOFF_SECONDS_MAX = 300.0
 JITTER = 0.25
@@ -54,8 +54,9 @@ SETTINGS_CACHE_SECONDS = 10.0
 #: Wraps every call of a handler: `async def middleware(delivery, proceed): await proceed()`.
 Middleware = Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]
 
-#: Whether a message has to be handled alone. `alone`: one more failure is its last, and other messages may have caused
-#: those before. `give up`: it was handled alone, and its worker died again.
+#: How to treat a message that may be crashing workers (a poison message). `alone`: run it with no other job, because
+#: its next failure is its last and other messages may have caused the earlier crashes. `give up`: it already ran alone,
+#: and its worker died again.
 Isolation = Literal["none", "alone", "give up"]
 
 _STORABLE = "Return None or up to 64 KiB of JSON, or give its batch result_seconds=0 if nothing reads the results"
@@ -64,14 +65,14 @@ _log = Log("raftq.worker")
 
 
 class Retries(NamedTuple):
-    #: Number of failures, including expired leases, after which a message is given up. None: only the queue's
-    #: `max_failures` counts.
+    #: Number of retries, counting expired leases, before a message is dead-lettered. None: only the queue's
+    #: `max_failures` applies.
     maximum: int | None = None
-    #: Delay of the first retry. It doubles for each further one. None: the queue's `backoff`.
+    #: Delay before the first retry, which doubles for each further retry. None: the queue's `backoff`.
     backoff_seconds: float | None = None
 
     def delay_seconds(self, failures: int) -> float:
-        """Return the delay of the next attempt. `failures` does not include the present one."""
+        """Return the delay before the next attempt. `failures` does not include the current failure."""
         factor = 2.0 ** min(failures, 64)
         if self.backoff_seconds is not None:
             return min(self.backoff_seconds * factor, BACKOFF_SECONDS_MAX)
@@ -87,12 +88,15 @@ class HandlerContext(NamedTuple):
     threads: ThreadPool
     failures: FailureLog
     middlewares: list[Middleware]
-    #: None if no handler runs in a process.
+    #: The pool of handler processes, or None if no handler runs in a process.
     processes: ProcessPool | None
 
 
 class Handler:
-    """Raises TypeError for a function that cannot be a handler. `names`: see `Parameters`."""
+    """A registered handler function with its options.
+
+    Raises TypeError for a function that cannot be a handler. For `names`, see `Parameters`.
+    """
 
     def __init__(
         self,
@@ -112,23 +116,23 @@ class Handler:
         self._function = function
         self.retries, self.dead_letter_queue = retries, dead_letter_queue
         self.parameters = Parameters(function, names)
-        #: Cached settings of the queue, and the monotonic time until which they are used.
+        #: Cached settings of the queue, and the monotonic time at which the cache expires.
         self._settings: dict[str, Any] = {}
         self._settings_until = 0.0
         self._has_warned = False
-        #: How long the queue keeps what the function returns. None: the result is dropped.
+        #: How long the queue stores the function's results. None: results are dropped.
         self.result_seconds: float | None = None
-        #: Whether it runs in a process; None: if the worker has `processes`, and the function is not async.
+        #: Whether the function runs in a child process. None: it does if the worker has `processes` and the function is
+        #: not async.
         self.process: bool | None = None
-        #: Kind of its messages, for `kinds.chosen`.
+        #: The message kind that this handler serves, which `kind_routing.select_handler` matches.
         self.has_own_kind = kind is not None
         takes = self.parameters.body
         self.kind = kind if kind or takes is None else kind_of(takes.kind)
         self.member_kinds = member_kinds(takes and takes.kind)
 
     async def options(self, _delivery: Delivery, _context: HandlerContext, /) -> tuple[Retries, WorkSpec]:
-        """Return how often the message is tried, and how long each attempt may take. A subclass may look at the
-        message."""
+        """Return the retry policy and the timeout for a message. A subclass may choose them per message."""
         return self.retries, self.work
 
     @cached_property
@@ -143,11 +147,13 @@ class Handler:
         return self.parameters.body is not None and self.parameters.body.fits(body)
 
     def call(self, delivery: HandlerDelivery) -> Any:
-        """Call the function here and now. The processes of handlers do this."""
+        """Call the function directly, in the current thread. Used in handler processes."""
         return self._function(*self.parameters.arguments(delivery))
 
     def replaces(self, other: Handler) -> bool:
-        """Return whether an interactive program has defined the function again."""
+        """Return whether this handler's function redefines the other's in an interactive session, such
+        as a notebook.
+        """
         identities = {
             (function.__module__, getattr(function, "__qualname__", function))
             for function in (self._function, other._function)
@@ -159,17 +165,17 @@ class Handler:
         )
 
     async def isolation(self, delivery: Delivery, context: HandlerContext) -> Isolation:
-        """Return whether the message has to be handled alone.
+        """Return whether the message may be a poison message that has to run in isolation.
 
-        When a worker dies, the leases of all its messages expire, and each counts a failure. So before a message is
-        given up because of that, it is handled alone.
+        When a worker dies, the leases of all its messages expire, and each message counts a failure. So before a
+        message is dead-lettered because of expired leases, it gets one attempt with no other job running.
         """
         if not delivery.failures:
             return "none"
         settings = await self._queue_settings(delivery.queue, context.client)
         max_failures = settings.get("max_failures")
         if settings.get("dead_letter_queue") is None and max_failures is None:
-            return "none"  # it is never given up
+            return "none"  # this queue has no failure limit, so the message is never dead-lettered
         retries = (await self.options(delivery, context))[0].maximum
         is_last = delivery.failures + 1 >= (max_failures or queue_setup.FAILURES_MAX)
         if not is_last and (retries is None or delivery.failures <= retries):
@@ -179,14 +185,17 @@ class Handler:
         except RaftqError:
             return "alone"
         if not expired:
-            return "none"  # all failures were nacks
+            return "none"  # no lease has expired in this queue, so all failures were nacks and not crashes
         return "alone" if retries is None or delivery.failures <= retries + 1 else "give up"
 
     async def handle(
         self, delivery: Delivery, context: HandlerContext, on_work_done: Callable[[], Awaitable[None]]
     ) -> str:
-        """Call the function, then `worked`, and settle the message. Return the outcome: acked, nacked, rejected, or
-        settled by the function. Raises the errors of the settlement."""
+        """Call the function, then `on_work_done`, and settle the message.
+
+        Return the outcome: acked, nacked, rejected, or settled (by the function itself). Raises the errors of the
+        settlement.
+        """
         result, error = await self._attempt(delivery, context)
         await on_work_done()
         if error is not None:
@@ -203,8 +212,11 @@ class Handler:
         return await self._ack(delivery, result, context)
 
     async def _ack(self, delivery: Delivery, result: Any, context: HandlerContext) -> str:
-        """Ack the message with its result, and return the outcome. A result that cannot be stored rejects the message
-        if a batch or a following message needs it. Otherwise it is dropped, since the work is done."""
+        """Ack the message with its result, and return the outcome.
+
+        If the result cannot be stored and a batch or a follow-up message needs it, the message is rejected. If nothing
+        needs it, the result is dropped, since the work is done.
+        """
         if self.result_seconds is not None or delivery.needs_result:
             try:
                 if delivery.needs_result and delivery.batch is None:
@@ -222,15 +234,17 @@ class Handler:
         return "acked"
 
     async def refuse(self, delivery: Delivery, error: Rejected, context: HandlerContext) -> str:
-        """Reject a message that no handler takes."""
+        """Reject a message for which the queue has no matching handler."""
         return await self.give_up(delivery, one_line(error), context, error)
 
     async def give_up(
         self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None = None
     ) -> str:
-        """Reject the message. Without a dead-letter queue that would discard it, so it is retried instead.
+        """Reject the message. If its queue has no dead-letter queue, a reject would discard it, so it is retried
+        instead.
 
-        error: of the function, which is logged."""
+        error: the function's exception, which is logged.
+        """
         if await self._reject(delivery, reason, context, error):
             return "rejected"
         return await self._retry(delivery, reason, context, error)
@@ -238,10 +252,14 @@ class Handler:
     async def _reject(
         self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None
     ) -> bool:
-        """Reject the message and return True, if its queue has a dead-letter queue."""
+        """Reject the message and return True.
+
+        Return False without rejecting it if its queue has no dead-letter queue.
+        """
         settings = await context.client.queue_settings(delivery.queue)
         dead = settings["dead_letter_queue"]
-        if dead is None and self.dead_letter_queue is not None:  # the queue was deleted and created again
+        # the queue lost its setting: it was deleted and created again
+        if dead is None and self.dead_letter_queue is not None:
             retries = self.retries.maximum
             dead = await queue_setup.ensure_dead_letter_queue(
                 context.client, delivery.queue, self.dead_letter_queue, retries
@@ -259,9 +277,11 @@ class Handler:
     async def _on_late_nack(
         self, delivery: Delivery, context: HandlerContext, is_last: bool, reason: str | None
     ) -> bool:
-        """The function nacks a message that has failed often. Return True if the message was rejected instead.
+        """Called when the function itself nacks a message that has failed many times. Return True if the message was
+        rejected instead.
 
-        is_last: it has no retries left."""
+        is_last: the message has no retries left.
+        """
         reason = reason or f"nacked by {self.name}"
         if is_last and await self._reject(delivery, reason, context, None):
             return True
@@ -271,7 +291,9 @@ class Handler:
     async def _log_if_stuck(
         self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None
     ) -> None:
-        """Log an error for a message that a dead-letter queue would have taken by now, and that nothing will end."""
+        """Log an error if the message has failed as often as a dead-letter queue would allow, and its queue has no
+        limit, so that it is retried forever.
+        """
         if delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             settings = await self._queue_settings(delivery.queue, context.client)
             if settings and settings["dead_letter_queue"] is None and settings["max_failures"] is None:
@@ -290,9 +312,9 @@ class Handler:
             )
 
     async def fail(self, delivery: Delivery, error: BaseException, context: HandlerContext) -> str:
-        """Retry the message, or give it up after its last retry. Return the outcome."""
+        """Handle a failed job: retry the message, or dead-letter it after its last retry. Return the outcome."""
         if isinstance(error, LeaseLost) and delivery.lost:
-            raise error  # the work was stopped, for example because the message was cancelled, and did not fail
+            raise error  # not a failure: the job was stopped, for example because the message was cancelled
         if delivery.settling:
             context.failures.log(delivery, error, is_retried=False)
             return "settled"
@@ -317,7 +339,7 @@ class Handler:
         return "nacked"
 
     async def _queue_settings(self, queue: str, client: AsyncClient) -> Mapping[str, Any]:
-        """Return the settings of the queue, at most SETTINGS_SECONDS old. Empty if no node answers."""
+        """Return the queue's settings, cached for SETTINGS_CACHE_SECONDS. Empty if no node responds."""
         if time.monotonic() >= self._settings_until:
             try:
                 self._settings = dict(await client.queue_settings(queue))
@@ -327,13 +349,16 @@ class Handler:
         return self._settings
 
     async def _attempt(self, delivery: Delivery, context: HandlerContext) -> Outcome:
-        """Call the function in a task of its own, which can be abandoned. Raises CancelledError if the worker stops."""
+        """Call the function in its own task, which can be abandoned if it ignores cancellation.
+
+        Raises CancelledError if the worker stops.
+        """
         handler_delivery, outcomes = HandlerDelivery(delivery, context.loop), list[Outcome]()
         retries, work = await self.options(delivery, context)
         if work is not self.work:
             delivery.take(work)
 
-        async def call() -> None:  # a task that has cancelled itself returns nothing
+        async def call() -> None:  # stores its outcome in a list, since a task that has cancelled itself has no result
             delivery.work_in(asyncio.current_task())
             outcomes.append(await self._outcome(handler_delivery, context, work))
             if work.timeout_seconds is not None:
@@ -349,11 +374,13 @@ class Handler:
             timed_out = await _wait_or_time_out(task, delivery, work, CLEAN_UP_SECONDS if in_process else 0.0)
         except asyncio.CancelledError as error:
             timed_out, cancelled = False, error
-        await cancel_and_wait(task, self.name, always=in_process)  # a process is killed
+        # always wait for a job in a process, since cancelling kills that process
+        await cancel_and_wait(task, self.name, always=in_process)
         delivery.work_in(asyncio.current_task())
         outcome = outcomes[0] if outcomes else Outcome(error=asyncio.CancelledError())
         if outcome.error is not None:
-            handler_delivery.intercept_nack(None)  # the worker's own nack follows
+            # the worker will nack the message itself, and that nack must not be intercepted
+            handler_delivery.intercept_nack(None)
         if isinstance(outcome.error, asyncio.CancelledError):
             if cancelled is not None:
                 raise cancelled
@@ -364,11 +391,11 @@ class Handler:
                 timeout_error.__cause__ = outcome.error
                 return Outcome(error=timeout_error)
         elif outcome.error is None and handler_delivery.was_called and not delivery.settling:
-            await asyncio.sleep(0)  # a task that the function has started may be about to settle the message
+            await asyncio.sleep(0)  # yield once: a task that the function started may be about to settle the message
         return outcome
 
     async def _outcome(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Outcome:
-        """Call the function within the middlewares."""
+        """Call the function through the middlewares, in the message's trace, and capture its result or exception."""
         trace = tracing.consumer_span(delivery.queue, delivery.id, delivery.attributes)
         try:
             in_loop = self.is_async or context.middlewares
@@ -385,14 +412,20 @@ class Handler:
 
     @contextmanager
     def _thread_scope(self, delivery: HandlerDelivery, context: HandlerContext) -> Iterator[None]:
-        """Surround the function in its thread. Middlewares share their application context with the function."""
+        """The context that is entered in the handler's thread, around the function.
+
+        If there are middlewares, the function shares their Flask application context instead of getting a new one.
+        """
         with nullcontext() if self.is_async or context.middlewares else per_job_context.app_context():
             yield
         if not self.is_async:
-            delivery.finish()  # the event loop may be blocked, and learn of the result much later
+            delivery.finish()  # done in this thread, since the event loop may be blocked and see the result much later
 
     async def _proceed(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Any:
-        """Call the middlewares, the first one outermost, and the function in the innermost one. Return its result."""
+        """Call the middleware chain, with the first middleware outermost and the function innermost.
+
+        Return the function's result.
+        """
         ended, result = False, None
 
         async def call() -> None:
@@ -420,9 +453,10 @@ class Handler:
 
 
 async def _wait_or_time_out(task: asyncio.Task[None], delivery: Delivery, work: WorkSpec, more_seconds: float) -> bool:
-    """Wait until the task is done or its lease is lost. Return True if it takes too long.
+    """Wait until the task is done or its lease is lost. Return True if the job's timeout expired first.
 
-    more_seconds: how long it may still clean up after its timeout."""
+    more_seconds: extra time for the job to clean up after its timeout.
+    """
     now, timeout = asyncio.get_running_loop().time, work.timeout_seconds
     until = math.inf if timeout is None else now() + timeout + more_seconds
     while not task.done() and not delivery.lost:
@@ -433,8 +467,11 @@ async def _wait_or_time_out(task: asyncio.Task[None], delivery: Delivery, work: 
 
 
 async def _ack_with_result(delivery: Delivery, result: Any) -> None:
-    """Ack the message. If a following message needs the result, and the disk of a node is almost full, wait for room
-    there. The lease is extended meanwhile."""
+    """Ack the message with its result.
+
+    If a follow-up message needs the result and a node's disk is almost full, retry until there is space. The lease is
+    extended meanwhile.
+    """
     has_warned = False
     while True:
         try:

@@ -1,7 +1,8 @@
-"""The methods of a decorated handler, for programs that enqueue for it.
+"""The producer side of a handler: the methods, such as `enqueue`, that `@worker.handler` adds to the decorated
+function.
 
-`HandlerFunction` tells type checkers which bodies its `enqueue` accepts. `EnqueueTarget` refuses arguments with which
-nothing useful would be sent.
+`HandlerFunction` tells type checkers which bodies `enqueue` accepts. `EnqueueTarget` validates the arguments at run
+time, and builds the messages.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class _Returning(Protocol[R_co]):
 if TYPE_CHECKING:
 
     class _AnyDelivery(SyncDelivery, Delivery):  # type: ignore[misc, override]
-        """Fits a parameter of either type."""
+        """For type checking only: matches a parameter annotated as either `Delivery` or `SyncDelivery`."""
 
 
 _AsyncResult = Coroutine[Any, Any, Any]
@@ -57,7 +58,7 @@ _Bodies = Iterable[B | NextMessage]
 
 
 class BulkOptions(TypedDict, total=False):
-    """Options that many messages can share."""
+    """Options that all messages of one `enqueue_many` call can share."""
 
     attributes: Mapping[str, Attribute] | None
     group: str | None
@@ -70,7 +71,7 @@ class BulkOptions(TypedDict, total=False):
 
 
 class Options(BulkOptions, total=False):
-    """Arguments of `Queue.enqueue`, without the body."""
+    """The arguments of `Queue.enqueue`, without the body."""
 
     dedup_id: str | None
     dedup_until: DedupUntil | None
@@ -78,7 +79,7 @@ class Options(BulkOptions, total=False):
 
 
 class NextOptions(Options, total=False):
-    """Fields of `NextMessage`, without its queue and its body."""
+    """The options of a follow-up message: the fields of `NextMessage`, without its queue and its body."""
 
     when: When | None
 
@@ -87,8 +88,9 @@ class HandlerFunction(Protocol[P, R_co]):
     """The function that `Worker.handler` decorates, with additional methods such as `enqueue` and `result`.
 
     `work.enqueue(body)` enqueues a message for the function, from any program that imports it. If the function is
-    async, `enqueue` must be awaited in an event loop. Elsewhere it blocks until the message is stored, and its answer
-    can still be awaited, for example with `asyncio.run`. Raises TypeError for a body that the function does not take.
+    async, `enqueue` must be awaited inside an event loop. Outside of a loop it blocks until the message is stored, and
+    its return value can still be awaited, for example with `asyncio.run`. Raises TypeError for a body that the function
+    does not accept.
     """
 
     __name__: str
@@ -96,10 +98,12 @@ class HandlerFunction(Protocol[P, R_co]):
     def __call__(self, *given: P.args, **named: P.kwargs) -> R_co: ...
 
     def result(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R_co:
-        """Return what the function has returned for the message with this id, as the type of its annotation.
+        """Return the function's result for the message with this id, converted to the annotated return type.
 
-        If the function is async, await it. The handler needs `result_seconds`. Raises JobFailed if the message is dead,
-        TimeoutError if its work is not done within `wait_seconds`, and NotFound if its result is not kept any more."""
+        If the function is async, await this call. The handler needs `result_seconds`. Raises JobFailed if the message
+        is dead, TimeoutError if the job is not done within `wait_seconds`, and NotFound if its result is no longer
+        stored.
+        """
         ...
 
     @overload
@@ -108,13 +112,17 @@ class HandlerFunction(Protocol[P, R_co]):
     ) -> Coroutine[Any, Any, list[B]]: ...
     @overload
     def results(self: _Returning[B], message_ids: Sequence[str], /, *, wait_seconds: float = 0.0) -> list[B]:
-        """Return the results of many messages, in the order of their ids, once all are there. Raises what `result`
-        raises for the first one that has none: `jobs` of the client tells them apart."""
+        """Wait for the results of many messages, and return them in the order of their ids.
+
+        For the first message without a result, raises the same error as `result`. Use the client's `jobs` method to see
+        each outcome.
+        """
         ...
 
     def with_result(self, **options: Unpack[NextOptions]) -> NextMessage:
-        """Return a message like `message`. Its body is what the work before it returns:
-        `shrink.enqueue("cat.png", then=[send.with_result()])`."""
+        """Like `message`, but the body will be the result of the preceding job: `shrink.enqueue("cat.png",
+        then=[send.with_result()])`.
+        """
         ...
 
     @overload
@@ -127,11 +135,13 @@ class HandlerFunction(Protocol[P, R_co]):
     def message(self: _TwoArgs[B, _AnyDelivery, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage: ...
     @overload
     def message(self: _OneArg[B, Any], body: B, **options: Unpack[NextOptions]) -> NextMessage:
-        """Return a message for the function that is not sent yet: for `then`, a schedule, a transaction or
-        `enqueue_many`. It takes the options of `enqueue`, but a message in `then` has no eta, dedup id or replace key.
+        """Return a message for the function without sending it: for `then`, a schedule, a transaction or
+        `enqueue_many`. Takes the options of `enqueue`, but a message in `then` cannot have an eta, a dedup id or a
+        replace key.
 
         when: `succeeded` (the default after a message), `failed` for an error callback, or `always` (the default after
-        a batch)."""
+        a batch).
+        """
         ...
 
     @overload
@@ -220,8 +230,11 @@ class HandlerFunction(Protocol[P, R_co]):
     def enqueue_many(
         self: _OneArg[B, Any], bodies: _Bodies[B], **options: Unpack[BulkOptions]
     ) -> list[EnqueuedMessage]:
-        """Enqueue a message for each body in one request: all or none. By default, nodes accept up to 1,000. For a
-        message with options of its own, pass `message(body, ...)` instead of its body. Await it like `enqueue`."""
+        """Atomically enqueue one message per body, in one request.
+
+        By default, nodes accept up to 1,000. To give a message its own options, pass `message(body, ...)` instead of
+        its body. Await it like `enqueue`.
+        """
         ...
 
     @overload
@@ -249,7 +262,7 @@ class HandlerFunction(Protocol[P, R_co]):
 
 
 _ONE_BODY = "put all values into one body, such as a dataclass"
-#: Arguments of other libraries, and what replaces them.
+#: Argument names from other task queue libraries -> the hint to show in the error.
 _OPTION_HINTS = {
     "args": _ONE_BODY,
     "kwargs": _ONE_BODY,
@@ -266,24 +279,26 @@ _OPTION_HINTS = {
 class EnqueueTarget(NamedTuple):
     name: str
     queue: str
-    #: Converts the body. None: the function takes only the delivery.
+    #: Converts the body to the handler's parameter type. None if the function takes only the delivery.
     body: BodyConverter | None
-    #: Those of the worker. They may change a body before the function takes it.
+    #: The worker's middlewares. If there are any, they may change a body before the function receives it.
     middlewares: Sized
-    #: Returns the kind of its messages. None: they need none.
+    #: Returns the `kind` attribute that routes messages to this handler, or None if they need none.
     kind: Callable[[], str | None] = lambda: None
-    #: Returns whether the worker has a codec. Without one, it leaves bodies that look encoded in the queue.
+    #: Returns whether the worker has a codec. A worker without one leaves bodies that look encoded in the queue.
     has_codec: Callable[[], bool] = lambda: True
 
     def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
-        """Return a function that enqueues the only body with a client. Raises TypeError for other arguments, and for a
-        body that the worker would reject."""
+        """Validate the arguments of `enqueue`, and return a function that sends the message with a given client.
+
+        Raises TypeError for invalid arguments, and for a body that the worker would reject.
+        """
         body = self._body("enqueue", bodies, options, Options)
         options["attributes"] = with_kind(options.get("attributes"), self.kind(), self.queue)
         return lambda client: client.queue(self.queue).enqueue(body, **options)
 
     def prepare_enqueue_many(self, bodies: Iterable[Any], options: dict[str, Any]) -> Callable[[Any], Any] | None:
-        """Like `enqueuing`, for a message for each body. Return None if there are no bodies."""
+        """Like `prepare_enqueue`, with one message per body. Return None if there are no bodies."""
         if isinstance(bodies, str | bytes | Mapping) or not isinstance(bodies, Iterable):
             kind = type(bodies).__name__
             raise TypeError(f"{self.name}.enqueue_many() takes a list of bodies, not {kind}: for one, call enqueue()")
@@ -301,7 +316,7 @@ class EnqueueTarget(NamedTuple):
         return (lambda client: client.enqueue(self.queue, messages)) if messages else None
 
     def message(self, /, *bodies: Any, **options: Any) -> NextMessage:
-        """Return a message that is sent later. Raises like `enqueuing`."""
+        """Return a message to be sent later. Raises the same errors as `prepare_enqueue`."""
         body = self._body("message", bodies, options, NextOptions)
         return self._next_message(body=body, **options)
 
@@ -321,7 +336,10 @@ class EnqueueTarget(NamedTuple):
         return NextMessage(queue=self.queue, attributes=with_kind(attributes, self.kind(), self.queue), **fields)
 
     def _body(self, method: str, bodies: tuple[Any, ...], options: dict[str, Any], known: type) -> Any:
-        """Return the only body, which may be among the options. UNSET stands for no body."""
+        """Validate the arguments and return the single body, which may also be passed as the keyword `body`.
+
+        UNSET means no body.
+        """
         if len(bodies) == 1 and bodies[0] is UNSET:
             bodies = ()
         if "body" in options:
@@ -348,13 +366,14 @@ class EnqueueTarget(NamedTuple):
 
 
 def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessage:
-    """Return the message with the options of `enqueue_many`. Its own options and attributes take precedence."""
+    """Apply the shared options of `enqueue_many` to the message. Its own options and attributes take precedence."""
     if not options:
         return message
     unset = NewMessage(body=None)
     fields = structs.asdict(message)
     fields |= {name: value for name, value in options.items() if fields[name] == getattr(unset, name)}
-    if message.eta is not None or message.delay_seconds is not None:  # they are two forms of one option
+    # `eta` and `delay_seconds` are alternatives, so either one overrides both shared options
+    if message.eta is not None or message.delay_seconds is not None:
         fields |= {"eta": message.eta, "delay_seconds": message.delay_seconds}
     fields["attributes"] = {**(options.get("attributes") or {}), **message.attributes}
     return NextMessage(**fields)

@@ -1,4 +1,6 @@
-"""`Method`: a method of a decorated handler, such as `enqueue`, with a signature and a docstring for `help()`."""
+"""Builds the methods of a decorated handler, such as `enqueue`, with signatures and docstrings that
+`help()` can show.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ _ENQUEUE_MANY = (
     "Enqueue a message for {name} for each body, in one request: all or none. By default, nodes accept up to 1,000.\n\n"
     "The options apply to all. Instead of a body, pass {name}.message(body, ...) to add or override options."
 )
-#: Name of a method -> its docstring, its options, and the type that it returns.
+#: Method name -> its docstring template, the TypedDict of its options, and its return type.
 _METHODS: dict[str, tuple[str, type, str]] = {
     "enqueue": (_ENQUEUE, Options, "EnqueuedMessage"),
     "aenqueue": (f"{_ENQUEUE} Await the call.", Options, "EnqueuedMessage"),
@@ -37,11 +39,16 @@ NAMES = tuple(_METHODS)
 
 
 class HandlerMethod(partial[Any]):
-    """It is a `partial`, so that `inspect.iscoroutinefunction` looks at the function that it calls."""
+    """A method of a decorated handler.
+
+    It is a `partial`, so that `inspect.iscoroutinefunction` inspects the wrapped function.
+    """
 
     @classmethod
     def of(cls, target: EnqueueTarget, name: str, function: Callable[..., Any]) -> Self:
-        """function: takes the recipient, and then the arguments of the method."""
+        """Build the method `name`. `function` implements it, and takes the `EnqueueTarget` followed by the method's
+        arguments.
+        """
         text, options, returned = _METHODS[name]
         method = cls(function, target)
         known = [parameter for parameter in _options() if parameter.name in options.__annotations__]
@@ -55,7 +62,7 @@ class HandlerMethod(partial[Any]):
         return method
 
     def __get__(self, _instance: object, _owner: type | None = None) -> Self:
-        """With this method, `help()` shows the object as a function."""
+        """Defining `__get__` makes `help()` show the object as a function."""
         return self
 
     def __repr__(self) -> str:

@@ -1,7 +1,7 @@
-"""Finds out why a queue gives no messages. For a worker, it logs the reason once when none has come for a while, and
-again when it changes.
+"""Explains why a queue delivers no messages. An idle worker asks the cluster for the cause and logs it once, and again
+when it changes.
 
-It never fails or delays the work: nodes that are older, busy or unreachable just give no reason.
+This never fails or delays the work: if the nodes are too old, busy or unreachable, no cause is logged.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from raftq.client.errors import RaftqError
 from raftq.client.log import Log
 from raftq.client.models import Cause
 
-if TYPE_CHECKING:  # the command line completes names without aiohttp, which is slow to import
+if TYPE_CHECKING:  # not imported at run time: the CLI's shell completion must not load aiohttp, which is slow to import
     from raftq.client.operations import Operations
     from raftq.client.worker.metrics import DeliveryCounts
 
-#: How long to wait for the causes.
+#: Timeout of the request for the causes.
 REQUEST_TIMEOUT_SECONDS = 2.0
-#: Silence after which a worker asks for the reason. The pause doubles while the silence lasts.
+#: Idle time after which a worker asks for the cause. The interval doubles while it stays idle, up to PAUSE_SECONDS_MAX.
 IDLE_SECONDS, PAUSE_SECONDS_MAX = 60.0, 960.0
-#: Types of causes that keep messages from being leased.
+#: Types of causes that prevent messages from being leased.
 _BLOCKING_CAUSES: Final = ("paused", "blocked-group", "silent-worker", "group-limit", "rate-limit", "all-delayed")
-#: Messages come by themselves in spite of these causes, so they are not logged again after each of them.
+#: Causes under which messages still arrive from time to time. They are not logged again after each message.
 _TRANSIENT_CAUSES: Final = ("rate-limit", "all-delayed")
 
 _log = Log("raftq.worker")
 
 
 async def known_causes(client: Operations, queue: str | None) -> list[Cause] | None:
-    """Return the causes of a queue, or of all. None: no node can tell now."""
+    """Return the causes for one queue, or for all queues. Return None if no node can report them now."""
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
             return await client.causes(queue)
@@ -41,15 +41,18 @@ async def known_causes(client: Operations, queue: str | None) -> list[Cause] | N
 
 
 def blocking_cause(causes: list[Cause] | None) -> Cause | None:
-    """Return the worst cause that keeps the messages of a queue from being leased."""
+    """Return the most severe cause that prevents a queue's messages from being leased."""
     return next((cause for cause in causes or () if cause.type in _BLOCKING_CAUSES), None)
 
 
 async def log_idle_causes(client: Operations, queue: str, counts: DeliveryCounts) -> None:
-    """Watch the deliveries of a queue until this is cancelled."""
+    """Log the cause whenever the worker has had no deliveries from the queue for a while.
+
+    Runs until it is cancelled.
+    """
     logged, started, pause_seconds = None, counts.started(queue), IDLE_SECONDS
     while True:
-        # Jitter: workers that were started together should not ask at the same moment.
+        # Add jitter, so that workers that were started together do not all send their request at the same time.
         await asyncio.sleep(pause_seconds * random.uniform(1.0, 1.5))  # noqa: S311 - not a secret
         if counts.in_hand[queue] or counts.started(queue) != started:
             started, pause_seconds = counts.started(queue), IDLE_SECONDS

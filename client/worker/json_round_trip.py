@@ -1,7 +1,7 @@
-"""Finds values that change on their way through JSON, such as an excluded field or a masked secret.
+"""Finds values that do not survive a round trip through JSON, such as an excluded field or a masked secret.
 
-A value is compared only where it has the type that the receiver declares. Anything else is a conversion that the
-program asks for: a dict for a dataclass, or a UUID inside a field of the type Any.
+A value is compared only where it has the type that the receiver declares. Any other change is a conversion that the
+program has asked for: a dict sent for a dataclass, or a UUID in a field of type Any.
 """
 
 from __future__ import annotations
@@ -20,20 +20,25 @@ import msgspec
 
 from raftq.client.body_encoding import encode_hook
 
-#: The types that JSON preserves without a declaration.
+#: The types that survive JSON unchanged, even without a type annotation.
 _JSON_TYPES = (dict[str, Any], list[Any], str, int, float, NoneType)
 _SEQUENCES = (list, tuple, deque)
 
 
 def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
-    """Return the path of a value that differs, such as `$.users[0].password`, or None. The path contains no values,
-    since they may be secrets."""
+    """Return the path of the first value that differs, such as `$.users[0].password`, or None.
+
+    The path contains no values, since they may be secrets.
+    """
     return next(_differences(declared, sent, received, "$", in_record=False), None)
 
 
 def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_record: bool) -> Iterator[str]:
-    """in_record: the value is inside an instance of a declared class, so validators have already normalized it. Outside
-    of records, they may change it."""
+    """Yield the paths at which `received` differs from `sent`.
+
+    in_record: the value is a field of a record (a dataclass, Struct or pydantic model), so validators have already
+    normalized it. Outside of records, validators may legitimately change it.
+    """
     if sent == received or _is_plain_form(declared, sent, received):
         return
     options = _matching(declared, sent)
@@ -49,7 +54,7 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         if not _is_instance(received, option):
             yield path
             return
-        # With this option, pydantic replaces members by their values, except in defaults.
+        # With `use_enum_values`, pydantic replaces enum members with their values, except in defaults.
         uses_values = hasattr(type(sent), "model_fields") and sent.model_config.get("use_enum_values")
         for name, kind in fields.items():
             before, after = getattr(sent, name, msgspec.UNSET), getattr(received, name, msgspec.UNSET)
@@ -75,21 +80,26 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
 
 
 def _is_plain_form(declared: Any, sent: Any, received: Any) -> bool:
-    """Return whether an untyped container differs only by conversions, such as of dates into text. This is much faster
-    than a comparison of each item."""
+    """Fast path: return whether an untyped container differs only by standard conversions, such as dates to strings.
+
+    This is much faster than comparing each item.
+    """
     if not isinstance(sent, dict | list):
         return False
     try:
         return _is_untyped(declared) and bool(
             msgspec.to_builtins(sent, enc_hook=encode_hook, str_keys=True) == received
         )
-    except TypeError:  # an unhashable annotation, or a value that only pydantic converts
+    except TypeError:  # an unhashable annotation, or a value that only pydantic can convert
         return False
 
 
 @functools.lru_cache(maxsize=1024)
 def _is_untyped(declared: Any, depth: int = 8) -> bool:
-    """Return whether the type consists only of those of JSON. depth: ends the search in a recursive type."""
+    """Return whether the declared type consists only of plain JSON types.
+
+    `depth` limits the search in a recursive type.
+    """
     return depth > 0 and all(
         option in _JSON_TYPES or (_class_of(option) in (dict, list) and _is_untyped(typing.get_args(option), depth - 1))
         for option in _options(declared)
@@ -97,10 +107,10 @@ def _is_untyped(declared: Any, depth: int = 8) -> bool:
 
 
 def _matching(declared: Any, value: Any) -> list[Any]:
-    """Return the members of the declared type that the value is an instance of."""
+    """Return the members of the declared union type that the value is an instance of."""
     try:
         members = _members(declared)
-    except TypeError:  # the metadata of an annotation may be unhashable
+    except TypeError:  # the metadata of an `Annotated` type may be unhashable, so bypass the cache
         members = _members.__wrapped__(declared)
     return [option for option, classes in members if isinstance(value, classes)]
 
@@ -124,7 +134,9 @@ def _in_mapping(
 
 
 def _value_types(mapping: Any, key: Any) -> list[Any]:
-    """Return the type of the key's value, or nothing if the mapping declares no such key."""
+    """Return the declared type of the key's value as a one-item list, or an empty list if the mapping type has no such
+    key.
+    """
     if _is_typed_dict(_class_of(mapping)):
         hints = _hints(_class_of(mapping))
         return [hints[key]] if key in hints else []
@@ -142,7 +154,7 @@ def _item_type(sequence: Any, index: int) -> Any:
 
 
 def _options(declared: Any) -> Iterator[Any]:
-    """Yield the members of a union or of a tuple of types, without aliases and annotations."""
+    """Yield the members of a union or of a tuple of types, with type aliases and `Annotated` unwrapped."""
     origin = typing.get_origin(declared)
     if declared is Any or declared is object or isinstance(declared, typing.TypeVar):
         yield from _JSON_TYPES
@@ -155,7 +167,7 @@ def _options(declared: Any) -> Iterator[Any]:
         yield from map(type, typing.get_args(declared))
     elif hasattr(declared, "__supertype__"):  # a NewType
         yield from _options(declared.__supertype__)
-    elif hasattr(declared, "__value__"):  # a `type` statement
+    elif hasattr(declared, "__value__"):  # an alias made by a `type` statement
         yield from _options(declared.__value__)
     else:
         yield NoneType if declared is None else declared
@@ -166,7 +178,7 @@ def _class_of(option: Any) -> Any:
 
 
 def _is_typed_dict(kind: Any) -> bool:
-    """`typing.is_typeddict` does not know the classes of typing_extensions."""
+    """Like `typing.is_typeddict`, which does not recognize the TypedDict of typing_extensions."""
     return hasattr(kind, "__required_keys__")
 
 
@@ -175,7 +187,7 @@ def _is_instance(value: Any, option: Any) -> bool:
 
 
 def _classes(option: Any) -> tuple[type, ...]:
-    """Return the classes whose instances have this type."""
+    """Return the classes with which `isinstance` can check a value against this type."""
     kind = _class_of(option)
     if kind is float:
         return int, float
@@ -184,7 +196,10 @@ def _classes(option: Any) -> tuple[type, ...]:
 
 @functools.lru_cache(maxsize=1024)
 def _fields(kind: Any) -> dict[str, Any] | None:
-    """Return the names and types of the fields that make up a record's value. None: the class is no record."""
+    """Return the names and types of the compared fields of a pydantic model, dataclass or Struct.
+
+    Return None for any other class.
+    """
     if hasattr(kind, "model_fields"):
         extra = {"model_extra": dict[str, Any] | None}
         return {name: field.annotation for name, field in kind.model_fields.items()} | extra
@@ -201,15 +216,16 @@ def _fields(kind: Any) -> dict[str, Any] | None:
 def _hints(kind: Any) -> dict[str, Any]:
     try:
         return typing.get_type_hints(kind)
-    except NameError:  # pydantic can resolve local names that typing cannot
+    except NameError:  # pydantic can resolve local names that `typing` cannot
         return {}
 
 
 def _is_equal(sent: Any, received: Any) -> bool:
     if isinstance(sent, datetime) and isinstance(received, datetime) and sent.tzinfo and received.tzinfo:
-        # In the hour that daylight saving time repeats, datetimes of different zones never compare equal.
+        # During the hour that repeats at the end of daylight saving time, datetimes of different zones never compare
+        # equal.
         return sent.astimezone(UTC) == received.astimezone(UTC)
     compare: object = type(sent).__eq__
     if type(sent) is type(received) and compare is object.__eq__ and not isinstance(sent, Enum):
-        return True  # the class defines no equality
-    return bool(sent == received or (sent != sent and received != received))  # NaN
+        return True  # the class defines no `__eq__`, so its instances cannot be compared
+    return bool(sent == received or (sent != sent and received != received))  # treat NaN as equal to NaN

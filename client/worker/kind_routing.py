@@ -1,10 +1,10 @@
-"""Several handlers of one queue, each for the messages of one kind.
+"""Routes each message to the right handler when a queue has several handlers, one per message kind.
 
-The attribute `kind` of a message names its handler, so senders in any language can set it, and topics can filter by it.
-A message without it goes to the only handler that its body fits.
+A message's `kind` attribute names its handler, so producers in any language can set it, and topics can filter by it. A
+message without the attribute goes to the only handler whose parameter type matches its body.
 
-Programs may use that attribute for their own purposes, so raftq marks the kinds that it writes. A worker without a
-handler for a marked kind is probably older than the sender, and leaves the message to newer workers.
+Programs may use a `kind` attribute for their own purposes, so raftq adds a marker to the kinds that it writes. A worker
+without a handler for a marked kind is probably older than the producer, and leaves the message to newer workers.
 """
 
 from __future__ import annotations
@@ -21,31 +21,33 @@ from raftq.client.delivery import Delivery
 from raftq.client.models import Attribute
 from raftq.client.worker.delivery import Rejected
 
-#: The attribute of a message.
+#: Name of the message attribute that selects the handler.
 KIND = "kind"
-#: The attribute that marks a kind written by raftq. Its value is the queue in which the kind names a handler, so the
-#: mark has no effect on a dead letter, or on a message with copied attributes.
+#: Name of the attribute that marks a `kind` as written by raftq. Its value is the queue for which the kind is meant, so
+#: the marker has no effect on a dead letter, or on a message with copied attributes.
 MARK = "raftq_kind_for"
-#: Delay of a message of an unknown kind, and how long it is released before each delivery counts as a failure.
+#: A message of an unknown kind is released with this delay, for at most UNKNOWN_SECONDS_MAX. After that, each delivery
+#: counts as a failure.
 UNKNOWN_DELAY_SECONDS = 10.0
 UNKNOWN_SECONDS_MAX = 3600.0
 
 
 class UnknownKind(Rejected):
-    """No handler of this worker takes the marked kind of a message."""
+    """This worker has no handler for a message whose kind was written by raftq."""
 
 
 class KindHandler(Protocol):
-    #: None: it takes the messages of its queue alone.
+    #: The message kind that the handler serves. None: it has no kind, and must be the only handler of its queue.
     kind: str | None
-    #: The program has chosen `kind`. Otherwise it is the type of the body, and only counts next to other handlers.
+    #: True if the program set `kind` explicitly. Otherwise `kind` is the name of the body's type, and matters only if
+    #: the queue has other handlers.
     has_own_kind: bool
-    #: If it takes a union: the kinds of its members.
+    #: If the handler's body type is a union, the kinds of its members.
     member_kinds: frozenset[str]
 
     @property
     def takes_body(self) -> bool:
-        """False: it takes only the delivery, and can look at the kind itself."""
+        """False if the handler takes only the delivery, and so can inspect the kind itself."""
 
     def fits(self, body: Any, /) -> bool: ...
 
@@ -54,12 +56,12 @@ H = TypeVar("H", bound=KindHandler)
 
 
 def kind_of(body: Any) -> str | None:
-    """Return the kind of messages whose bodies have this type. None: it is not a class of the program."""
+    """Return the message kind for a body type: the class name, or None if the type is a builtin or not a class."""
     return body.__name__ if isinstance(body, type) and body.__module__ != "builtins" else None
 
 
 def member_kinds(body: Any) -> frozenset[str]:
-    """Return the kinds of the classes in a union, which may be annotated."""
+    """Return the kinds of the classes in a union type, which may be wrapped in `Annotated`."""
     origin, members = get_origin(body), get_args(body)
     if origin not in (Union, UnionType, Annotated):
         return frozenset()
@@ -68,8 +70,10 @@ def member_kinds(body: Any) -> frozenset[str]:
 
 
 def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
-    """Return the handler of a message. Raises Rejected if there is none, or several might be meant: UnknownKind if
-    a newer worker may have one."""
+    """Return the handler for a message.
+
+    Raises Rejected if no handler or several handlers match, or its subclass UnknownKind if a newer worker may have one.
+    """
     kind = delivery.attributes.get(KIND)
     is_marked = kind is not None and delivery.attributes.get(MARK) == queue
     if len(handlers) == 1:
@@ -91,16 +95,21 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
 
 
 def may_wait(delivery: Delivery) -> bool:
-    """Return whether a message of an unknown kind may still wait for a newer worker.
+    """Return whether a message of an unknown kind may keep waiting for a newer worker.
 
-    Its age alone does not tell, since it may have been delayed or behind a backlog. Neither does the number of its
-    releases, since old nodes ignore their delay."""
+    Both its age and its number of releases must reach the limit. The age alone is not enough, since the message may
+    have been delayed or stuck behind a backlog. Nor is the number of releases, since old nodes ignore the delay of a
+    release.
+    """
     released_seconds = (delivery.deliveries - delivery.failures - 1) * UNKNOWN_DELAY_SECONDS
     return min(released_seconds, time.time() - delivery.enqueued_at_ms / 1000) < UNKNOWN_SECONDS_MAX
 
 
 def with_kind(attributes: Mapping[str, Attribute] | None, kind: str | None, queue: str) -> dict[str, Attribute]:
-    """Return the attributes of a message of this kind. Raises ValueError if they name another one."""
+    """Return the attributes with `kind` and its marker added.
+
+    Raises ValueError if they already name a different kind.
+    """
     merged = dict(attributes or {})
     if kind is not None and merged.setdefault(KIND, kind) != kind:
         raise ValueError(f"the attribute `{KIND}` names the handler, so it must be {kind!r}, not {merged[KIND]!r}")

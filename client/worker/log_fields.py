@@ -1,4 +1,4 @@
-"""`LogFields`: tells the lines that a handler logs from those about other messages."""
+"""`LogFields`: a logging filter that tags each log record with the message that the current handler is processing."""
 
 from __future__ import annotations
 
@@ -10,15 +10,16 @@ from raftq.client import tracing
 from raftq.client.current_delivery import current_delivery
 from raftq.client.delivery import Delivery
 
-#: Fields that each record gets, unless the program sets them with `extra`.
+#: Fields that are added to each log record, unless the program sets them with `extra`.
 NAMES = ("queue", "message_id", "delivery", "trace_id")
 
 
 class LogFields(logging.Filter):
-    """Adds `queue`, `message_id`, `delivery` (its number) and `trace_id` to log records, for formats like
-    `%(message_id)s`: `logging.getLogger().handlers[0].addFilter(LogFields())`. Outside of a handler they are None.
+    """Adds `queue`, `message_id`, `delivery` (the delivery count) and `trace_id` to log records, for formats like
+    `%(message_id)s`: `logging.getLogger().handlers[0].addFilter(LogFields())`. Outside of a job they are None.
 
-    `raftq worker` has it. It belongs to a handler of `logging`, since filters of a logger see only its own records.
+    `raftq worker` installs this filter. Add it to a logging handler, not to a logger, since a logger's filters see only
+    that logger's own records.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -32,7 +33,9 @@ class LogFields(logging.Filter):
 
 @contextmanager
 def delivery_context(delivery: Delivery) -> Iterator[None]:
-    """Let the lines of the block belong to the message, also those of threads that it calls."""
+    """Make `delivery` the current delivery in the block, so that log records are tagged with it, also in threads that
+    the block calls.
+    """
     token = current_delivery.set(delivery)
     try:
         yield

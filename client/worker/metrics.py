@@ -1,4 +1,4 @@
-"""Counts the deliveries of a worker, and serves /healthz and /metrics."""
+"""A worker's metrics: counts its deliveries, and serves /healthz and /metrics over HTTP."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 
 class DeliveryCount:
-    #: acked, nacked, rejected; settled by the handler itself; lost: the lease was lost; unknown: the settlement had no
-    #: answer; released: the worker had to stop.
+    #: One of: acked, nacked, rejected; settled (by the handler itself); lost (the lease was lost); unknown (no response
+    #: to the settlement); released (for example, because the worker had to stop).
     outcome = "released"
 
 
 class DeliveryCounts:
     def __init__(self) -> None:
-        #: Number of deliveries by queue and outcome.
+        #: Number of completed deliveries by queue and outcome.
         self.ended: Counter[tuple[str, str]] = Counter()
-        #: Number of running deliveries by queue.
+        #: Number of deliveries in progress by queue.
         self.in_hand: Counter[str] = Counter()
-        #: Total seconds of the ended deliveries by queue.
+        #: Total duration of the completed deliveries by queue, in seconds.
         self.seconds: Counter[str] = Counter()
 
     @contextmanager
     def delivery(self, queue: str) -> Iterator[DeliveryCount]:
-        """Count the block as one delivery. The block sets the `outcome`."""
+        """Count and time the block as one delivery. The block sets `outcome` on the yielded object."""
         count, began = DeliveryCount(), time.monotonic()
         self.in_hand[queue] += 1
         try:
@@ -39,11 +39,11 @@ class DeliveryCounts:
             self.seconds[queue] += time.monotonic() - began  # type: ignore[assignment]
 
     def started(self, queue: str) -> int:
-        """Return the number of deliveries of the queue, with those that are running."""
+        """Return the number of deliveries that have started for the queue, including those still in progress."""
         return self.in_hand[queue] + sum(count for (name, _), count in self.ended.items() if name == queue)
 
     def as_text(self) -> str:
-        """Return the counts in Prometheus' text format. Names of queues contain nothing that must be escaped."""
+        """Return the metrics in Prometheus' text format. Queue names contain no characters that need escaping."""
         ended = [(f'queue="{queue}",outcome="{outcome}"', count) for (queue, outcome), count in self.ended.items()]
         seconds = "Total seconds of the ended deliveries."
         return "".join(
@@ -69,9 +69,11 @@ def _metric(name: str, kind: str, help_text: str, values: Iterable[tuple[str, fl
 async def serve_metrics(
     host: str, port: int, counts: DeliveryCounts, is_stopping: Callable[[], bool]
 ) -> AsyncIterator[int]:
-    """Serve /healthz and /metrics, and yield the port. With port 0 the system chooses one. Raises OSError if the port
-    is in use."""
-    from aiohttp import web  # slow to import, and few workers need it
+    """Serve /healthz and /metrics during the block, and yield the port.
+
+    With port 0, the OS chooses one. Raises OSError if the port is in use.
+    """
+    from aiohttp import web  # slow to import, and few workers serve metrics
 
     async def healthz(_request: web.Request) -> web.Response:
         if is_stopping():

@@ -1,6 +1,7 @@
-"""`Parameters`: converts a message into the arguments of a handler's function.
+"""Inspects a handler function's signature, and converts each message into the function's arguments.
 
-A function whose parameters cannot be filled is refused when it is registered. The TypeError says what to write instead.
+A function with parameters that raftq cannot supply is refused when it is registered. The TypeError says what to write
+instead.
 """
 
 from __future__ import annotations
@@ -25,27 +26,32 @@ from raftq.client.worker.json_round_trip import first_difference
 from raftq.client.worker.thread_pool import name_of
 from raftq.client.worker.type_conversion import reader, result_reader
 
-#: Types of raftq that a program may import only under `if TYPE_CHECKING`.
+#: raftq's types that annotations may use even if the program imports them only under `if TYPE_CHECKING`.
 RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
-#: The attribute of a `with_result()` message for a handler that takes bytes. Only then is a text body base64.
+#: Attribute that marks a `with_result()` message for a handler that takes bytes. Only with this marker is a text body
+#: decoded as base64.
 RESULT_MARK = "raftq_body_is_result"
 
-#: Errors of pydantic that depend on the program's own code or on the time. Its errors about files have no `url`.
+#: pydantic error types that depend on the program's own validators or on the current time, so that the worker might
+#: accept the same value. (pydantic's errors about files are recognized by their missing `url`.)
 _NONDETERMINISTIC_ERRORS = re.compile("value_error|assertion_error|.*_(past|future)")
 
-#: Returns an argument for a message.
+#: Returns one argument of the handler function for a delivery.
 ArgumentGetter = Callable[[HandlerDelivery], Any]
 
 _log = Log("raftq.worker")
 
 
 class Parameters:
-    """names: names that annotations of the function may use, in addition to the globals of its module."""
+    """Maps the parameters of a handler function to the body and the delivery of a message.
+
+    names: names that the function's annotations may use, in addition to the globals of its module.
+    """
 
     def __init__(self, function: Callable[..., Any], names: Mapping[str, Any]) -> None:
         self._getters: list[ArgumentGetter] = []
-        #: Fills the parameter that takes the body. None: the function takes only the delivery. A function without
-        #: parameters expects no body, which is null.
+        #: Converter for the parameter that takes the body. None if the function takes only the delivery. A function
+        #: without parameters expects a null body.
         self.body: BodyConverter | None = None
         taken: set[str] = set()
         _refuse_method_without_object(function)
@@ -74,13 +80,18 @@ class Parameters:
                 self._getters.append(_varargs_getter(function))
 
     def arguments(self, delivery: HandlerDelivery) -> list[Any]:
-        """Raises Rejected if the body does not fit."""
+        """Return the function's arguments for a delivery.
+
+        Raises Rejected if the body does not match the parameter's type.
+        """
         return [getter(delivery) for getter in self._getters]
 
 
 def result_converter(function: Callable[..., Any], names: Mapping[str, Any]) -> Callable[[Any], Any]:
-    """Return how to convert a result into the type that the function is annotated to return. Raises TypeError if no
-    result can be converted into it."""
+    """Return a function that converts a stored result into the handler's annotated return type.
+
+    Raises TypeError if no result can be converted into that type.
+    """
     kind = _signature(function).return_annotation
     if kind in (inspect.Signature.empty, Any, None, "None"):
         return lambda value: value
@@ -98,7 +109,9 @@ _RULE = (
 
 
 def _warn_of_untyped(function: Callable[..., Any], name: str) -> None:
-    """Warn of a parameter that gets the delivery, unless its name says so or says that it is unused."""
+    """Warn that an untyped parameter receives the delivery, unless it is named `delivery` or its name marks it as
+    unused.
+    """
     if name != "delivery" and not name.startswith("_"):
         _log.warning(
             "%s: %r has no type, so it gets the Delivery and not the body. For the body, write `%s: dict` or another "
@@ -109,7 +122,9 @@ def _warn_of_untyped(function: Callable[..., Any], name: str) -> None:
 
 
 def _refuse_method_without_object(function: Callable[..., Any]) -> None:
-    """Raises TypeError for a decorated method in a class body. Its `self` would get the delivery."""
+    """Raises TypeError for a method that is decorated inside its class body, since its `self` would receive the
+    delivery.
+    """
     first = next(iter(_signature(function).parameters), None)
     scope = getattr(function, "__qualname__", "").rpartition(".")[0]
     if first == "self" and scope and not scope.endswith("<locals>"):
@@ -121,7 +136,7 @@ def _refuse_method_without_object(function: Callable[..., Any]) -> None:
 
 
 def _signature(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the signature, even if annotations use names that are not imported."""
+    """Return the function's signature, even if its annotations use names that are not imported."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 
@@ -130,7 +145,10 @@ def _signature(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:
-    """Return how to fill `*args`. Raises TypeError for a function: its decorator hides the real parameters."""
+    """Return the getter for a callable that only takes `*args`: it receives the delivery.
+
+    Raises TypeError for a plain function, whose decorator hides the real parameters.
+    """
     if isinstance(function, FunctionType):
         raise TypeError(
             f"{name_of(function)} hides its parameters: if a decorator returned it, put @functools.wraps(function) "
@@ -142,11 +160,12 @@ def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:
 def _classify_parameter(
     function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any], taken: set[str]
 ) -> tuple[str, ArgumentGetter]:
-    """Return what the parameter takes, and how to fill it: `delivery`, `body`, or its name for an option.
+    """Return the parameter's role and the getter for its argument. The role is `delivery`, `body`, or the parameter's
+    name for an option, which keeps its default.
 
-    A parameter is an option if it has a default, another parameter takes something, and it cannot be meant for the rest
-    of the message: it is a boolean next to the delivery, its type fits no body, or it has no type and another default
-    than None. (A body that is a boolean still goes into a boolean.)
+    A parameter is an option if it has a default, an earlier parameter already has a role, and it cannot be meant for
+    the rest of the message: it is a boolean next to the delivery, its type matches no body, or it is untyped with a
+    default other than None. (A boolean body still goes into a boolean parameter.)
     """
     default, option = parameter.default, (parameter.name, lambda _: parameter.default)
     may_be_option = bool(taken) and default is not parameter.empty
@@ -173,7 +192,10 @@ def _classify_parameter(
 def _classify_annotated(
     function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any]
 ) -> tuple[Any, tuple[str, ArgumentGetter]]:
-    """Return the type of the parameter, `delivery` or `body`, and how to fill it. Raises TypeError if nothing fits."""
+    """Return the parameter's type, its role (`delivery` or `body`), and the getter for its argument.
+
+    Raises TypeError if the type fits neither role.
+    """
     kind = _resolve_annotation(function, parameter, dict(names))
     offered = {kind, *typing.get_args(kind)}
     if SyncDelivery in offered:
@@ -193,7 +215,7 @@ def _delivery(delivery: HandlerDelivery) -> Delivery:
 
 
 def _resolve_annotation(function: Callable[..., Any], parameter: inspect.Parameter, names: dict[str, Any]) -> Any:
-    """Return the type with which the parameter is annotated."""
+    """Evaluate the parameter's annotation, which may be a string, and return the type."""
 
     def bare() -> None: ...
 
@@ -211,7 +233,10 @@ def _resolve_annotation(function: Callable[..., Any], parameter: inspect.Paramet
 
 
 def _innermost(function: Callable[..., Any]) -> Any:
-    """Return the function below partials and decorators. The annotations use the names of its module."""
+    """Unwrap partials and decorators, and return the original function.
+
+    Its annotations refer to the globals of its own module.
+    """
     while isinstance(function, functools.partial):
         function = function.func
     function = inspect.unwrap(function)
@@ -219,8 +244,11 @@ def _innermost(function: Callable[..., Any]) -> Any:
 
 
 class BodyConverter:
-    """Fills a parameter of the type `kind` with the body. Text that does not fit may be JSON: curl and the command line
-    send JSON as text. Raises TypeError if no body can be converted into the type."""
+    """Converts a message body into the handler's parameter type `kind`.
+
+    Text that does not match is also tried as JSON, since curl and the command line send JSON as text. Raises TypeError
+    if no body can be converted into the type.
+    """
 
     def __init__(self, kind: Any) -> None:
         self.kind = kind
@@ -237,10 +265,11 @@ class BodyConverter:
         return not self._convert(body)[1]
 
     def mismatch(self, body: Any, *, may_be_rewritten: bool = False) -> str | None:
-        """Return why a worker will reject this body when it arrives, or will get another value. None: it will not, or
-        that is not certain.
+        """Return why a worker would reject this body, or would receive a different value. Return None if the body is
+        fine, or if that cannot be known on the sending side.
 
-        may_be_rewritten: a middleware may still convert a body that does not fit."""
+        may_be_rewritten: a middleware may still convert a body that does not match.
+        """
         if self.kind is Any:
             return None
         try:
@@ -250,15 +279,16 @@ class BodyConverter:
             )
             value, errors = self._convert(received)
             if not errors:
-                # Most bodies are equal, which is much faster to find out.
+                # Fast path: most bodies are equal after the round trip, and `==` is much cheaper than the full
+                # comparison.
                 path = None if value == body else first_difference(self.kind, body, value)
                 return path and f"`{path}` would arrive with another value. {_LOSSES}"
-        except Exception:  # of the program's own types, or of a body that cannot be sent
+        except Exception:  # raised by the program's own types, or by a body that cannot be serialized
             return None
         return None if may_be_rewritten or any(map(_may_pass_elsewhere, errors)) else _reason(errors[-1])
 
     def _convert(self, body: Any, *, is_result: bool = False) -> tuple[Any, list[Exception]]:
-        """Return the value, or why each interpretation of the body does not fit."""
+        """Return the converted value and no errors, or None and the error for each interpretation of the body."""
         read = self._read_result if is_result else self._read
         errors: list[Exception] = []
         for interpretation in _interpretations(body):
@@ -276,11 +306,13 @@ _LOSSES = (
 
 
 def check_intact(result: Any) -> None:
-    """Raises ValueError if a model would lose values as the result that the next step of a chain takes."""
+    """Raises ValueError if a job's result contains a model that would lose values in JSON on its way to the next job of
+    a chain.
+    """
     pending, seen = [result], set[int]()
     for value in pending:
         if isinstance(value, dict | list | tuple):
-            if id(value) not in seen:  # a list may contain itself
+            if id(value) not in seen:  # guard against cycles: a list may contain itself
                 seen.add(id(value))
                 pending += value.values() if isinstance(value, dict) else value
         elif not isinstance(value, str | int | float | bytes | None):
@@ -298,7 +330,9 @@ def _converter_for(kind: type) -> BodyConverter | None:
 
 
 def _may_pass_elsewhere(error: Exception) -> bool:
-    """Return whether the program's own code refused the value, or the time or the files of this computer did."""
+    """Return whether the validation error might not occur in the worker, because it comes from the program's own
+    validators, the current time, or the files of this computer.
+    """
     errors = getattr(error, "errors", None)
     if errors is None:
         return error.__cause__ is not None
@@ -313,7 +347,7 @@ def _body_or_default(getter: ArgumentGetter, default: Any, delivery: HandlerDeli
 
 
 def _interpretations(body: Any) -> Iterator[Any]:
-    """Yield the body as it is, then as text, then as the value of that text in JSON."""
+    """Yield the body unchanged, then decoded as text, then that text parsed as JSON."""
     yield body
     if isinstance(body, bytes):
         try:
@@ -329,7 +363,7 @@ def _interpretations(body: Any) -> Iterator[Any]:
 
 
 def _reason(error: Exception) -> str:
-    """Return the text of the error in one line. Errors of pydantic have several lines."""
+    """Return the validation error's message in one line. pydantic's messages have several lines."""
     errors = getattr(error, "errors", None)
     if errors is None:
         return str(error)

@@ -1,8 +1,8 @@
-"""Gives each job its own copy of the state that libraries keep for each request.
+"""Gives each job its own copy of the per-request state of libraries such as Flask and Sentry.
 
-A job runs in a copy of the worker's context variables. That is enough for structlog and Django, which replace the value
-of a variable. Flask and Sentry modify the value instead, so jobs would share it. This module never imports a library
-that the program does not use.
+A job runs in a copy of the worker's context variables. That is enough for structlog and Django, which assign a new
+value to a variable. Flask and Sentry mutate the existing value instead, so jobs would share it. This module never
+imports a library that the program does not use.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 
 from raftq.client.log import Log
 
-#: Module and name of the SQLAlchemy classes that hold a transaction.
+#: Module and name of each SQLAlchemy class that holds a database transaction.
 _TRANSACTIONAL = (
     ("sqlalchemy.orm", "Session"),
     ("sqlalchemy.engine", "Connection"),
@@ -26,10 +26,13 @@ _log = Log("raftq.worker")
 
 
 def app_context() -> AbstractContextManager[Any]:
-    """Return a new Flask application context if one is active. Flask-SQLAlchemy has one session for each context, and
-    closes it at the end. Enter it in the thread of the job: teardown functions may block, or need that thread."""
+    """Return a new Flask application context if the worker runs inside one.
+
+    Flask-SQLAlchemy has one session per context, and closes it on exit. Enter the context in the job's thread: teardown
+    functions may block, or need that thread.
+    """
     flask: Any = sys.modules.get("flask")
-    # Another thread may be importing the module.
+    # Use `hasattr`, since another thread may still be importing flask.
     if not hasattr(flask, "has_app_context") or not flask.has_app_context():
         return nullcontext()
     context: AbstractContextManager[Any] = flask.current_app.app_context()
@@ -37,13 +40,19 @@ def app_context() -> AbstractContextManager[Any]:
 
 
 def error_scope() -> AbstractContextManager[Any]:
-    """Return a new Sentry scope for the user, tags and breadcrumbs of one job. Log the job's failure within it."""
+    """Return a new Sentry scope for the user, tags and breadcrumbs of one job.
+
+    The job's failure must be logged inside it.
+    """
     scope: AbstractContextManager[Any] = getattr(sys.modules.get("sentry_sdk"), "isolation_scope", nullcontext)()
     return scope
 
 
 def warn_of_shared_sessions() -> None:
-    """Warn if a context variable holds a database session. Only the program knows how to open another one."""
+    """Warn if a context variable holds a database session, which all jobs would share.
+
+    Only the program knows how to open a new session.
+    """
     types = tuple(found for module, name in _TRANSACTIONAL if (found := getattr(sys.modules.get(module), name, None)))
     for variable, value in copy_context().items():
         if issubclass(type(value), types):

@@ -1,6 +1,8 @@
-"""Sets what a handler needs of its queue, if that has none: a dead-letter queue, and a time for results.
+"""Gives a handler's queue the settings that the handler needs, if they are unset: a dead-letter queue and
+`result_seconds`.
 
-Settings that an operator has chosen stay. If they differ from the options of the handler, a warning is logged.
+Settings that an operator has chosen are never overwritten. If they differ from the handler's options, a warning is
+logged.
 """
 
 from __future__ import annotations
@@ -17,19 +19,19 @@ from raftq.client.settings import QueueState
 
 #: Default `max_failures` of a queue with a dead-letter queue.
 FAILURES_MAX = 20
-#: A message whose last lease expired gets one more attempt, in which it is handled alone.
+#: A message whose last lease expired gets one more attempt, in which it runs in isolation from other messages.
 EXTRA_ATTEMPTS = 1
-#: Pause between two attempts while no node answers.
+#: Delay between retries while no node responds.
 PAUSE_SECONDS = 1.0
 
 _log = Log("raftq.worker")
 
 
 async def ensure_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> str | None:
-    """Make `dead` the dead-letter queue of `queue`, if that has none. Creates both if they are missing.
+    """Make `dead` the dead-letter queue of `queue`, unless it already has one. Creates both queues if they are missing.
 
-    Returns the dead-letter queue that `queue` has, or None if a node refused the change. Repeats requests until they
-    are answered, and raises nothing: without a dead-letter queue the worker retries failed messages permanently.
+    Returns the dead-letter queue that `queue` has afterwards, or None if a node refused the change. Retries until a
+    node responds, and never raises: without a dead-letter queue, the worker retries failed messages forever.
 
     retries: the queue must allow at least this many failures.
     """
@@ -43,7 +45,7 @@ async def ensure_dead_letter_queue(client: AsyncClient, queue: str, dead: str, r
 
 
 async def ensure_result_retention(client: AsyncClient, queue: str, seconds: float) -> bool:
-    """Let the queue keep results for this time, unless it keeps them for another one. Return whether it keeps them."""
+    """Set the queue's `result_seconds`, unless it is already set. Return whether the queue now stores results."""
 
     async def ensure() -> QueueState:
         try:
@@ -57,13 +59,13 @@ async def ensure_result_retention(client: AsyncClient, queue: str, seconds: floa
 
 
 async def lacks_settings(client: AsyncClient, queue: str, settings: Collection[str]) -> bool:
-    """Return whether the queue exists, and one of these settings is not set."""
+    """Return whether the queue exists and at least one of these settings is unset."""
     state = await _with_retries(f"read the settings of {queue}", lambda: client.queue_settings(queue))
     return state is not None and any(state.get(name) is None for name in settings)
 
 
 async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]]) -> QueueState | None:
-    """Repeat requests until they are answered. Return None if a node refused one."""
+    """Retry `request` until a node responds. Return None if a node refused it."""
     last_error = ""
     while True:
         try:
@@ -79,12 +81,12 @@ async def _with_retries(what: str, request: Callable[[], Awaitable[QueueState]])
 
 
 def settings_command(client: AsyncClient, queue: str) -> str:
-    """Return the command that changes settings of the queue, without the settings."""
+    """Return the start of the CLI command that changes the queue's settings, for use in log messages."""
     return f"raftq queues set {f'--namespace {client.namespace} ' if client.namespace else ''}{queue}"
 
 
 async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, retries: int | None) -> QueueState:
-    """Return the settings of the queue, after the change."""
+    """Set the dead-letter queue if the queue has none, and return the queue's settings after the change."""
     wanted: dict[str, Any] = {"dead_letter_queue": dead}
     if retries is not None and retries + EXTRA_ATTEMPTS >= FAILURES_MAX:
         wanted["max_failures"] = retries + 1 + EXTRA_ATTEMPTS
@@ -95,7 +97,8 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
     if state["dead_letter_queue"] is None:
         if state["max_failures"] is not None:
             wanted.pop("max_failures", None)
-        # The first message may have created the queue shortly before the first worker started.
+        # A queue without deliveries may just have been created by its first message, before the first worker started.
+        # That deserves no warning.
         is_new = not (await client.stats(queue))["totals"]["delivered"]
         state = await client.change_queue(queue, wanted)
         level = logging.INFO if is_new else logging.WARNING

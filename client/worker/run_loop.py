@@ -1,4 +1,6 @@
-"""`WorkerRun`: one call of `Worker.run`. It consumes the queues, and passes their messages to the handlers."""
+"""The main loop of a worker: `WorkerRun` consumes the queues and dispatches their messages to the handlers, for one
+call of `Worker.run`.
+"""
 
 from __future__ import annotations
 
@@ -28,32 +30,35 @@ from raftq.client.worker.processes.worker_import import ProgramWorker
 from raftq.client.worker.thread_pool import ThreadPool, cancel_and_wait, name_of
 from raftq.cpu_cores import usable_cores
 
-#: Time between two checks whether a missing queue exists.
+#: Poll interval while the worker waits for a missing queue to be created.
 MISSING_QUEUE_POLL_SECONDS = 1.0
-#: Time between two checks whether the queues are empty.
+#: Poll interval while the worker waits for the queues to become empty, or for running jobs to finish.
 EMPTY_POLL_SECONDS = 0.05
-#: How long a message that must be handled alone waits for running handlers. One of them may hang.
+#: How long a suspected poison message waits for the running jobs to finish before it runs in isolation. One of those
+#: jobs may hang.
 ISOLATION_WAIT_SECONDS = 60.0
-#: For each queue, how many messages may wait for the answer to their ack while the handler works on others.
+#: Per queue, the maximum number of messages that may wait for the response to their ack while the handler works on
+#: further messages.
 SETTLING_MAX = 100
 
 _log = Log("raftq.worker")
 
 
 class QueueBinding(NamedTuple):
-    """A queue with its handlers, and the options of its consumer."""
+    """A queue with its handlers, their concurrency, and the options of its consumer."""
 
     queue: str
-    #: One for each kind of message.
+    #: One handler per message kind.
     handlers: list[Handler]
     concurrency: int | None
     options: dict[str, Any]
-    #: A client for this queue, whose cluster may be down while others work. None: that of the worker.
+    #: A separate client for this queue, whose cluster may be down while the other queues work. None: the worker's
+    #: client.
     client: AsyncClient | None = None
 
     @property
     def work(self) -> WorkSpec:
-        """The work on all of its messages."""
+        """The combined name and the longest timeout of all handlers of the queue."""
         timeouts = [handler.work.timeout_seconds or math.inf for handler in self.handlers]
         longest = max(timeouts)
         name = ", ".join(handler.name for handler in self.handlers)
@@ -65,45 +70,49 @@ class QueueBinding(NamedTuple):
 
 
 class Limits(NamedTuple):
-    """How many messages a worker works on at once."""
+    """A worker's concurrency limits."""
 
-    #: For each handler that sets none.
+    #: Default number of concurrent jobs per handler.
     concurrency: int
-    #: For all handlers outside of processes.
+    #: Maximum number of concurrent jobs of all handlers together, not counting those in processes.
     total_concurrency: int | None
-    #: Number of processes; None: that of the cores, for handlers that ask for a process; 0: none, even for those.
+    #: Number of handler processes. None: one per core, used only by handlers with `process=True`. 0: no processes, even
+    #: for those handlers.
     processes: int | None
 
 
 class _QueueTasks:
-    """The consumer that the concurrent tasks of a queue share. After its end they share a new one, even if some still
-    handle messages of the old one.
+    """The tasks that process one queue, and the consumer that they share. When the consumer is closed they share a new
+    one, even if some tasks still handle messages from the old one.
 
-    concurrency: number of tasks that may work at once. The others wait until their messages are settled, or for work.
+    concurrency: number of tasks that may run a job at once. The other tasks wait for a settlement to complete, or for
+    their turn.
     """
 
     def __init__(self, limit: ConcurrencyLimit, concurrency: int) -> None:
         self.limit, self.concurrency = limit, concurrency
         self.working = asyncio.Semaphore(concurrency)
         self.tasks: set[asyncio.Task[None]] = set()
-        #: Each task gets a copy. A task that is started during a job must not inherit that job's variables.
+        #: Context variables, of which each task gets a copy. A task that is started during a job must not inherit that
+        #: job's variables.
         self.variables = copy_context()
-        #: Number of tasks that wait for `working`.
+        #: Number of tasks that are waiting for the `working` semaphore.
         self.idle = 0
         self.consumer: Consumer | None = None
-        #: Held by the task that waits for the queue, while it is missing.
+        #: Held by the one task that polls for the queue while the queue does not exist.
         self.missing = asyncio.Lock()
-        #: Queue numbers, the first part of message ids, for which the settings were checked. A queue that is deleted
-        #: and created again has a new number, and a waiting lease request does not notice the deletion.
+        #: Queue numbers (the first part of a message id) for which the queue's settings have been checked. A queue that
+        #: is deleted and created again gets a new number, which is how the worker notices: a waiting long poll does not
+        #: report the deletion.
         self.checked_numbers: set[str] = set()
-        #: Held by the task that checks the settings.
+        #: Held by the task that checks the queue's settings.
         self.checking = asyncio.Lock()
-        #: Held by the task that waits for a message, if the handlers share a limit.
+        #: If the handlers share a concurrency limit, held by the one task that waits for the queue's next message.
         self.fetching: AbstractAsyncContextManager[Any] = asyncio.Lock() if limit.has_limit else nullcontext()
 
 
 class WorkerRun:
-    """Create it in the event loop of the run."""
+    """The state of one call of `Worker.run`. It must be created in the event loop in which it will run."""
 
     _context: HandlerContext
 
@@ -113,7 +122,7 @@ class WorkerRun:
         self._bindings, self._counts = bindings, counts
         self._concurrency, self._grace_seconds = limits.concurrency, grace_seconds
         self._limit = ConcurrencyLimit(limits.total_concurrency)
-        #: Handlers that run in processes.
+        #: Each handler that runs in a child process -> its key.
         self._in_processes = {
             handler: binding.key
             for binding in bindings
@@ -129,16 +138,17 @@ class WorkerRun:
         self._unknown_kinds = RateLimitedLog(_log)
         self._consumers: set[Consumer] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        #: By `Served.key`: the settings that the handlers need, and that the queue had after it was set up.
+        #: By `QueueBinding.key`: names of the queue settings that the handlers need and that the queue had after its
+        #: setup.
         self._settings: dict[tuple[str, tuple[str, ...]], set[str]] = {}
-        #: Set when the worker leases no more messages.
+        #: Set when the worker stops leasing messages.
         self.stopping = asyncio.Event()
-        #: Not set while a message is handled alone.
+        #: Cleared while a suspected poison message runs in isolation, which pauses all leasing.
         self._not_isolating = asyncio.Event()
         self._not_isolating.set()
 
     def stop(self) -> None:
-        """Any thread may call it."""
+        """Begin a graceful shutdown, or cancel the running jobs on a second call. Safe to call from any thread."""
         try:
             is_here = asyncio.get_running_loop() is self._loop
         except RuntimeError:
@@ -146,7 +156,7 @@ class WorkerRun:
         if is_here:
             self._stop()
         else:
-            with suppress(RuntimeError):  # the loop has ended
+            with suppress(RuntimeError):  # the event loop is already closed
                 self._loop.call_soon_threadsafe(self._stop)
 
     def _stop(self) -> None:
@@ -166,8 +176,10 @@ class WorkerRun:
         middlewares: list[Middleware],
         on_stop: Sequence[Callable[[], Any]],
     ) -> AsyncIterator[None]:
-        """Provide everything that handlers need. At the end, call all functions `on_stop`, and raise the first of their
-        errors."""
+        """Create the thread pool, process pool and failure log for the handlers.
+
+        On exit, call all `on_stop` hooks, and raise the first of their errors.
+        """
         threads, failures, processes = ThreadPool(), FailureLog(), None
         if self._in_processes:
             if not hasattr(os, "killpg"):
@@ -198,7 +210,7 @@ class WorkerRun:
                     _log.warning("abandoned %d running handlers: threads cannot be cancelled", threads.busy)
 
     async def serve(self, on_start: Sequence[Callable[[], Any]], until_empty: bool) -> None:
-        """Call the functions `on_start`, then handle messages until the worker stops."""
+        """Call the `on_start` hooks, then handle messages until the worker stops."""
         per_job_context.warn_of_shared_sessions()
         await self._unless_stopping(self._prepare(on_start))
         tasks = {asyncio.create_task(self._serve_queue(binding)) for binding in self._bindings}
@@ -213,14 +225,14 @@ class WorkerRun:
         self._tasks = tasks
         try:
             await asyncio.wait(watchers | tasks, return_when=asyncio.FIRST_COMPLETED)
-            self.stopping.set()  # also if a node refused a request
+            self.stopping.set()  # also stop if a task failed, for example because a node refused a request
             for consumer in self._consumers:
                 consumer.close_soon()
             await asyncio.wait(tasks, timeout=self._grace_seconds)
         finally:
             self.stopping.set()
             for consumer in self._consumers:
-                consumer.close_soon()  # the client may live on
+                consumer.close_soon()  # close the consumers explicitly, since the client may outlive this run
             for task in watchers | tasks:
                 task.cancel()
             await asyncio.wait(watchers | tasks)
@@ -254,7 +266,7 @@ class WorkerRun:
         await asyncio.gather(*[self._set_up_queue(binding) for binding in self._bindings if binding.client is None])
 
     async def _serve_queue(self, binding: QueueBinding) -> None:
-        """Handle the messages of a queue until the worker stops. Raises Refused."""
+        """Handle the messages of one queue until the worker stops. Raises Refused."""
         if binding.client is not None:
             await self._unless_stopping(self._set_up_queue(binding))
         in_processes = any(handler in self._in_processes for handler in binding.handlers)
@@ -278,7 +290,7 @@ class WorkerRun:
         )
 
     def _on_work_done(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
-        """Let another task work, while this one settles its message."""
+        """Called when a job has returned: let another task start a job while this task settles its message."""
         queue_tasks.working.release()
         if (
             not queue_tasks.idle
@@ -288,7 +300,10 @@ class WorkerRun:
             self._start_task(binding, queue_tasks)
 
     async def _work(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> None:
-        """Handle one message at a time. Wait for the queue if it is missing. Raises Refused."""
+        """The body of one task: handle one message at a time, and wait for the queue if it is missing.
+
+        Raises Refused.
+        """
         while (consumer := await self._consumer(binding, queue_tasks)) is not None:
             try:
                 await self._consume(binding, queue_tasks, consumer)
@@ -301,8 +316,8 @@ class WorkerRun:
                 queue_tasks.consumer = None
 
     async def _consumer(self, binding: QueueBinding, queue_tasks: _QueueTasks) -> Consumer | None:
-        """Return the consumer of the queue, a new one if it has none. Return None when the worker stops."""
-        await self._not_isolating.wait()  # lease nothing while a message is handled alone
+        """Return the queue's shared consumer, creating it if needed. Return None when the worker stops."""
+        await self._not_isolating.wait()  # lease nothing while a suspected poison message runs in isolation
         if self.stopping.is_set():
             return None
         if queue_tasks.consumer is None:
@@ -313,7 +328,8 @@ class WorkerRun:
 
     async def _consume(self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer) -> None:
         while True:
-            async with AsyncExitStack() as slot:  # closed when the work is done, so the next message needs no ack
+            # the slot is released when the job returns, so the next job does not wait for the ack
+            async with AsyncExitStack() as slot:
                 queue_tasks.idle += 1
                 try:
                     await queue_tasks.working.acquire()
@@ -355,7 +371,7 @@ class WorkerRun:
                 _log.warning("message %s of %s may come again: %s", delivery.id, delivery.queue, error)
 
     async def _release_slot(self, limit: ConcurrencyLimit) -> None:
-        """Give the place to another message, when there is a process for it."""
+        """Release a concurrency slot. If it belongs to the process pool, first replace any process that has exited."""
         try:
             if limit is self._process_limit and self._context.processes is not None:
                 await self._context.processes.refill()
@@ -365,7 +381,7 @@ class WorkerRun:
     async def _handle(
         self, binding: QueueBinding, delivery: Delivery, on_work_done: Callable[[], Awaitable[None]]
     ) -> str:
-        """Return the outcome of the delivery. `worked`: see `Handler.handle`."""
+        """Select the message's handler, run it, and return the outcome. For `on_work_done`, see `Handler.handle`."""
         context = self._context_of(binding)
         try:
             handler = kind_routing.select_handler(binding.queue, binding.handlers, delivery)
@@ -382,7 +398,7 @@ class WorkerRun:
             case "none":
                 return await handler.handle(delivery, context, on_work_done)
             case "give up":
-                # An expired lease leaves no reason.
+                # An expired lease leaves no nack reason, so supply one.
                 reason = delivery.nack_reason or f"failed {delivery.failures} times, and may crash workers"
                 return await handler.give_up(delivery, reason, context)
         if self._not_isolating.is_set():
@@ -413,7 +429,10 @@ class WorkerRun:
         self._settings[binding.key] = settings
 
     async def _check_settings(self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: str) -> None:
-        """Set the queue up again if it has lost a setting. Called before the first message of each queue number."""
+        """Set the queue up again if it has lost a setting, as after it was recreated.
+
+        Called before the first message of each queue number.
+        """
 
         async def restore(settings: set[str]) -> None:
             if await queue_setup.lacks_settings(self._context_of(binding).client, binding.queue, settings):
@@ -425,7 +444,7 @@ class WorkerRun:
             queue_tasks.checked_numbers.add(queue_number)
 
     async def _wait_for_queue(self, binding: QueueBinding) -> None:
-        """Return when the queue exists. It is not created here, since it may have been deleted on purpose."""
+        """Poll until the queue exists. The worker does not create it, since it may have been deleted on purpose."""
         _log.info("waiting for the queue %s, which does not exist: its first message creates it", binding.queue)
         exists = False
         while not exists:
@@ -437,7 +456,7 @@ class WorkerRun:
 
 
 async def _wait_empty(queues: Mapping[str, AsyncClient]) -> None:
-    """Return when the queues are empty, and no message has moved between them during the check."""
+    """Poll until all queues are empty, and their totals show that no message moved between them during the check."""
     previous_totals = None
     while True:
         with suppress(Unavailable):
@@ -451,7 +470,7 @@ async def _wait_empty(queues: Mapping[str, AsyncClient]) -> None:
 
 
 async def _stats(client: AsyncClient, queue: str) -> Stats | None:
-    """Return None if the queue does not exist."""
+    """Return the queue's statistics, or None if the queue does not exist."""
     try:
         return await client.stats(queue)
     except NotFound:

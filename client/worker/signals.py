@@ -1,7 +1,8 @@
-"""`stopped_by_signals`: lets SIGTERM and SIGINT stop workers. The signals still belong to the program.
+"""Stops workers gracefully on SIGTERM and SIGINT, without taking those signals away from the program.
 
-A handler that the program has set stays, and the others come back after the last worker. Forked children get the
-handlers of the program, so they end when a handler terminates them.
+A signal handler that the program has installed is left in place. The default handlers are restored after the last
+worker has stopped. Forked children get the program's original signal handlers, so that they exit when a job terminates
+them.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from typing import Any, NamedTuple
 from raftq.client.log import Log
 
 NUMBERS = (signal.SIGTERM, signal.SIGINT)
-#: How long a program may take to end after its worker, before a signal has its usual effect.
+#: How long a program may keep running after a signal has stopped its worker, before the signal is raised again with its
+#: default effect.
 EXIT_GRACE_SECONDS = 5.0
 
 _log = Log("raftq.worker")
@@ -33,21 +35,21 @@ class _Worker(NamedTuple):
 
 class _Handler(NamedTuple):
     ours: Any
-    #: The one that it has replaced.
+    #: The signal handler that `ours` has replaced.
     previous: Any
 
 
 _workers: list[_Worker] = []
-#: Last signal that has stopped the running workers.
+#: The last signal that stopped the running workers.
 _received: int | None = None
 _handlers: dict[int, _Handler] = {}
-#: Signals that each thread had blocked before its fork.
+#: Per thread, the signal mask from before a fork, to restore afterwards.
 _forking = threading.local()
 
 
 @contextmanager
 def stopped_by_signals(stop: Callable[[], object]) -> Iterator[None]:
-    """Call `stop` in the event loop at each SIGTERM and SIGINT. Use it in the main thread only."""
+    """Call `stop` in the event loop on each SIGTERM and SIGINT during the block. Use it in the main thread only."""
     global _received
     worker = _Worker(asyncio.get_running_loop(), stop)
     for number in NUMBERS:
@@ -74,18 +76,21 @@ def stopped_by_signals(stop: Callable[[], object]) -> Iterator[None]:
 
 
 def handle(number: int, handler: Callable[[int, FrameType | None], object]) -> None:
-    """Handle a signal in this process, but not in its forked children."""
+    """Install a signal handler for this process only. Forked children get the previous handler back."""
     _watch_forks()
     _handlers[number] = _Handler(handler, signal.signal(number, handler))
 
 
 def exit_cleanly(_number: int, _frame: FrameType | None) -> None:
-    """End a program that has nothing but a worker, before that runs."""
+    """Signal handler that exits with status 0. For a program that only runs a worker, until that worker has started."""
     sys.exit(0)
 
 
 def _is_default_handler(handler: Any) -> bool:
-    """Return whether the program has not set this handler. `asyncio.run` sets one for SIGINT."""
+    """Return whether this signal handler is a default, and was not installed by the program.
+
+    `asyncio.run` installs one for SIGINT.
+    """
     is_of_asyncio = isinstance(getattr(getattr(handler, "func", None), "__self__", None), asyncio.Runner)
     return is_of_asyncio or handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler, exit_cleanly)
 
@@ -97,7 +102,7 @@ def _stop_workers(number: int, _frame: FrameType | None) -> None:
         _received = number
         for worker in running:
             worker.loop.call_soon_threadsafe(worker.stop)
-    else:  # others, such as uvicorn, have put this handler back after the last worker
+    else:  # a library such as uvicorn reinstalled this signal handler after the last worker had stopped
         _restore_handler(number)
         signal.raise_signal(number)
 
@@ -109,7 +114,9 @@ def _restore_handler(number: int) -> None:
 
 
 def _reraise_if_still_running(number: int, task: asyncio.Task[Any] | None, tasks: set[asyncio.Task[Any]]) -> None:
-    """Let the signal have its usual effect, unless the program ends or the task that ran the worker goes on."""
+    """Raise the signal again with its default effect, unless the program is exiting or the task that ran the worker is
+    still running.
+    """
     if (task is None or task.done()) and any(not other.done() and not other.cancelling() for other in tasks):
         name = signal.Signals(number).name
         _log.info("the program still runs %g s after its worker: it gets the %s, too", EXIT_GRACE_SECONDS, name)
@@ -118,12 +125,12 @@ def _reraise_if_still_running(number: int, task: asyncio.Task[Any] | None, tasks
 
 @cache
 def _watch_forks() -> None:
-    if hasattr(os, "register_at_fork"):  # not on Windows, which has no forks
+    if hasattr(os, "register_at_fork"):  # missing on Windows, which has no fork
         os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
 
 
 def _before_fork() -> None:
-    """Let signals wait. A child that gets one before it has the right handler would lose it."""
+    """Block the signals during a fork. A child that received one before its handlers were restored would lose it."""
     _forking.blocked = signal.pthread_sigmask(signal.SIG_BLOCK, list(_handlers))
 
 

@@ -1,8 +1,8 @@
-"""Calls functions of the program, in threads and tasks that can be abandoned.
+"""Runs the program's handlers and hooks in threads and tasks that can be abandoned if they hang.
 
-A thread cannot be cancelled. If one hangs, it is abandoned: the next call gets another thread, and Python does not wait
-for the old one when the program ends. A task can be cancelled, but a bare `except:` around an `await` also catches the
-cancellation. Such a task goes on until the program ends, and nothing waits for it.
+A thread cannot be cancelled. A thread that hangs is abandoned: the next call gets another thread, and Python does not
+wait for the old thread at exit. A task can be cancelled, but a bare `except:` around an `await` also catches the
+cancellation. Such a task keeps running until the program exits, and nothing waits for it.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from typing import Any, NamedTuple
 
 from raftq.client.log import Log
 
-#: Name of the threads.
+#: Name of all handler threads.
 NAME = "raftq-handler"
-#: Results that do no work until something iterates over them.
+#: Types of lazy return values, which do no work until something iterates over them.
 LAZY = (GeneratorType, AsyncGeneratorType, map, filter)
-#: How long a task may clean up after its cancellation.
+#: How long a cancelled task may take to clean up before it is abandoned.
 CLEAN_UP_SECONDS = 5.0
 
 _log = Log("raftq.worker")
@@ -37,32 +37,41 @@ Scope = Callable[[], AbstractContextManager[Any]]
 
 
 class Outcome(NamedTuple):
-    """Result of a call, or its error. A future cannot hold every error: it refuses StopIteration."""
+    """The return value or the exception of a call.
+
+    Needed because a future cannot hold every exception: it refuses StopIteration.
+    """
 
     value: Any = None
     error: BaseException | None = None
 
 
 class Escaped(Exception):
-    """Wraps an error that would end or hang the event loop if a task raised it."""
+    """Wraps an exception, such as SystemExit or StopIteration, that would stop or hang the event loop if a task raised
+    it.
+    """
 
 
 class ThreadPool:
-    """One thread for each running call. Free threads are reused. Use it in one event loop only."""
+    """An unbounded thread pool: one thread per running call, and idle threads are reused.
+
+    Use it from one event loop only.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._free: list[SimpleQueue[_Job | None]] = []
         self._is_closed = False
-        #: Number of running calls.
+        #: Number of calls that are running in threads.
         self.busy = 0
 
     async def call(self, function: Callable[..., Any], *args: Any, scope: Scope = nullcontext) -> Any:
-        """Call the function and return its result when its work is done. If it returns an awaitable or a future, wait
-        for that, too: an `async def` below an ordinary decorator does so. Raises TypeError if it returns an iterator,
-        whose work was not done.
+        """Call the function, in a thread unless it is async, and return its result. If it returns an awaitable or a
+        future, as an `async def` under a synchronous decorator does, wait for that too. Raises TypeError if it returns
+        a lazy iterator, whose work was not done.
 
-        scope: is entered in the thread, around a function that is not async."""
+        scope: a context manager that is entered in the thread, around a synchronous function.
+        """
         try:
             if inspect.iscoroutinefunction(function):
                 result = await function(*args)
@@ -83,7 +92,7 @@ class ThreadPool:
 
         def work() -> None:
             outcome = outcome_of(call)
-            with suppress(RuntimeError):  # the loop is closed
+            with suppress(RuntimeError):  # the event loop is already closed
                 self._loop.call_soon_threadsafe(self._on_call_done, jobs, future, outcome)
 
         self.busy += 1
@@ -91,7 +100,7 @@ class ThreadPool:
         return future
 
     def close(self) -> None:
-        """End the free threads now, and the others after their calls."""
+        """Stop the idle threads now, and the busy threads after their calls."""
         self._is_closed = True
         while self._free:
             self._free.pop().put(None)
@@ -112,7 +121,7 @@ def _call_within(scope: Scope, function: Callable[..., Any], *args: Any) -> Any:
 
 
 def _new_thread() -> SimpleQueue[_Job | None]:
-    """Start a thread and return the queue of its jobs. None ends the thread."""
+    """Start a thread and return its job queue. Putting None into that queue stops the thread."""
     jobs: SimpleQueue[_Job | None] = SimpleQueue()
 
     def work() -> None:
@@ -135,8 +144,9 @@ def outcome_of(call: Callable[[], Any]) -> Outcome:
 
 
 def has_type(result: Any, *types: type) -> bool:
-    """Like `isinstance`, which asks the result for its class: a proxy of the program may raise then, or query a
-    database."""
+    """Like `isinstance`, but without reading `result.__class__`, which on a lazy proxy object may raise or query a
+    database.
+    """
     return issubclass(type(result), types)
 
 
@@ -145,14 +155,14 @@ def _is_old_coroutine(result: Any) -> bool:
 
 
 def refuse_lazy(name: str, result: Any) -> None:
-    """Raises TypeError if the function with this name returned an iterator."""
+    """Raises TypeError if the function `name` returned a lazy iterator, since its work was then not done."""
     if has_type(result, *LAZY):
         kind = type(result).__name__
         raise TypeError(f"{name} returned a {kind}, whose work was not done: iterate over it there")
 
 
 def _refresh_django() -> None:
-    """Close broken and old database connections of this thread, as Django does before and after each request."""
+    """Close this thread's broken and expired database connections, as Django does before and after each request."""
     conf: Any = sys.modules.get("django.conf")
     database: Any = sys.modules.get("django.db")
     if conf is not None and database is not None and conf.settings.configured:
@@ -165,7 +175,7 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 async def wait(task: asyncio.Task[Any], seconds: float) -> None:
-    """Wait until the task is done, at most for this time. `asyncio.wait` takes several times as long for one task."""
+    """Wait up to `seconds` for the task to finish. `asyncio.wait` has several times the overhead for a single task."""
     loop = asyncio.get_running_loop()
     waiter = loop.create_future()
 
@@ -183,9 +193,11 @@ async def wait(task: asyncio.Task[Any], seconds: float) -> None:
 
 
 async def cancel_and_wait(task: asyncio.Task[Any], name: str, *, always: bool = False) -> None:
-    """Cancel the task unless it is done, and wait for its end. If this is cancelled, abandon the task at once.
+    """Cancel the task unless it is done, and wait until it finishes. Abandon it after CLEAN_UP_SECONDS, or at once if
+    this call is cancelled.
 
-    always: wait for its end however long that takes."""
+    always: wait without a timeout.
+    """
     if task.done():
         return
     task.cancel()
@@ -197,7 +209,9 @@ async def cancel_and_wait(task: asyncio.Task[Any], name: str, *, always: bool = 
 
 
 async def cancel_other_tasks() -> None:
-    """End all other tasks of the event loop. `asyncio.run` would wait permanently for those that go on."""
+    """Cancel all other tasks of the event loop, and abandon those that keep running, since `asyncio.run` would wait for
+    them forever.
+    """
     others = asyncio.all_tasks() - {asyncio.current_task()}
     await asyncio.gather(
         *[cancel_and_wait(task, getattr(task.get_coro(), "__qualname__", task.get_name())) for task in others]
@@ -210,8 +224,9 @@ def _abandon(task: asyncio.Task[Any], name: str) -> None:
         "asyncio.CancelledError",
         name,
     )
-    task.cancel()  # it may have caught only the first one
-    asyncio._unregister_task(task)  # else `asyncio.run` waits for it
-    # Python closes a coroutine that nothing refers to. This one would catch that, too, and never return.
+    task.cancel()  # cancel again: the task may have caught only the first cancellation
+    asyncio._unregister_task(task)  # otherwise `asyncio.run` would wait for the task at shutdown
+    # Keep the task alive with an extra reference. Python closes an unreferenced coroutine by raising GeneratorExit in
+    # it. This coroutine would catch that too, and never return.
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
     task.add_done_callback(lambda done: ctypes.pythonapi.Py_DecRef(ctypes.py_object(done)))

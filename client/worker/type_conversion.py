@@ -1,4 +1,4 @@
-"""Converts bodies and results, which are JSON values or bytes, into the types that handlers declare."""
+"""Converts message bodies and job results, which are JSON values or bytes, into the types that handlers declare."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ import msgspec
 
 #: Types that a body can have without conversion.
 BODY_TYPES = (dict, list, str, int, float, bool, bytes, type(None))
-#: Errors of pydantic about a value of another Python type.
+#: Matches the pydantic error types that mean that a value has the wrong Python type.
 _WRONG_TYPE = re.compile(".*_type|is_instance_of")
 
 
 def reader(kind: Any) -> Callable[[Any], Any]:
-    """Return a function that converts a body into a value of the type. That function raises ValueError or
-    msgspec.ValidationError if the body does not fit. Raises TypeError if no body can be converted into the type.
+    """Return a function that converts a body into a value of type `kind`. That function raises ValueError or
+    msgspec.ValidationError if the body does not match. Raises TypeError if no body can be converted into the type.
 
-    msgspec converts the types that it supports, and pydantic the others, if the program has imported it.
+    msgspec converts the types that it supports. pydantic converts the others, if the program has imported it.
     """
     import msgspec.inspect
 
@@ -47,20 +47,23 @@ def reader(kind: Any) -> Callable[[Any], Any]:
 
 
 def result_reader(kind: Any) -> Callable[[Any], Any]:
-    """Like `reader`, for a result. Results are JSON, so bytes are base64 text there."""
+    """Like `reader`, for a job result. Results are stored as JSON, so bytes arrive as base64 text."""
     return _bytes_of_result if kind is bytes else reader(kind)
 
 
 def _pydantic_reader(adapter: Any) -> Callable[[Any], Any]:
-    """raftq writes the names of fields, and other programs write their aliases, so both are accepted. That needs
-    pydantic 2.11."""
+    """Return a converter that uses a pydantic `TypeAdapter`.
+
+    It accepts both field names, which raftq writes, and aliases, which other programs write. That needs pydantic 2.11.
+    """
     options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
     def read(body: Any) -> Any:
         try:
             return adapter.validate_python(body, **options)
         except ValueError as error:
-            # Strict models accept the JSON form of a date, tuple or enum only from JSON text.
+            # Strict models accept the JSON form of a date, tuple or enum only when they parse JSON text, so retry that
+            # way.
             errors: list[Any] = getattr(error, "errors", list)()
             if isinstance(body, bytes) or not any(_WRONG_TYPE.fullmatch(detail["type"]) for detail in errors):
                 raise
@@ -81,12 +84,12 @@ def _bytes_of_result(result: Any) -> bytes:
 
 
 def _bytes(body: Any) -> bytes:
-    """Return text as UTF-8. msgspec would decode it as base64."""
+    """Convert a body to bytes. Text is encoded as UTF-8, whereas msgspec would decode it as base64."""
     return body.encode() if isinstance(body, str) else msgspec.convert(body, type=bytes)
 
 
 def _accepts_body(kind: Any) -> bool:
-    """Return whether some bodies have this type without conversion, for example `object`."""
+    """Return whether some bodies are instances of this type without conversion, as for `object`."""
     return isinstance(kind, type) and any(issubclass(body, kind) for body in BODY_TYPES)
 
 
@@ -99,6 +102,6 @@ def _custom_types(info: Any, seen: set[int]) -> Iterator[Any]:
     elif isinstance(info, tuple):
         for part in info:
             yield from _custom_types(part, seen)
-    elif isinstance(info, msgspec.Struct) and id(info) not in seen:  # types may contain themselves
+    elif isinstance(info, msgspec.Struct) and id(info) not in seen:  # guard against recursive types
         seen.add(id(info))
         yield from _custom_types(msgspec.structs.astuple(info), seen)

@@ -1,5 +1,7 @@
-"""Finds coroutines that a handler created but did not await. Their work was not done, and Python only prints a
-warning."""
+"""Fails a job whose handler created a coroutine but never awaited it.
+
+That work was not done, and Python itself only prints a warning.
+"""
 
 from __future__ import annotations
 
@@ -11,18 +13,21 @@ from contextvars import ContextVar
 from threading import Lock
 from typing import Any
 
-#: Replaces Python's function that shows warnings, while a worker runs in any thread.
+#: Keeps `warnings.showwarning` replaced while at least one worker runs, in any thread.
 _hook = ExitStack()
 _workers = 0
 _lock = Lock()
 
-#: Warnings about coroutines of the current handler.
+#: Collects the "never awaited" warnings of the current job.
 _found: ContextVar[list[str] | None] = ContextVar("raftq_unawaited", default=None)
 
 
 @contextmanager
 def detection_enabled() -> Iterator[None]:
-    """Enable `refused`. Several workers may run at once, and end in any order."""
+    """Install the warning hook that `raise_if_unawaited` needs.
+
+    Reference counted, since several workers may run at once and stop in any order.
+    """
     global _workers
     with _lock:
         if not _workers:
@@ -39,9 +44,10 @@ def detection_enabled() -> Iterator[None]:
 
 @contextmanager
 def _hooked() -> Iterator[None]:
-    """Pass warnings about coroutines to the handler that runs, and show all other warnings.
+    """Record "never awaited" warnings for the current job, and show all other warnings as usual.
 
-    Warnings during a garbage collection are shown, too: it may find a coroutine of another task.
+    Warnings during a garbage collection are shown instead of recorded, since the collector may find a coroutine of
+    another task.
     """
     is_collecting = False
 
@@ -71,7 +77,7 @@ def _hooked() -> Iterator[None]:
 
 @contextmanager
 def raise_if_unawaited() -> Iterator[None]:
-    """Raises RuntimeError at the end if a coroutine from within the block was not awaited."""
+    """Raises RuntimeError at the end of the block if a coroutine that was created in it was never awaited."""
     found: list[str] = []
     token = _found.set(found)
     try:

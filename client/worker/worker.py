@@ -46,24 +46,24 @@ _log = Log("raftq.worker")
 class Worker:
     """Calls handlers with messages until it is stopped.
 
-    urls: as for AsyncClient. None: RAFTQ_URL at the time of `run`, else http://127.0.0.1:7701. RAFTQ_TOKEN, RAFTQ_CA
-    and RAFTQ_NAMESPACE are used in both cases. It may also be an AsyncClient, which the worker does not close.
-    concurrency: messages that each handler works on at once, if the handler does not set it.
-    total_concurrency: messages that all handlers together work on at once, except those in processes; None: no limit.
-    Handlers take turns, and the other messages stay in their queues.
-    processes: run handlers that are not async in this number of processes, which use all cores. Each works on one
-    message at a time. None: only handlers with `process=True`, in a process for each core that it may use.
-    grace_seconds: how long running handlers may finish after the first SIGTERM or SIGINT. Then their messages are
-    released. The default fits into the 30 seconds of Kubernetes.
+    urls: as for AsyncClient. None: RAFTQ_URL at the time of `run`, or else http://127.0.0.1:7701. RAFTQ_TOKEN, RAFTQ_CA
+    and RAFTQ_NAMESPACE are used in both cases. You may also pass an AsyncClient, which the worker does not close.
+    concurrency: number of messages that each handler processes at once, unless the handler sets its own.
+    total_concurrency: number of messages that all handlers together process at once, not counting handlers in
+    processes; None: no limit. Handlers take turns, and the other messages stay in their queues.
+    processes: run synchronous handlers in this many processes, to use all cores. Each process handles one message at a
+    time. None: only handlers with `process=True` run in processes, one process per usable core.
+    grace_seconds: how long running handlers may continue after the first SIGTERM or SIGINT. Their messages are then
+    released. The default fits into Kubernetes' grace period of 30 seconds.
     health_port: port for /healthz and /metrics; None: no server.
     health_host: address for /healthz and /metrics.
-    patience: how long requests may take, also those of `enqueue` of a handler. A web server needs less than the default
-    of 30 seconds: `Patience(timeout_seconds=2)`.
+    patience: the timeouts of requests, including those of a handler's `enqueue`. A web server needs less than the
+    default of 30 seconds: `Patience(timeout_seconds=2)`.
     codec: as for AsyncClient.
-    retries, timeout_seconds, dead_letter_queue: for handlers that set none, as for `handler`.
+    retries, timeout_seconds, dead_letter_queue: defaults for handlers that do not set them; see `handler`.
     """
 
-    #: A subclass may decide for each message how it is tried.
+    #: A subclass may use its own `Handler` class, to choose retries and timeouts per message.
     _handler_type: type[Handler] = Handler
 
     def __init__(
@@ -91,14 +91,14 @@ class Worker:
             raise ValueError("the worker uses the patience of your AsyncClient: set it there")
         if codec is not None and isinstance(urls, AsyncClient):
             raise ValueError("the worker uses the codec of your AsyncClient: set it there")
-        PayloadCodec(codec)  # it raises TypeError
+        PayloadCodec(codec)  # only validates the codec: raises TypeError if it is invalid
         self.concurrency, self.total_concurrency, self.processes = concurrency, total_concurrency, processes
         self.grace_seconds = grace_seconds
         self.health_port, self.health_host = health_port, health_host
         self._retries, self._timeout_seconds = retries, timeout_seconds
         self._dead_letter_queue = queue_name(dead_letter_queue) if dead_letter_queue else None
         self.counts = DeliveryCounts()
-        self.tallies = self.counts  # its former name
+        self.tallies = self.counts  # the former name of `counts`, kept for compatibility
         self.urls = urls
         self.place: WorkerLocation | None = None
         self._client = WorkerClient(lambda: self.urls, patience, codec)
@@ -124,29 +124,32 @@ class Worker:
         result_seconds: float | None = None,
         kind: str | None = None,
     ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
-        """Call the decorated function with each message of the queue. A function that is not async runs in a thread.
+        """Call the decorated function with each message of the queue. A synchronous function runs in a thread.
 
-        The function takes the Delivery, or the body as the type of its parameter, or both. When it returns, the message
-        is acked. Raises TypeError and ValueError for a function or an option that cannot work.
+        The function takes the Delivery, or the body converted to the type of its parameter, or both. When it returns,
+        the message is acked. Raises TypeError or ValueError for a function or an option that cannot work.
 
-        The decorator returns the same function, with a method `enqueue` for messages to it: see `HandlerFunction`.
+        The decorator returns the same function, with an added `enqueue` method that sends messages to it: see
+        `HandlerFunction`.
 
-        concurrency: messages that the function works on at once; None: that of the worker, as for `retries`,
-        `timeout_seconds` and `dead_letter_queue`.
-        retries: attempts after the first one; None: the queue's `max_failures` decides.
-        backoff_seconds: delay of the first retry, which doubles for each further one; None: the queue's `backoff`.
+        concurrency: number of messages that the function processes at once. None: the worker's setting, as also for
+        `retries`, `timeout_seconds` and `dead_letter_queue`.
+        retries: number of attempts after the first; None: the queue's `max_failures` decides.
+        backoff_seconds: delay before the first retry, which doubles for each further retry; None: the queue's
+        `backoff`.
         dead_letter_queue: queue for messages that fail permanently. If the handler's queue has no dead-letter queue,
-        the worker sets this one. If it has another one, the worker keeps that and logs a warning. None: that of the
-        queue.
-        timeout_seconds: longer work is cancelled and has failed. In a process, it gets a TimeoutError. Work that goes
-        on, such as that of a thread, is abandoned.
+        the worker sets this one. If it has a different one, the worker keeps that and logs a warning. None: the queue's
+        setting.
+        timeout_seconds: a job that runs longer is cancelled and counts as failed. In a process, the job gets a
+        TimeoutError. A job that keeps running, as in a thread, is abandoned.
         prefetch, lease_seconds, groups: as for `Queue.consume`.
-        process: whether the function runs in one of the worker's processes; None: if the worker has `processes`, and
-        the function is not async.
-        result_seconds: keep what the function returns, a JSON value of up to 64 KiB, for this time: see `result` of
-        `HandlerFunction`. If the queue keeps results for another time, that stays. None: only batches and following
-        messages get the result.
-        kind: of its messages, if the queue has several handlers; None: the name of the type that it takes.
+        process: whether the function runs in one of the worker's processes; None: it does if the worker has `processes`
+        and the function is not async.
+        result_seconds: store the function's return value, a JSON value of up to 64 KiB, for this long: see `result` of
+        `HandlerFunction`. If the queue already has a different `result_seconds`, that is kept. None: only batches and
+        follow-up messages get the result.
+        kind: the kind of message that the function handles, if the queue has several handlers; None: the name of its
+        body type.
         """
         if callable(queue):
             raise TypeError(f'name the queue: write @worker.handler("emails") above {name_of(queue)}')
@@ -184,8 +187,11 @@ class Worker:
         return register
 
     def _add_binding(self, new: QueueBinding) -> QueueBinding:
-        """Add a handler, next to those for other kinds of messages of its queue. Raises ValueError if its messages
-        already have one. In a notebook, the same cell may run again."""
+        """Register a handler, alongside the queue's handlers for other message kinds.
+
+        Raises ValueError if its messages already have a handler. In a notebook, running the same cell again replaces
+        the handler.
+        """
         [handler], groups = new.handlers, new.options["groups"]
         for index, binding in enumerate(self._bindings):
             others = binding.options["groups"]
@@ -193,7 +199,8 @@ class Worker:
                 continue
             remaining = [other for other in binding.handlers if groups != others or not handler.replaces(other)]
             if not remaining:
-                # A running worker reads this list, so it calls the new function. New options apply from its next run.
+                # Update the list in place: a running worker reads it, and so calls the new function. New options apply
+                # from the worker's next run.
                 binding.handlers[:] = [handler]
                 self._bindings[index] = new._replace(handlers=binding.handlers)
                 return self._bindings[index]
@@ -214,8 +221,9 @@ class Worker:
         return new
 
     def middleware(self, function: M) -> M:
-        """Call `async def wrap(delivery, proceed): await proceed()` around every handler. The first one is
-        outermost."""
+        """Register a middleware, `async def wrap(delivery, proceed): await proceed()`, which is called around every
+        handler. The first middleware is outermost.
+        """
         try:
             inspect.signature(function).bind(None, None)
         except TypeError as error:
@@ -224,21 +232,29 @@ class Worker:
         return function
 
     def on_start(self, function: H) -> H:
-        """Call the function, async or not, before the first message is leased. If it raises, `run` ends."""
+        """Register a hook, async or not, that is called before the first message is leased.
+
+        If it raises, `run` fails.
+        """
         _check_hook("on_start", function)
         self._on_start.append(function)
         return function
 
     def on_stop(self, function: H) -> H:
-        """Call the function, async or not, after the last message, even if `on_start` or another one raised."""
+        """Register a hook, async or not, that is called after the last message, even if an `on_start` hook or another
+        `on_stop` hook raised.
+        """
         _check_hook("on_stop", function)
         self._on_stop.append(function)
         return function
 
     @property
     def client(self) -> AsyncClient:
-        """The worker's client, for async handlers. Raises RuntimeError while the worker does not run, and in handlers
-        that are not async, since nothing would await its coroutines there."""
+        """The worker's client, for async handlers.
+
+        Raises RuntimeError while the worker is not running, and in synchronous handlers, since nothing would await its
+        coroutines there.
+        """
         return self._client.running
 
     @property
@@ -246,23 +262,26 @@ class Worker:
         return self._run is not None and self._run.stopping.is_set()
 
     def stop(self) -> None:
-        """Lease no more messages, and let running handlers finish within `grace_seconds`. A second call releases their
-        messages at once."""
+        """Shut down gracefully: lease no more messages, and give running handlers `grace_seconds` to finish.
+
+        A second call releases their messages at once.
+        """
         if self._run is not None:
             self._run.stop()
 
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
     ) -> None:
-        """Work until `stop`, or until SIGTERM or SIGINT. It may be called again afterwards. Raises the errors of
-        refused requests, such as Unauthorized, and OSError if the health port is in use.
+        """Process messages until `stop` is called, or until SIGTERM or SIGINT. May be called again afterwards. Raises
+        the errors of refused requests, such as Unauthorized, and OSError if the health port is in use.
 
-        signals: stop at SIGTERM and SIGINT, unless the program has set its own handler for them. If the program still
-        runs 5 s later, the signal ends it.
-        until_empty: also end when the queues are empty, without delayed messages and leases of others. For tests, and
-        for work that has an end.
-        queues: serve only these, instead of all that have a handler. Raises ValueError for one without a handler.
-        processes: False: handlers run in threads instead of processes, so the mocks of a test apply.
+        signals: stop on SIGTERM and SIGINT, unless the program has installed its own handler for them. If the program
+        is still running 5 s after the worker has stopped, the signal terminates it.
+        until_empty: also stop when the queues are empty, with no delayed messages and none leased by other workers. For
+        tests, and for finite workloads.
+        queues: serve only these queues, instead of all that have a handler. Raises ValueError for a queue without a
+        handler.
+        processes: if False, handlers run in threads instead of processes, so that a test's mocks apply.
         """
         refuse_in_child()
         bindings = self._select_bindings(queues)
@@ -278,7 +297,10 @@ class Worker:
                     await run.serve(self._on_start, until_empty)
 
     def child_program(self, _keys: Iterable[HandlerKey]) -> ChildProgram:
-        """Return what the processes of handlers use of this worker. They run the handlers with these keys."""
+        """Return the handlers and hooks that a child process needs from this worker.
+
+        The child runs the handlers with the given keys.
+        """
         return ChildProgram(
             {binding.key: binding.handlers for binding in self._bindings}, self._on_start, self._on_stop
         )
@@ -307,7 +329,10 @@ class Worker:
             yield
 
     def _signals(self, signals: bool) -> AbstractContextManager[None]:
-        """Stop at SIGTERM and SIGINT. Python handles signals only in the main thread."""
+        """Return a context in which SIGTERM and SIGINT stop the worker.
+
+        Python handles signals only in the main thread.
+        """
         if signals and threading.current_thread() is threading.main_thread():
             return stopped_by_signals(self.stop)
         if signals:
@@ -316,7 +341,7 @@ class Worker:
 
 
 def _check_hook(decorator: str, function: Callable[[], Any]) -> None:
-    """Raises TypeError for a function that needs arguments."""
+    """Raises TypeError if a hook function requires arguments."""
     try:
         inspect.signature(function).bind()
     except TypeError as error:

@@ -1,7 +1,7 @@
-"""`WorkerClient`: the clients of a worker.
+"""Chooses the client that a worker and its handlers' methods, such as `enqueue` and `result`, use to reach the cluster.
 
-While the worker runs, it has an AsyncClient that gets its messages. Programs that only import a handler, such as a web
-server that enqueues for it, use a separate client.
+While the worker runs, they use the AsyncClient that leases its messages. Programs that only import a handler, such as a
+web server that enqueues for it, use a separate client.
 """
 
 from __future__ import annotations
@@ -30,26 +30,27 @@ from raftq.client.worker.handler_methods import NAMES, HandlerMethod
 from raftq.client.worker.parameters import BodyConverter
 from raftq.client.worker.thread_pool import name_of
 
-#: Type of the worker's argument `urls`.
+#: Type of the worker's `urls` argument.
 Urls = str | Sequence[str] | AsyncClient | None
-#: Names of `enqueue` in other libraries.
+#: What other task queue libraries call `enqueue`. Calling one of these names raises an error with a hint.
 FOREIGN_NAMES = ("delay", "apply_async", "send")
 
 
 class WorkerClient:
-    """patience, codec: of the clients that it creates."""
+    """Provides the clients of one worker. `patience` and `codec` are passed to each client that it creates."""
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
         self._urls, self._client_options = urls, {"patience": patience, "codec": codec}
-        #: Client and loop of the running worker, with the id of its process.
+        #: While the worker runs: its process id, with its client and event loop.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
         self._lock = threading.Lock()
-        #: Client for programs that do not run the worker, with the process and the settings for which it was created.
+        #: The client for programs that do not run the worker, with the process id and arguments for which it was
+        #: created.
         self._separate: tuple[Any, Client] | None = None
 
     @asynccontextmanager
     async def opened(self) -> AsyncIterator[tuple[AsyncClient, WorkerLoop]]:
-        """Provide the client of the running worker. It is closed at the end, unless the program created it."""
+        """Open the client for a run of the worker. It is closed on exit, unless the program supplied it."""
         urls = self._urls()
         client = urls if isinstance(urls, AsyncClient) else AsyncClient(**self._arguments(urls))
         running = client, WorkerLoop()
@@ -70,14 +71,15 @@ class WorkerClient:
         middlewares: Sized,
         kind: Callable[[], str | None],
     ) -> None:
-        """Set the methods of `HandlerFunction`. `enqueue`, `enqueue_many` and `result` are coroutine functions if
-        `function` is one.
+        """Add the methods of `HandlerFunction` to a handler function. `enqueue`, `enqueue_many` and `result` are async
+        if `function` is.
 
-        read: converts a result. None: the handler keeps none.
-        body, middlewares, kind: see `EnqueueTarget`."""
+        read: converts a stored result. None: the handler stores no results.
+        body, middlewares, kind: see `EnqueueTarget`.
+        """
         name, is_async = name_of(function), inspect.iscoroutinefunction(inspect.unwrap(function))
         existing = getattr(function, "enqueue", None)
-        with suppress(AttributeError):  # methods and functions written in C have no attributes
+        with suppress(AttributeError):  # attributes cannot be set on bound methods or on functions written in C
             if existing is None:
                 target = EnqueueTarget(name, queue, body, middlewares, kind, self._may_have_codec)
                 for method in self._methods(target, is_async=is_async):
@@ -118,7 +120,10 @@ class WorkerClient:
 
     @property
     def _running(self) -> tuple[AsyncClient, WorkerLoop] | None:
-        """None in a process that the worker forked: its event loop does not run there."""
+        """The running worker's client and loop.
+
+        None if it is not running, and in a forked child, where its event loop does not run.
+        """
         opened = self._opened
         return opened[1] if opened is not None and opened[0] == os.getpid() else None
 
@@ -137,7 +142,7 @@ class WorkerClient:
         return await self._with_client(target.prepare_enqueue(bodies, options))
 
     def enqueue_in_a_thread(self, target: EnqueueTarget, /, *bodies: Any, **options: Any) -> Any:
-        """Raises RuntimeError in an event loop, which it would block."""
+        """The blocking variant of `enqueue`. Raises RuntimeError inside an event loop, which it would block."""
         _refuse_in_a_loop("enqueue", "handler.aenqueue(body)")
         return self._with_client_blocking(target.prepare_enqueue(bodies, options))
 
@@ -156,7 +161,9 @@ class WorkerClient:
 
     @property
     def needs_loop(self) -> bool:
-        """The worker does not run, and has an AsyncClient that only one event loop can use."""
+        """Whether requests need an event loop: the worker is not running, and has an AsyncClient with a custom
+        transport, which cannot be copied for other threads.
+        """
         urls = self._urls()
         return self._running is None and isinstance(urls, AsyncClient) and urls.arguments is None
 
@@ -185,7 +192,9 @@ class WorkerClient:
         return [_job_result(queue, read, job) for job in jobs]
 
     async def _with_client(self, operation: Callable[[Any], Any]) -> Any:
-        """ask: calls a method of an AsyncClient or of a Client."""
+        """Run `operation`, which calls a method of an AsyncClient or a Client, with the client that suits the current
+        thread.
+        """
         urls = self._urls()
         if self._running is not None and self._running[1].is_current_thread:
             return await operation(self.running)
@@ -204,7 +213,7 @@ class WorkerClient:
         arguments = urls.arguments if isinstance(urls, AsyncClient) else self._arguments(urls)
         if arguments is None:
             raise RuntimeError("other threads cannot use the transport of your AsyncClient: give the worker URLs")
-        key = os.getpid(), arguments  # a client does not work after a fork
+        key = os.getpid(), arguments  # include the process id, since a client does not work after a fork
         with self._lock:
             if self._separate is None or self._separate[0] != key:
                 self._separate = key, Client(**arguments)
@@ -215,7 +224,10 @@ class WorkerClient:
 
 
 class _AsyncEnqueue(HandlerMethod):
-    """`enqueue` of an async handler. Without an event loop, nothing may await a coroutine, so it sends at once."""
+    """`enqueue` of an async handler.
+
+    Outside of an event loop, a coroutine might never be awaited, so the message is sent at once.
+    """
 
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
         client: WorkerClient = self.func.__self__  # type: ignore[attr-defined]
@@ -233,7 +245,7 @@ class _AsyncEnqueueMany(_AsyncEnqueue):
 
 
 class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
-    """Like `EnqueuedNow`, for `enqueue_many`."""
+    """Like `EnqueuedNow`, for the list that `enqueue_many` returns."""
 
     def __hash__(self) -> int:  # type: ignore[override]
         return hash(tuple(message.id for message in self))
@@ -243,10 +255,13 @@ class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
 
 
 class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
-    """An enqueued message that can also be awaited, like the coroutine that a program gets in an event loop. That
-    returns an ordinary one: a worker awaits what a handler returns until it cannot be awaited."""
+    """The result of an `enqueue` that was sent at once.
 
-    def __hash__(self) -> int:  # asyncio.gather keeps what it awaits in a dict
+    It can also be awaited, like the coroutine that `enqueue` returns inside an event loop. Awaiting it returns a plain
+    `EnqueuedMessage`, since a worker keeps awaiting a handler's return value for as long as it is awaitable.
+    """
+
+    def __hash__(self) -> int:  # asyncio.gather uses its awaitables as dict keys
         return hash(self.id)
 
     def _await_result(self) -> EnqueuedMessage:
@@ -258,7 +273,10 @@ def _refuse(kind: type[Exception], text: str, /, *_arguments: Any, **_options: A
 
 
 def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
-    """Return the result of a job. Raises JobFailed, TimeoutError and NotFound."""
+    """Return a job's converted result.
+
+    Raises JobFailed if the job failed, TimeoutError if it is not done, and NotFound if it is unknown.
+    """
     if job.state == "unknown":
         text = f"There is no message {job.id} in {queue}, and how it has ended is not kept: see result_seconds."
         raise NotFound(404, {"title": "no such message", "detail": text})
@@ -278,7 +296,7 @@ def _job_result(queue: str, read: Callable[[Any], Any], job: Job) -> Any:
 
 
 def _refuse_in_a_loop(method: str, instead: str) -> None:
-    """Raises RuntimeError in an event loop."""
+    """Raises RuntimeError if a blocking method is called inside an event loop."""
     if _has_loop():
         raise RuntimeError(
             f"{method}() of a handler that is not async would block this event loop: write `await {instead}`"

@@ -1,5 +1,5 @@
-"""Test doubles for the client: a node with the real HTTP API and state machine, but without Raft (`tests.api.fake_node`),
-and transports that simulate faults."""
+"""Test doubles for the client: a node with the real HTTP API and state machine but without Raft, and transports that
+simulate faults. The node is built on `tests.api.fake_node`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""`run`: the program of a process that runs handlers of a worker, one message at a time.
+"""The main program of a worker's child process, which runs handlers one message at a time.
 
-The process imports the program again, so it has its own copy of everything: handlers, hooks, connections. It ends with
-its worker.
+The child imports the user's program again, so it has its own copy of everything: handlers, hooks and connections. It
+exits when its worker does.
 """
 
 from __future__ import annotations
@@ -46,17 +46,21 @@ from raftq.client.worker.processes.messages import (
 from raftq.client.worker.processes.worker_import import ChildHandler, WorkerLocation
 from raftq.client.worker.thread_pool import outcome_of, refuse_lazy
 
-#: Interrupts a job that takes too long. The system sends it for the same reason.
+#: Signal that interrupts a job at its timeout. The OS sends the same signal when a CPU time limit is exceeded.
 TIMEOUT_SIGNAL = signal.SIGXCPU
-#: Time until the next signal, if the job was talking to the worker.
+#: Delay before the timeout signal is sent again, if it arrived while the job was using the pipe to the worker.
 SIGNAL_RETRY_SECONDS = 0.1
-#: Signals that reach all processes of a terminal or service, while the worker lets handlers finish.
+#: Stop signals that reach all processes of a terminal or service. The child ignores them, so that the worker can let
+#: running jobs finish.
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def run(connection: Connection, location: WorkerLocation, keys: Collection[HandlerKey], log_level: int) -> None:
-    """keys: the handlers that it runs."""
-    for number in STOP_SIGNALS:  # ignored, but not by programs that a handler starts
+    """Import the program, then run jobs until the worker sends None.
+
+    `keys` identify the handlers that this process runs.
+    """
+    for number in STOP_SIGNALS:  # a no-op handler instead of SIG_IGN, which programs started by a job would inherit
         signals.handle(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     _detach_from_terminal()
@@ -66,7 +70,8 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
     worker = _WorkerPipe(connection)
     try:
         program = location.program(keys)
-        if not logging.root.handlers:  # else the program has set up its logging
+        # forward log records to the worker, unless the program has configured its own logging
+        if not logging.root.handlers:
             logging.basicConfig(level=log_level, handlers=[_LogForwarder(worker)])
         _call_hooks(program.on_start)
     except BaseException as error:
@@ -80,22 +85,23 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
 
 
 def _detach_from_terminal() -> None:
-    """Become the leader of a process group, which the worker can kill as a whole.
+    """Become the leader of a new process group, which the worker can kill as a whole.
 
-    A background group of the worker's terminal would be stopped as soon as a program such as ffmpeg touched that
-    terminal. So the group gets its own session, and an empty standard input."""
+    A background group of the worker's terminal would be stopped as soon as a program such as ffmpeg accessed that
+    terminal. So the group gets its own session, and /dev/null as standard input.
+    """
     os.setsid()
     empty = os.open(os.devnull, os.O_RDONLY)
-    if sys.__stdin__ is not None:  # else descriptor 0 was closed, and may now belong to something else
+    if sys.__stdin__ is not None:  # otherwise descriptor 0 was closed at startup, and may now belong to another file
         os.dup2(empty, 0)
     os.close(empty)
 
 
 def _exit_with_worker() -> None:
-    """End this process and all that its handlers have started when the worker is killed."""
+    """Kill this process, and all processes that its handlers have started, when the worker process dies."""
     parent = parent_process()
     assert parent is not None
-    if sys.platform == "linux":  # the kernel does it, even while a handler does not let other threads run
+    if sys.platform == "linux":  # let the kernel send SIGKILL, which works even while a handler holds the GIL
         fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpgrp())
         fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
@@ -104,7 +110,7 @@ def _exit_with_worker() -> None:
 
 
 def _call_hooks(hooks: list[Callable[[], Any]]) -> None:
-    """Call the hooks that are not async. Those that are belong to the event loop of the worker."""
+    """Call the synchronous hooks. Async hooks run only in the worker's event loop."""
     for hook in hooks:
         if not inspect.iscoroutinefunction(inspect.unwrap(hook)):
             hook()
@@ -114,15 +120,17 @@ def _run_job(handlers: Sequence[ChildHandler], job: Job, worker: _WorkerPipe) ->
     delivery = RemoteDelivery(job.delivery, worker)
     value, error = outcome_of(functools.partial(copy_context().run, _call_handler, handlers, job, delivery, worker))
     delivery.end()
-    with suppress(OSError, ValueError):  # nothing may read it
-        print(end="", flush=True)  # lines of several processes must not mix
+    with suppress(OSError, ValueError):  # standard output may be closed, or have no reader
+        print(end="", flush=True)  # flush after each job, so that the lines of several processes do not interleave
     return JobResult(safe_pickle(value)) if error is None else JobResult(failure=RemoteError.of(error))
 
 
 @contextmanager
 def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
-    """Raise TimeoutError where the job hangs when its time is over. If that does not end it, the worker kills this
-    process."""
+    """Enforce the job's timeout by raising TimeoutError in the main thread, wherever the job is.
+
+    If that does not stop the job, the worker kills this process.
+    """
     if work.timeout_seconds is None:
         yield
         return
@@ -138,7 +146,8 @@ def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
             signal.pthread_kill(main, TIMEOUT_SIGNAL)
             seconds = SIGNAL_RETRY_SECONDS
 
-    signal.signal(TIMEOUT_SIGNAL, interrupt)  # it stays: the signal may come when the job is done
+    # never uninstalled, since the signal may arrive just after the job is done
+    signal.signal(TIMEOUT_SIGNAL, interrupt)
     threading.Thread(target=watch, args=(work.timeout_seconds,), daemon=True).start()
     try:
         yield
@@ -166,15 +175,18 @@ def _call_handler(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDe
 
 
 class _PipeLock:
-    """A lock that is held during a question and its answer. Nothing interrupts the main thread while it uses the lock.
-    A log record may be created while another message is pickled."""
+    """Lock for the pipe to the worker, held for a request and its response.
+
+    The timeout signal does not interrupt the main thread while it uses the lock. The lock is reentrant, since a log
+    record may be sent while another message is being pickled.
+    """
 
     def __init__(self) -> None:
         self._lock, self._main, self._uses = threading.RLock(), threading.main_thread(), 0
 
     @property
     def is_used(self) -> bool:
-        """The main thread holds the lock, or waits for it."""
+        """Whether the main thread holds the lock or is waiting for it."""
         return self._uses > 0
 
     def __enter__(self) -> None:
@@ -189,7 +201,7 @@ class _PipeLock:
 
 
 class _WorkerPipe:
-    """The pipe to the worker, for all threads of this process."""
+    """The pipe to the worker process, shared by all threads of this process."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -204,12 +216,15 @@ class _WorkerPipe:
 
 
 class RemoteDelivery(HandlerDelivery):
-    """The worker's delivery. Its methods run in the worker, and return when they are done."""
+    """A proxy for the delivery in the worker process.
+
+    Each method call is sent through the pipe, and blocks until the worker has run it.
+    """
 
     def __init__(self, attributes: Mapping[str, Any], worker: _WorkerPipe) -> None:
         self.__dict__.update(attributes)
         self._lost, self._settling, self.was_called = None, False, False
-        #: None when the handler has returned.
+        #: The pipe to the worker. None once the handler has returned.
         self._worker: _WorkerPipe | None = worker
 
     def end(self) -> None:
@@ -239,13 +254,13 @@ class RemoteDelivery(HandlerDelivery):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Ack the message, unless the block has settled it. After an error, the worker nacks it."""
+        """Ack the message, unless the block has settled it. After an exception, the worker nacks it instead."""
         if error is None and not self.settling:
             self.ack()
 
 
 class _InlineLoop(LoopThread):
-    """Runs the methods of a `RemoteDelivery`. They never wait for an event loop."""
+    """Runs the methods of a `RemoteDelivery` inline, in the calling thread. They never need an event loop."""
 
     def __init__(self) -> None: ...
 
@@ -260,7 +275,7 @@ class _InlineLoop(LoopThread):
 
 
 class _LogForwarder(logging.Handler):
-    """Lets the worker log what this process logs."""
+    """A logging handler that forwards this process's log records to the worker process."""
 
     def __init__(self, worker: _WorkerPipe) -> None:
         super().__init__()
@@ -286,7 +301,7 @@ def _handled_by(name: str) -> str | None:
 
 
 def _plain(value: Any) -> Any:
-    """Return the value as types that every process can read."""
+    """Convert the value to builtin types, so that the worker process can unpickle it."""
     try:
         return msgspec.to_builtins(value, enc_hook=str)
     except Exception:

@@ -1,7 +1,7 @@
-"""The messages between a worker and the processes of its handlers: pickles that go through a pipe.
+"""The protocol between a worker and its handler processes: pickled messages that are sent through a pipe.
 
-Values and errors of the program have a pickle of their own. So a value that cannot be pickled, or not read on the other
-side, does not end the conversation.
+The program's own values and exceptions are pickled separately, inside these messages. So a value that cannot be
+pickled, or cannot be unpickled on the other side, does not break the protocol.
 """
 
 from __future__ import annotations
@@ -14,23 +14,26 @@ from typing import Any, NamedTuple
 from raftq.client.leases import WorkSpec
 from raftq.client.worker.delivery import Rejected
 
-#: A handler: its queue and the group keys of its messages.
+#: Identifies a handler: its queue, and the group keys that it consumes.
 HandlerKey = tuple[str, tuple[str, ...]]
 
 
 class Job(NamedTuple):
-    """A message for a handler."""
+    """Sent to a child process: run a handler with this delivery."""
 
     key: HandlerKey
-    #: Attributes of the delivery.
+    #: The public Python attributes of the `Delivery` object.
     delivery: Mapping[str, Any]
-    #: The trace to which the job belongs, as attributes of a message.
+    #: The job's trace context, in the form of message attributes.
     trace: Mapping[str, str]
     work: WorkSpec
 
 
 class DeliveryCall(NamedTuple):
-    """A handler calls a method of its delivery. The worker does that, and returns a `DeliveryResult`."""
+    """Sent to the worker when a handler calls a method of its delivery.
+
+    The worker runs it and responds with a `DeliveryResult`.
+    """
 
     method: str
     arguments: tuple[Any, ...]
@@ -40,27 +43,28 @@ class DeliveryCall(NamedTuple):
 class DeliveryResult(NamedTuple):
     value: Any
     failure: RemoteError | None
-    #: The message is settled, or about to be.
+    #: True if the message is settled, or its settlement has started.
     settling: bool
 
 
 class ForwardedLogRecord(NamedTuple):
-    """Attributes of a log record."""
+    """A log record of a child process, forwarded to the worker as a dict of its attributes."""
 
     record: dict[str, Any]
-    #: The last logger on its way whose handlers, of the program, got it in its process.
+    #: Name of the highest logger whose handlers already processed the record in the child, so that the worker continues
+    #: with its parent. None if there was none.
     handled_by: str | None
 
 
 class JobResult(NamedTuple):
-    """The handler has returned a value, or failed."""
+    """Sent to the worker when the handler has finished: its pickled return value, or its exception."""
 
     value: bytes = b""
     failure: RemoteError | None = None
 
 
 class UnpicklableValue:
-    """Stands for a value that could not get through the pipe."""
+    """Placeholder for a value that could not be pickled or unpickled."""
 
 
 def safe_pickle(value: Any) -> bytes:
@@ -78,14 +82,14 @@ def safe_unpickle(data: bytes) -> Any:
 
 
 class RemoteError(NamedTuple):
-    """An error of the program."""
+    """An exception, in a form that can be sent to another process."""
 
     pickled: bytes
-    #: For an error that cannot be pickled: the name of its type, whether it is a Rejected, and its text.
+    #: Fallback for an exception that cannot be pickled: its type name, whether it is a Rejected, and its message.
     kind: str
     is_rejected: bool
     text: str
-    #: Its traceback, and the line that raised it.
+    #: The formatted traceback, and the file and line at which the exception was raised.
     trace: str
     location: str
 
@@ -106,7 +110,10 @@ class RemoteError(NamedTuple):
         )
 
     def error(self) -> BaseException:
-        """Return the error, or one with the same name and text. Its cause has the traceback."""
+        """Return the original exception, or a substitute with the same type name and message.
+
+        Its `__cause__` carries the remote traceback.
+        """
         found = safe_unpickle(self.pickled)
         base = Rejected if self.is_rejected else Exception
         error = found if isinstance(found, BaseException) else type(self.kind, (base,), {})(self.text)
@@ -115,15 +122,15 @@ class RemoteError(NamedTuple):
 
 
 class JobCrashed(Exception):
-    """The process of a handler ended before the handler returned."""
+    """The process of a handler exited before the handler returned."""
 
 
 class NotStarted(RuntimeError):
-    """A process ended before it could run handlers."""
+    """A child process exited before it was ready to run handlers."""
 
 
 class RemoteTraceback(Exception):
-    """Shows where another process raised an error."""
+    """Carries the traceback of an exception from another process, as the `__cause__` of the local exception."""
 
     def __init__(self, trace: str, location: str) -> None:
         super().__init__(trace, location)

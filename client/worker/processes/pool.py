@@ -1,8 +1,9 @@
-"""`ProcessPool`: runs handlers in processes, so that they use all cores, and a crash harms only its own message.
+"""A pool of child processes that run handlers, so that jobs can use all cores, and a crash affects only its own
+message.
 
-A process works on one message at a time. A thread of the worker waits for it, does what the handler asks of its
-delivery, and logs what it logs. A process that ends or is killed is replaced before the worker leases another message
-for it.
+Each process handles one message at a time. A thread of the worker waits for the process, executes the handler's calls
+on its delivery, and passes on its log records. A process that exits or is killed is replaced before the worker leases
+another message for it.
 """
 
 from __future__ import annotations
@@ -39,20 +40,23 @@ from raftq.client.worker.processes.messages import (
 from raftq.client.worker.processes.worker_import import NAME, ProgramWorker, WorkerLocation
 from raftq.client.worker.thread_pool import ThreadPool
 
-#: Time between two checks whether a silent process lives. Programs that it started may hold its pipe open.
+#: Interval between checks that a child process is still alive. EOF on its pipe is not enough, since programs that it
+#: started may hold the pipe open.
 LIVENESS_CHECK_SECONDS = 1.0
-#: How long a process has to end after its last message.
+#: How long the worker waits for a child process to exit.
 CLOSE_SECONDS = 5.0
-#: Pause before another attempt to replace a process.
+#: Delay before another attempt to start a replacement process.
 PAUSE_SECONDS = 1.0
 
 _log = Log("raftq.worker")
 
 
 class ProcessPool:
-    """worker: a global variable of the program.
+    """The child processes of one worker.
+
+    worker: the worker, which must be a global variable of the program.
     keys: the handlers that run in processes.
-    stopping: set when no more messages come.
+    stopping: set when the worker leases no more messages.
     """
 
     def __init__(
@@ -67,18 +71,18 @@ class ProcessPool:
         self._count, self._stopping = count, stopping
         self._free: list[_Process] = []
         self._all: set[_Process] = set()
-        #: Calls in threads that use a process.
+        #: The tasks that are currently waiting, in a thread, for a child process.
         self._uses: set[asyncio.Task[Any]] = set()
 
     def has(self, handler: Any) -> bool:
         return handler in self._keys
 
     async def start(self) -> None:
-        """Start all processes. Raises the error of the program, or NotStarted."""
+        """Start all processes. Raises the exception with which the program failed in a child, or NotStarted."""
         await asyncio.gather(*[self._start_one() for _ in range(self._count)])
 
     async def refill(self) -> None:
-        """Replace processes that have ended."""
+        """Start new processes to replace those that have exited."""
         while len(self._all) < self._count and not self._stopping.is_set():
             try:
                 await self._start_one()
@@ -87,10 +91,12 @@ class ProcessPool:
                 await asyncio.sleep(PAUSE_SECONDS)
 
     async def call(self, handler: Any, delivery: HandlerDelivery, work: WorkSpec) -> Any:
-        """Return the result of the handler. Raises its error, or JobCrashed. If this is cancelled, the process is
-        killed."""
+        """Run the handler in a free process and return its result.
+
+        Raises the handler's exception, or JobCrashed. Cancelling this call kills the process.
+        """
         process = self._free.pop()
-        if not process.is_alive:  # something has killed it while it had no work
+        if not process.is_alive:  # the process was killed while it was idle
             self._all.discard(process)
             await self._start_one()
             process = self._free.pop()
@@ -104,7 +110,10 @@ class ProcessPool:
         await self._use(process, process.start)
 
     async def _use(self, process: _Process, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a function of the process in a thread. The process is free afterwards, if it still lives."""
+        """Call a blocking method of the process in a thread.
+
+        Afterwards the process returns to the pool, if it is still usable.
+        """
         using = asyncio.create_task(self._threads.call(function, *args))
         self._uses.add(using)
         using.add_done_callback(self._on_call_done)
@@ -125,10 +134,10 @@ class ProcessPool:
     def _on_call_done(self, using: asyncio.Task[Any]) -> None:
         self._uses.discard(using)
         if not using.cancelled():
-            using.exception()  # else it would be logged when nobody waits any more
+            using.exception()  # retrieve the exception, so that asyncio does not log it if nobody awaits the task
 
     async def close(self) -> None:
-        """End all processes. Those that still work are killed."""
+        """Stop all processes. Busy processes are killed."""
         for process in self._all.difference(self._free):
             process.kill()
         if self._uses:
@@ -137,10 +146,10 @@ class ProcessPool:
 
 
 class _Process:
-    """A process of its own, as its worker sees it. Its methods block, except `kill`."""
+    """The worker's handle of one child process. All methods except `kill` block."""
 
     def __init__(self, location: WorkerLocation, keys: set[HandlerKey]) -> None:
-        spawn = multiprocessing.get_context("spawn")  # a fork would copy locks and connections
+        spawn = multiprocessing.get_context("spawn")  # a fork would copy the worker's locks and connections
         self._connection, self._child_connection = spawn.Pipe()
         arguments = self._child_connection, location, keys, logging.root.level
         self._process = spawn.Process(target=child.run, args=arguments, name=NAME)
@@ -155,9 +164,13 @@ class _Process:
         return self._process.is_alive()
 
     def start(self) -> None:
-        """Return when the process has imported the program and called its hooks. Raises its errors, or NotStarted."""
-        resource_tracker.ensure_running()  # in Python 3.11, it unblocks signals
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, child.STOP_SIGNALS)  # until the process handles them
+        """Start the process, and wait until it has imported the program and run its `on_start` hooks.
+
+        Raises their exceptions, or NotStarted.
+        """
+        resource_tracker.ensure_running()  # start the tracker first: in Python 3.11, starting it unblocks signals
+        # the child inherits this mask, and unblocks the signals once it has handlers for them
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, child.STOP_SIGNALS)
         try:
             self._process.start()
         finally:
@@ -169,7 +182,7 @@ class _Process:
             found = self._receive()
         except JobCrashed as error:
             line = f"while it started, {error}"
-            if (self._process.exitcode or 0) >= 0:  # no signal has killed it
+            if (self._process.exitcode or 0) >= 0:  # the process exited by itself, and was not killed by a signal
                 line += '. If it has printed no other reason, start the worker below `if __name__ == "__main__":`'
             raise NotStarted(line) from None
         if isinstance(found, RemoteError):
@@ -177,7 +190,7 @@ class _Process:
         self._is_ready = True
 
     def work(self, job: Job, delivery: HandlerDelivery) -> Any:
-        """Return the result of the handler. Raises its error, or JobCrashed."""
+        """Send a job to the process and return the handler's result. Raises the handler's exception, or JobCrashed."""
         self._is_ready = False
         self._send(job)
         while not isinstance(message := self._receive(), JobResult):
@@ -195,7 +208,7 @@ class _Process:
             raise self._crashed() from None
 
     def _receive(self) -> Any:
-        """Return the next message, and log what comes before it."""
+        """Return the next message from the child. Log records that arrive first are logged."""
         try:
             while True:
                 if self._connection.poll(LIVENESS_CHECK_SECONDS):
@@ -207,7 +220,7 @@ class _Process:
             raise self._crashed() from None
 
     def _crashed(self) -> JobCrashed:
-        self._kill_group()  # programs that the handler has started
+        self._kill_group()  # also kill any programs that the handler has started
         self._process.join(CLOSE_SECONDS)
         code = self._process.exitcode
         if code is None or code >= 0:
@@ -216,7 +229,7 @@ class _Process:
         return JobCrashed(f"the process of the handler was killed by {signal.Signals(-code).name}{memory}")
 
     def kill(self) -> None:
-        """End the process and the programs that it has started."""
+        """Kill the process and the programs that it has started."""
         self._is_killed = True
         if self._process.pid is not None and self._process.is_alive():
             self._kill_group()
@@ -224,11 +237,11 @@ class _Process:
 
     def _kill_group(self) -> None:
         assert self._process.pid is not None
-        with suppress(OSError):  # it has no group yet, or no more
+        with suppress(OSError):  # the process group does not exist yet, or no longer exists
             os.killpg(self._process.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """Let the process call its hooks, and end."""
+        """Tell the process to run its `on_stop` hooks and exit. Kill it if that takes longer than CLOSE_SECONDS."""
         until = monotonic() + CLOSE_SECONDS
         with suppress(OSError, EOFError):
             self._connection.send(None)
@@ -239,7 +252,7 @@ class _Process:
 
 
 def _log_if_record(message: Any) -> bool:
-    """Log the message if it is a record. Return whether it was one."""
+    """If the message from the child is a log record, log it. Return whether it was one."""
     if not isinstance(message, ForwardedLogRecord):
         return False
     record = logging.makeLogRecord(message.record)
@@ -251,7 +264,7 @@ def _log_if_record(message: Any) -> bool:
 
 
 def _call_delivery_method(call: DeliveryCall, delivery: HandlerDelivery) -> DeliveryResult:
-    """Do what a handler asks of its delivery."""
+    """Execute a delivery method, such as `ack`, on behalf of a handler in a child process."""
     delivery.was_called = True
     try:
         value = delivery.call_method(getattr(Delivery, call.method), call.arguments, call.options)

@@ -1,4 +1,4 @@
-"""How the processes of handlers find the worker of a program, which they import again."""
+"""Lets a handler's child process find the `Worker` object, by importing the user's program again."""
 
 from __future__ import annotations
 
@@ -12,43 +12,47 @@ from raftq.client.worker.delivery import HandlerDelivery
 from raftq.client.worker.kind_routing import KindHandler
 from raftq.client.worker.processes.messages import HandlerKey
 
-#: Name of the processes.
+#: The `multiprocessing` name of all handler processes.
 NAME = "raftq-handlers"
 
 
 class ChildHandler(KindHandler, Protocol):
     name: str
-    #: None: nothing needs what it returns.
+    #: How long the queue stores the handler's results. None: they are not stored.
     result_seconds: float | None
 
     def call(self, delivery: HandlerDelivery) -> Any: ...
 
 
 class ChildProgram(NamedTuple):
-    """The part of a worker that its processes use."""
+    """The parts of a worker that its child processes need."""
 
-    #: One for each kind of message.
+    #: For each queue and set of group keys, one handler per message kind.
     handlers: Mapping[HandlerKey, Sequence[ChildHandler]]
     on_start: list[Callable[[], Any]]
     on_stop: list[Callable[[], Any]]
 
 
 class ProgramWorker(Protocol):
-    #: The place that the command line names. Its module may set up what the others need. None: the first one found.
+    #: The worker's module and variable as named on the command line. Importing that module may set up what other
+    #: modules need. None: use the first global variable that refers to the worker.
     place: WorkerLocation | None
 
     def child_program(self, keys: Iterable[HandlerKey], /) -> ChildProgram: ...
 
 
 class WorkerLocation(NamedTuple):
-    """Where the program has its worker: a global variable of a module."""
+    """Where a child process finds the worker: a global variable of a module."""
 
     module: str
     variable: str
 
     @classmethod
     def of(cls, worker: ProgramWorker) -> WorkerLocation:
-        """Raises ValueError if another process could not find it."""
+        """Locate the worker among the loaded modules.
+
+        Raises ValueError if it is not a global variable, since a child process could not find it.
+        """
         if worker.place is not None:
             return worker.place
         modules = [(name, module) for name, module in sys.modules.items() if isinstance(module, ModuleType)]
@@ -62,7 +66,10 @@ class WorkerLocation(NamedTuple):
         )
 
     def program(self, keys: Iterable[HandlerKey]) -> ChildProgram:
-        """Import the program, which has these handlers. Raises its errors, and ValueError if it lacks something."""
+        """Import the program, and return its handlers and hooks.
+
+        Raises the program's exceptions, and ValueError if the worker or a handler in `keys` is missing.
+        """
         worker: ProgramWorker | None = getattr(importlib.import_module(self.module), self.variable, None)
         if worker is None:
             raise ValueError(
@@ -80,7 +87,7 @@ class WorkerLocation(NamedTuple):
 
 
 def refuse_in_child() -> None:
-    """Raises RuntimeError in a process of handlers: its program would start another worker there."""
+    """Raises RuntimeError in a handler's child process, where importing the program must not start another worker."""
     process: Any = sys.modules.get("multiprocessing.process")
     if process is not None and process.current_process().name == NAME:
         raise RuntimeError(
