@@ -1,18 +1,21 @@
-"""The HTTP API of a node: its lifecycle, and the one way that every request takes.
+"""The HTTP API of a node: its lifecycle, and the dispatcher that every request passes through.
 
 How `node/` uses it:
 
-    api = Api(node)                         # node: raftq.api.interfaces.Node. Call it within the running event loop.
+    api = Api(node)             # node: raftq.api.interfaces.Node. Call it within the running event loop.
     replica = RaftReplica(..., on_effects=api.on_effects, on_role=api.on_role, ...)
-    await api.start(bound)                  # a bound socket. Requests are answered from here on.
+    await api.start(bound)      # A bound socket. Requests are served from here on.
     ...
-    node.stopping = True                    # SIGTERM: new requests get 503 and Connection: close.
-    await api.drain(seconds)                # Waiting leases get 503 at once. Requests in flight are answered.
-    await replica.stop()                      # Hands leadership over. Clients still get 503, not a refused connection.
-    await api.stop()                        # Closes the socket and the connections.
+    node.stopping = True        # SIGTERM: new requests get 503 and Connection: close.
+    await api.drain(seconds)    # Long polls get 503 at once. Requests in flight complete.
+    await replica.stop()        # Hands leadership over. Clients still get 503, not a refused connection.
+    await api.stop()            # Closes the socket and the connections.
 
-`node.replica` is first read by a request, so the replica may be made after the Api. Effects may be lost or repeated.
-The API stands on the low-level `aiohttp.web.Server`: handlers are async functions from a `Call` to an `Answer`.
+`node.replica` is first read by a request, so the replica may be created after the Api. The API tolerates lost and
+repeated calls of `on_effects`.
+
+The API is built on the low-level `aiohttp.web.Server`. A handler is an async function that takes a `RequestContext` and
+returns a `Response`.
 """
 
 from __future__ import annotations
@@ -43,7 +46,7 @@ from raftq.storage.errors import EnvironmentDamaged
 
 _log = structlog.get_logger("raftq.api")
 
-#: Requests that are still in flight when the API stops are cut off after this time.
+#: Requests that are still in flight when the API stops are aborted after this time.
 _SHUTDOWN_GRACE_SECONDS = 0.5
 _ROUTES = Router(ROUTES)
 
@@ -53,13 +56,13 @@ class Api:
         self.node = node
         self.shared = MonitoringState(node)
         self.listener = Listener(self.shared, self.handle)
-        #: Set when the last request in flight is answered. None until `drain`.
+        #: Set when the last request in flight has completed. None until `drain` is called.
         self._idle: asyncio.Event | None = None
-        #: Called by the replica for each applied entry that changes which messages are ready.
+        #: Callback for the replica: an applied log entry has changed which messages are ready, so long polls may wake.
         self.on_effects = self.shared.waiters.on_effects
-        #: Called by the replica for each applied entry with messages whose end is kept.
+        #: Callback for the replica: an applied log entry has completed messages whose outcome is stored.
         self.on_completed = self.shared.completions.on_completed
-        #: Called by the replica for messages of other nodes.
+        #: Callback for the replica: another node has sent a one-way message about its long polls.
         self.on_peer_message = self.shared.waiters.on_peer_message
 
     async def start(self, bound: socket.socket, ssl: SSLContext | None = None) -> None:
@@ -70,7 +73,10 @@ class Api:
         self.shared.cause_history.start(partial(diagnosis_routes.current_causes, self.shared))
 
     async def drain(self, seconds: float) -> bool:
-        """Call it once `node.stopping` is true. Return whether all requests in flight were answered in `seconds`."""
+        """Wait up to `seconds` for the requests in flight, and return whether all have completed.
+
+        Call this after `node.stopping` has become true.
+        """
         self.shared.waiters.close()
         self.shared.completions.close()
         self.shared.leader_changed.notify_all()
@@ -100,11 +106,14 @@ class Api:
         await self.shared.activity.close()
 
     async def on_peer_request(self, name: str, data: bytes) -> bytes:
-        """Answer another node. Raises ReplicaError."""
+        """Handle a request from another node of the cluster, and return the response. Raises ReplicaError."""
         return await peer_handlers.handle_peer_request(self.shared, name, data)
 
     def on_role(self, role: str, leader: str | None, term: int) -> None:
-        """The leader or the term has changed, or wake-ups may have been missed. `role` is this node's."""
+        """Callback for the replica: the leader or the term has changed, or wake-ups of long polls may have been lost.
+
+        `role` is the Raft role of this node.
+        """
         self.shared.elected_term = term if role == "leader" else 0
         self.shared.waiters.wake_all()
         self.shared.leader_changed.notify_all()
@@ -113,7 +122,7 @@ class Api:
         self.shared.websockets.on_leader_change(leader)
 
     async def handle(self, connection: ClientConnection, request: Request) -> Response:
-        """Answer any request. Raises only when the connection breaks or the handler is cancelled."""
+        """Dispatch a request and return its response. Raises only if the connection breaks or the task is cancelled."""
         ctx, counts = RequestContext(self.shared, connection, request), self.shared.counters
         counts.in_flight += 1
         try:
@@ -143,8 +152,10 @@ class Api:
         return response
 
     async def _admit(self, ctx: RequestContext, plan: RequestPlan) -> None:
-        """Check that the client may send this request, and that the node has room for it. Raises Problem, and NotLeader
-        for a client that gets a redirect."""
+        """Authorize the request and pass it through admission control.
+
+        Raises Problem if the request is refused, and NotLeader if the client is to be redirected to the leader.
+        """
         node, connection = self.node, ctx.connection
         route, ctx.parameters, ctx.content_type, ctx.response_type, namespace, forwarded_for, from_web_page = plan
         ctx.route, ctx.pattern, ctx.proxied = route, route.pattern, route.proxied
@@ -176,17 +187,17 @@ class Api:
             await reads.linearizable_view(ctx)
 
     async def _error_response(self, ctx: RequestContext, error: Exception) -> Response:
-        """Return the answer to a request that was refused, or failed. After `NotLeader`, nothing was applied."""
+        """Turn the exception of a refused or failed request into its response."""
         if (
             isinstance(error, NotLeader) and ctx.route is not None and leader_redirect.should_redirect(ctx)
-        ):  # nothing was applied
+        ):  # NotLeader guarantees that nothing was applied
             try:
                 return leader_redirect.redirect(ctx)
             except Problem as no_leader:
                 return no_leader.response()
         if isinstance(error, Problem):
             if error.fields.get("limit") == REQUESTS_LIMIT:
-                error.__traceback__ = None  # else it would keep the request in memory
+                error.__traceback__ = None  # the traceback would keep the request in memory during the delay
                 await self.shared.admission.delay_refusal()
             return error.response()
         if isinstance(error, ReplicaError):
@@ -194,7 +205,7 @@ class Api:
                 self.shared.counters.limit_hits["forwards_max"] += 1
             return problems.from_replica_error(error).response()
         if isinstance(error, ConnectionError):
-            return Response(status=499, close=True)  # The client has left, and does not get this answer.
+            return Response(status=499, close=True)  # The client has disconnected and never gets this response.
         if isinstance(error, RequestPayloadError):
             return Problem("malformed", f"The body could not be read: {error}", close=True).response()
         problem = problems.internal_error(error)
@@ -208,7 +219,7 @@ class Api:
 
 
 def _plan_request(ctx: RequestContext) -> RequestPlan:
-    """Find out what the head of the request asks for. Raises Problem 404, 405 and 422."""
+    """Determine route, content types and namespace from the request head. Raises Problem 404, 405 or 422."""
     request = ctx.request
     parameters: list[str] = []
     if sqs.is_aws_request(request, _ROUTES.first_segments):

@@ -1,4 +1,4 @@
-"""Interfaces of the node and of client connections, as the API uses them, and the limits of requests."""
+"""The interfaces through which the API uses its node and its client connections, and the limits on requests."""
 
 from __future__ import annotations
 
@@ -16,44 +16,45 @@ from raftq.replication.replica import Replica
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits of requests and clients. A request over a limit gets a problem that names the limit."""
+    """Limits on requests and clients. A request that exceeds a limit gets an error response that names the limit."""
 
-    #: Size of one message's body, as it is stored.
+    #: Maximum size of one message body, as stored.
     body_bytes: int = 1024 * 1024
-    #: Messages in one enqueue, and the size of its request.
+    #: Maximum number of messages in one bulk enqueue, and maximum size of such a request.
     batch_messages: int = 1000
     batch_bytes: int = 8 * 1024 * 1024
-    #: Size of any other request.
+    #: Maximum body size of requests other than the bulk requests that `batch_bytes` limits.
     request_bytes: int = 256 * 1024
-    #: Messages in one lease, and receipts in one ack, nack, release, reject or extend.
+    #: Maximum number of messages in one lease, and of receipts in one ack, nack, release, reject or extend.
     lease_messages: int = 1000
-    #: How long a lease may wait for messages.
+    #: Maximum time that a long poll may wait for messages.
     wait_seconds: float = 60.0
-    #: The target of a request, the value of one header, the number of headers, and all of them together.
+    #: Maximum size of the request target (path and query) and of one header value, maximum number of headers, and
+    #: maximum size of the whole request head.
     target_bytes: int = 8 * 1024
     field_bytes: int = 16 * 1024
     fields: int = 100
     head_bytes: int = 32 * 1024
-    #: How long the head of a request may take to arrive, from its first byte or from the start of the connection.
+    #: Timeout for receiving a request head, counted from its first byte or from the start of the connection.
     head_seconds: float = 10.0
-    #: How long the body may take to arrive.
+    #: Timeout for receiving a request body.
     read_seconds: float = 60.0
-    #: How long a client may read nothing while an answer waits for it.
+    #: Write timeout: how long a client may read nothing while a response is pending.
     write_seconds: float = 60.0
-    #: How long the rest of a refused body is read, so that the client gets the answer.
+    #: How long the node keeps reading the body of a refused request, so that the client still gets the response.
     linger_seconds: float = 2.0
-    #: How long a connection may be idle.
+    #: Idle timeout of a keep-alive connection.
     keepalive_seconds: float = 300.0
-    #: Small requests in work at once. A large request counts for several.
+    #: Maximum number of small requests in flight. A large request counts as several.
     requests: int = 320
-    #: Bytes of large requests that are arriving, and of large answers that clients have not read.
+    #: Memory budget for large requests that are arriving, and for large responses that clients have not read yet.
     held_bytes: int = 256 * 1024 * 1024
-    #: Open connections, and those of one address (0: no limit).
+    #: Maximum number of open connections in total, and from one client address (0: no limit).
     connections: int = 20_000
     connections_per_client: int = 0
-    #: Leases that wait for messages at once.
+    #: Maximum number of concurrent long polls.
     waits: int = 10_000
-    #: Open WebSockets.
+    #: Maximum number of open WebSockets.
     streams: int = 2_000
 
 
@@ -67,13 +68,13 @@ class NodeMetric(NamedTuple):
 
 
 class BackupRefused(Exception):
-    """No backup can be made now. The text says why, and what to do."""
+    """No backup can be made now. The message says why, and what to do."""
 
 
 class Backup(Protocol):
-    """A snapshot of a node's tables, in a file that exists until the backup ends."""
+    """A snapshot of a node's tables, in a temporary file that exists while the backup is being read."""
 
-    #: Index of the last entry in the backup.
+    #: Index of the last log entry that the backup includes.
     @property
     def index(self) -> int: ...
 
@@ -84,12 +85,12 @@ class Backup(Protocol):
     def size_bytes(self) -> int: ...
 
     async def read(self) -> bytes:
-        """Return the next piece, or nothing after the last."""
+        """Return the next chunk of the file, or empty bytes at its end."""
         ...
 
 
 class Node(Protocol):
-    """`node/` implements it. The tests of the API have a small implementation of their own."""
+    """What the API needs from its node. `node/` implements it, and the API tests have a small fake."""
 
     @property
     def replica(self) -> Replica[View]: ...
@@ -102,17 +103,17 @@ class Node(Protocol):
 
     @property
     def stopping(self) -> bool:
-        """The node refuses new requests with 503, and answers those in flight."""
+        """True during shutdown: the node refuses new requests with 503, and completes the requests in flight."""
         ...
 
     @property
     def tokens_required(self) -> bool:
-        """Every request needs a token. This never changes while the node runs."""
+        """True if every request needs a token. This never changes while the node runs."""
         ...
 
     @property
     def aws_key(self) -> bytes | None:
-        """Makes the secret keys with which AWS clients sign. None: the cluster has no secret."""
+        """The key from which the secret access keys of AWS clients are derived. None if the cluster has no secret."""
         ...
 
     @property
@@ -122,28 +123,36 @@ class Node(Protocol):
 
     @property
     def folder(self) -> Path | None:
-        """The data folder, for files that only help people. None: what they would keep is lost when the process
-        ends."""
+        """The data folder, in which the API saves monitoring data.
+
+        If None, that data is lost when the process exits.
+        """
         ...
 
     def leads(self) -> bool:
-        """Return whether this node believes that it leads, so that it need not decode requests for the leader. It may
-        be wrong: the replica decides."""
+        """Return whether this node believes that it is the leader.
+
+        The API uses this hint to avoid decoding requests that it redirects. The hint may be wrong: the replica decides.
+        """
         ...
 
     def leader_url(self, host: str | None = None) -> str | None:
-        """Return the API URL of the leader without a final slash, or None when no leader is known.
+        """Return the API URL of the leader without a final slash, or None if no leader is known.
 
-        host: `Host` header of a client. The URL is then one that the client can reach (`api.request.advertised`)."""
+        `host` is the `Host` header of a client. If it is given, the URL is one that this client can reach (see
+        `api.request.advertised_urls`).
+        """
         ...
 
     def backup(self) -> AbstractAsyncContextManager[Backup]:
-        """Make a backup of everything that this node has applied. Its file is deleted at the end of the block. Raises
-        BackupRefused."""
+        """Make a backup of everything that this node has applied. Raises BackupRefused.
+
+        The backup's file is deleted when the context manager exits.
+        """
         ...
 
     def fail(self, error: Exception) -> None:
-        """End the node: its data is damaged."""
+        """Shut the node down because its data is damaged."""
         ...
 
     def measures(self) -> Iterable[NodeMetric]:
@@ -152,49 +161,49 @@ class Node(Protocol):
 
 
 class ClientConnection(Protocol):
-    """The HTTP connection that a request came on, as the code that answers the request sees it."""
+    """The client's HTTP connection, as the code that handles a request sees it."""
 
-    #: Address of the client, or its network.
+    #: IP address of the client, or its /64 network for IPv6.
     address: str
-    #: The client that the request counts for: the id of its token, or its address.
+    #: The client that admission control charges the request to: the id of its token, or its address.
     client: str
-    #: The node has too many connections: this one gets answers to health checks only.
+    #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
     over_limit: bool
-    #: Called once, when the WebSocket frames that are arriving take too much memory.
+    #: Callback that runs once if incoming WebSocket frames exceed the client's memory budget.
     on_memory_limit: Callable[[], None] | None
-    #: None once the client has left.
+    #: None once the client has disconnected.
     transport: asyncio.Transport | None
 
     def begin_request(self, request: BaseRequest) -> None:
-        """The head of a request has arrived at aiohttp. Raises Problem 400, 414 and 431."""
+        """Called when aiohttp has parsed a request head, to validate it. Raises Problem 400, 414 or 431."""
         ...
 
     async def write(self, data: bytes) -> None:
-        """Send, and return once the client has read nearly everything. Raises ConnectionResetError."""
+        """Send the bytes, and wait until the write buffer has drained. Raises ConnectionResetError."""
         ...
 
     def end_request(self) -> None:
-        """The answer of the request is on its way."""
+        """Called when the handler has finished and its response is about to be sent."""
         ...
 
     def upgrade(self) -> None:
-        """The connection has become a WebSocket."""
+        """Called when the connection has been upgraded to a WebSocket."""
         ...
 
     def release_frame_bytes(self) -> None:
-        """The last WebSocket frame was taken in: its bytes do not count any more."""
+        """Called when a WebSocket frame has been consumed, to release its bytes from the client's memory budget."""
         ...
 
     def holding_bytes(self, size: int) -> AbstractContextManager[None]:
-        """Count an answer of `size` bytes as held for the client within the block."""
+        """Charge a response of `size` bytes to the client's memory budget for the duration of the `with` block."""
         ...
 
     def on_disconnect(self, callback: Callable[[], object]) -> AbstractContextManager[None]:
-        """Call `gone` when the client closes the connection within the block."""
+        """Call `callback` if the client disconnects during the `with` block."""
         ...
 
 
 class ClientProtocol(Protocol):
-    """The type of `request.protocol`."""
+    """The type of aiohttp's `request.protocol`, through which a request finds its `ClientConnection`."""
 
     connection: ClientConnection

@@ -1,6 +1,6 @@
-"""The table of routes: a line for each, with its handler, the right that it needs, its body and its answer.
+"""The route table: one line for each route, with its handler, required permission, request body and response.
 
-The OpenAPI document is made of it. `Route` explains the fields.
+The OpenAPI document is generated from this table. `Route` explains the fields.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ SUBSCRIPTIONS: Final = TOPIC + "/subscriptions"
 SUBSCRIPTION: Final = SUBSCRIPTIONS + "/{queue}"
 SCHEDULE: Final = "/v1/schedules/{schedule}"
 BATCH: Final = "/v1/batches/{batch}"
-#: Second segment of a path -> what a change of it is about.
+#: Second segment of a path -> the kind of resource that the activity log records for changes under that path.
 _KINDS: Final[dict[str, Kind]] = {
     "queues": "queue",
     "topics": "topic",
@@ -60,7 +60,7 @@ _KINDS: Final[dict[str, Kind]] = {
     "tokens": "token",
     "cluster": "node",
 }
-#: Parameters of a query, separated by blanks.
+#: Common sets of query parameter names, separated by spaces.
 CONSISTENCY: Final = "consistency"
 PAGE: Final = "consistency limit cursor"
 SEARCH: Final = f"{PAGE} filter reason text"
@@ -95,8 +95,13 @@ def _route(
     query: str = "",
     **fields: Any,
 ) -> Route:
-    """tag: the operation id begins with it, so it never changes. gives: the answer with status 200, or one for each
-    status. did: for the activity, what a successful request has done. query: the parameters that the route takes."""
+    """Build a `Route`.
+
+    - tag: the prefix of the OpenAPI operation id, so it must never change.
+    - responses: the response struct for status 200, or a mapping from status to struct.
+    - action: what the activity log records for a successful request.
+    - query: the names of the accepted query parameters, separated by spaces.
+    """
     by_status = responses if isinstance(responses, Mapping) else {200: responses}
     activity = RouteActivity(action, _KINDS[path.split("/")[2]], is_routine=needs is CONSUME) if action else None
     return Route(
@@ -129,12 +134,12 @@ def delete(tag: str, path: str, handler: Handler, needs: Permission, responses: 
 
 
 def ok_or_created(schema: Any) -> Mapping[int, Any]:
-    """Return the answers of a route that creates something, or changes it."""
+    """Return the responses of a route that creates a resource (201) or updates it (200)."""
     return {200: schema, 201: schema}
 
 
 def cacheable(schema: Any) -> Mapping[int, Any]:
-    """Return the answers of a route whose content browsers keep."""
+    """Return the responses of a route whose content browsers cache and revalidate (200 or 304)."""
     return {200: schema, 304: None}
 
 

@@ -1,4 +1,6 @@
-"""The formats of bodies: JSON and msgpack, as the headers of a request name them."""
+"""Content negotiation: chooses JSON or msgpack for request and response from the `Content-Type` and
+`Accept` headers.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ from typing import Final
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import JSON, MSGPACK
 
-#: Media type of a request or an `Accept` header -> the format that it means.
+#: Media type in `Content-Type` or `Accept` -> the canonical type, JSON or MSGPACK.
 _TYPES: Final[dict[str | None, str]] = {
     None: JSON,
     JSON: JSON,
@@ -24,7 +26,10 @@ UPLOAD: Final = "multipart/form-data"
 
 @lru_cache(64)
 def negotiate(content_type: str | None, accept: str | None) -> tuple[str, str]:
-    """Return the formats of the body and of the answer: JSON or MSGPACK. That of the body is empty if it is unknown."""
+    """Return the formats of the request body and of the response, each JSON or MSGPACK.
+
+    The format of the request body is empty if its content type is not supported.
+    """
     request_format = _TYPES.get(content_type) or _format(content_type)
     return request_format, _accepted_format(accept or "*/*", request_format or JSON)
 
@@ -47,7 +52,7 @@ def _format(content_type: str | None) -> str:
 
 
 def _accepted_format(accept: str, default: str) -> str:
-    """Return the first media type in `accept` that the API has. Browsers name none of them, and get the default."""
+    """Return the first supported format in the `Accept` header. Browsers list none, and get `default`."""
     for item in accept.split(","):
         media = media_type(item)
         if media == "*/*":

@@ -1,7 +1,7 @@
-"""Why a request could not be decoded, in words for the person who sent it.
+"""Turns errors from decoding a request body into helpful error messages for the person who sent it.
 
-msgspec names the place of an error; this module adds what is wrong there and what to send instead. It runs only after
-decoding has failed, and looks at a bounded part of the request.
+msgspec reports where an error is. This module adds what is wrong there and what to send instead. It runs only after
+decoding has failed, and inspects a bounded part of the request.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _GOT = re.compile(r"Expected `.*`, got `(\w+)`$")
 _NAME = re.compile(r"[a-z_]+")
 _PATH_SEGMENT = re.compile(r"\[[^\]]*\]|[^.\[\]]+")
 
-#: msgspec's names of JSON types.
+#: msgspec's name of a JSON type -> the words used in error messages.
 _TYPE_NAMES = {
     "int": "a number",
     "float": "a number with a point",
@@ -37,7 +37,7 @@ _TYPE_NAMES = {
     "object": "an object",
     "null": "null",
 }
-#: Examples of fields whose form is not obvious.
+#: Example values that error messages show for fields whose format is not obvious.
 _EXAMPLES = {
     "body": '"hello"',
     "filter": '{"color": ["red"]}',
@@ -51,7 +51,7 @@ _EXAMPLES = {
     "message": '{"body": "hello"}',
 }
 
-#: Bytes shown of the request, and looked at on both sides of an error.
+#: Bytes of the request that a message quotes, and bytes that are inspected on each side of the error.
 _EXCERPT_BYTES = 24
 _CONTEXT_BYTES = 48
 #: An escaped UTF-16 surrogate without the other half of its pair.
@@ -60,16 +60,18 @@ _LONE_SURROGATE = re.compile(
     re.IGNORECASE,
 )
 _FORM = re.compile(rb"[\w.%+\[\]-]+=")
-#: Quotes into which word processors and web pages turn " and '.
+#: Typographic quotes, which word processors and web pages substitute for " and '.
 _CURLY_QUOTES = tuple(quote.encode() for quote in "“”„‟″‘’‚‛′«»")  # noqa: RUF001
-#: Words of other languages for which JSON has another word.
+#: Literals of Python, JavaScript and other languages that are not valid JSON.
 _FOREIGN_LITERALS = re.compile(rb"NaN|-?Infinity|None|True|False|undefined|nil")
 
 
 def decode_problem(error: Exception, data: bytes | None = None, kind: Any = None, within: str = "") -> Problem:
-    """Return the problem for what msgspec raised: 422 naming the field when the request is well formed, else 400.
+    """Return the Problem for a decoding error: 422 with the invalid field if the syntax is valid, else 400.
 
-    data: the JSON text; None for msgpack. kind: the type that it was decoded as. within: the field that it is.
+    - data: the JSON text, or None for msgpack.
+    - kind: the type that the data was decoded as.
+    - within: the path of the field that `data` came from, if `data` is not the whole request.
     """
     if isinstance(error, msgspec.ValidationError):
         return _validation_problem(str(error), data, kind, within)
@@ -85,9 +87,10 @@ def decode_problem(error: Exception, data: bytes | None = None, kind: Any = None
 
 
 def as_utf8(text: bytes) -> bytes | None:
-    """Return JSON text in UTF-8 without a byte-order mark; None if it is that already, or cannot be decoded.
+    """Convert JSON text to UTF-8 without a byte-order mark. Return None if it already is, or cannot be decoded.
 
-    Windows programs save UTF-8 with that mark, and UTF-16."""
+    Windows programs save UTF-8 with a byte-order mark, or UTF-16.
+    """
     encoding = json.detect_encoding(text)
     if encoding == "utf-8":
         return None
@@ -97,7 +100,7 @@ def as_utf8(text: bytes) -> bytes | None:
         return None
 
 
-# JSON that is not valid
+# Syntax errors in JSON
 
 
 def _explain_invalid_json(text: str, data: bytes) -> str:
@@ -115,7 +118,7 @@ def _explain_invalid_json(text: str, data: bytes) -> str:
 
 
 def _explain_syntax_error(error_text: str, data: bytes, offset: int) -> str:
-    offset -= error_text == "trailing characters"  # msgspec names the byte after the first one
+    offset -= error_text == "trailing characters"  # msgspec reports the offset after the first trailing byte
     start, rest = data[:_CONTEXT_BYTES].lstrip(), data[offset : offset + _CONTEXT_BYTES]
     if start.startswith(b"'"):
         return 'it begins with \'. On Windows, write "{\\"body\\": 1}", or put the JSON into a file and send that.'
@@ -148,7 +151,7 @@ def _excerpt(data: bytes) -> str:
     return repr(data.decode("utf-8", "replace"))
 
 
-# JSON and msgpack that do not fit
+# Well-formed JSON and msgpack that do not match the schema
 
 
 def _validation_problem(text: str, data: bytes | None, kind: Any, within: str) -> Problem:
@@ -198,7 +201,7 @@ def _unknown_field(name: str, path: str, data: bytes | None, kind: Any) -> str:
 
 
 def _closest_field(name: str, names: list[str]) -> str | None:
-    """The field meant by `leaseSeconds`, `lease` or `recepits`."""
+    """Return the field that a misspelt name such as `leaseSeconds`, `lease` or `recepits` probably means."""
     plain = re.sub(r"([a-z])([A-Z])", r"\1_\2", name[:80]).replace("-", "_").lower()
     matches = [candidate for candidate in names if candidate.startswith(f"{plain}_")] or get_close_matches(
         plain, names, 1, 0.75
@@ -211,7 +214,7 @@ def _example(name: str) -> str:
 
 
 def _expected_type(path: str, kind: Any) -> str | None:
-    """Return what the type at the path takes, in words; None for an unknown type."""
+    """Describe in words the values that the field at `path` accepts. Return None if its type is unknown."""
     descriptions = list(dict.fromkeys(_describe_type(_type_at(kind, path), path)))
     return (
         " or ".join([", ".join(descriptions[:-1]), descriptions[-1]] if len(descriptions) > 1 else descriptions) or None
@@ -254,7 +257,7 @@ def _type_info(kind: Any) -> inspect.Type:
 
 
 def _type_at(kind: Any, path: str) -> Any:
-    """The type at the path of an error, as `operations[0].ack`; None when it is not known."""
+    """Return the type of the field at a path such as `operations[0].ack`, or None if it is unknown."""
     info: Any = None if kind is None else _type_info(kind)
     for segment in _PATH_SEGMENT.findall(path):
         info = next(_child_types(info, segment), None)

@@ -1,7 +1,9 @@
-"""Requests that arrive whole: their head in one piece, and a small body with it or right behind it. Nearly all do.
+"""The HTTP fast path: a small parser that handles the common kind of request without aiohttp.
 
-aiohttp takes several times as long for one, since it is ready for bodies of any length. Here a pattern takes only what
-cannot be read in two ways: HTTP/1.1 in ASCII, with a body of a stated length. The rest is left to aiohttp.
+It accepts a request whose head arrives in one read, with a small body in the same read or the next. Nearly all requests
+do. aiohttp's parser takes several times as long, since it supports streamed bodies of any length. This parser accepts
+only what is unambiguous: HTTP/1.1 in ASCII, with a body of a stated length. Everything else falls back to aiohttp.
+`api/DESIGN.md` has measurements.
 """
 
 from __future__ import annotations
@@ -21,10 +23,10 @@ from raftq.api.interfaces import ClientConnection
 _HEAD: Final = re.compile(
     r"(GET|HEAD|POST|PUT|DELETE) (/[!-~]*) HTTP/1\.1\r\n((?:[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~]*\r\n)*)\r\n"
 )
-#: Name and value of a header, without the blanks around the value.
+#: Matches one header line, and captures its name and its value without surrounding white space.
 _FIELD: Final = re.compile(r"([^:]+):[\t ]*((?:[^\r]*[^\r\t ])?)[\t ]*\r\n")
-#: Headers that differ between the requests of a client. The rest of a head repeats, and is parsed only once. No `Plan`
-#: may depend on these headers, since it is kept with the rest.
+#: Headers that vary between the requests of one client. The rest of the head (`CommonHead`) is parsed once and cached.
+#: A `RequestPlan` must not depend on these headers, since it is cached with the `CommonHead`.
 _VARYING_NAMES: Final = (
     hdrs.AUTHORIZATION,
     hdrs.CONTENT_LENGTH,
@@ -33,13 +35,15 @@ _VARYING_NAMES: Final = (
     "X-Amz-Date",
     "X-Amzn-Trace-Id",
 )
-#: Line of such a header, without its end, in the form that clients write: one blank before the value, none behind it.
+#: Matches the line of a varying header, without its final CRLF, in the usual form: one space before the value, none
+#: after.
 _VARYING: Final = re.compile(
     rf"\r\n({'|'.join([*_VARYING_NAMES, *map(str.lower, _VARYING_NAMES)])}): ([!-~][ -~]*)(?<! )(?=\r\n)"
 )
-#: Heads up to this size are also remembered with these headers. Larger ones have a signature of AWS, and never repeat.
+#: Heads up to this size are also cached with their varying headers. Larger heads have an AWS signature and never
+#: repeat.
 _CACHED_HEAD_BYTES_MAX: Final = 512
-#: Headers of requests that aiohttp reads.
+#: A request with any of these headers falls back to aiohttp.
 _SLOW_PATH_HEADERS: Final = (
     hdrs.TRANSFER_ENCODING,
     hdrs.CONTENT_ENCODING,
@@ -49,24 +53,27 @@ _SLOW_PATH_HEADERS: Final = (
 )
 _LENGTH_DIGITS_MAX: Final = 9
 _KNOWN: Final = "|".join(f"{name[5:]}:" for name in (NAMESPACE, FORWARD, FORWARDED, FOR, WAITED, WORKER))
-#: An unknown header of raftq may be a misspelt one. aiohttp reads it, for `names.check_headers`. The search is fast,
-#: since the pattern begins with plain letters.
+#: Finds an unknown `Raftq-` header, which may be a typo. Such a request falls back to aiohttp, so that
+#: `identifiers.check_headers` sees it. The search is fast because the pattern begins with a literal.
 _UNKNOWN_RAFTQ_HEADER: Final = re.compile(rf"aftq(?!{_KNOWN}|{_KNOWN.lower()})[-_][\w-]*:")
 
 
 class CommonHead(Struct):
-    """The part of a head that a client repeats. Its requests share it."""
+    """The part of a request head that is the same in many requests of a client.
+
+    It is parsed once, and they share it.
+    """
 
     method: str
     target: str
     headers: CIMultiDictProxy[str]
     keep_alive: bool
-    #: The `Plan` of these requests. None before the first one.
+    #: The cached `RequestPlan` of the requests with this head. None until the first of them is dispatched.
     plan: Any = None
 
 
 class Head(Struct):
-    """The head of a request. Requests with equal heads share one."""
+    """A parsed request head, including its varying headers. Requests with identical heads share one instance."""
 
     repeated: CommonHead
     headers: CIMultiDictProxy[str]
@@ -74,13 +81,13 @@ class Head(Struct):
 
 
 class BufferedRequest(Struct):
-    """A request as handlers see it. They use these members of `web.BaseRequest`, and no others."""
+    """A request parsed by the fast path. It has those members of `web.BaseRequest` that handlers use."""
 
     version: ClassVar = HttpVersion11
 
     _connection: ClientConnection
     repeated: CommonHead
-    #: The part of the body that has arrived.
+    #: The part of the body that has arrived so far.
     body: bytes
     method: str
     raw_path: str
@@ -100,7 +107,10 @@ Request: TypeAlias = BaseRequest | BufferedRequest
 def parse(
     data: bytes, head_bytes_max: int, fields_max: int, body_bytes_max: int, connection: ClientConnection
 ) -> BufferedRequest | None:
-    """Return the request that `data` is, or begins. None: it is for aiohttp."""
+    """Parse the request in `data`, whose body may be incomplete.
+
+    Return None if the request must fall back to aiohttp.
+    """
     end = data.find(b"\r\n\r\n", 0, head_bytes_max) + 4
     if end <= 4:
         return None
@@ -121,8 +131,10 @@ def parse(
 
 
 def _parse_head(data: bytes, fields_max: int) -> Head | None:
-    """Put a head together from the part that repeats and its varying headers. A head that has one of these twice is for
-    aiohttp: the order of the two would be lost."""
+    """Build a `Head` from the cached common part and the varying headers. Return None to fall back to aiohttp.
+
+    A head that has a varying header twice falls back, because the order of the two values would be lost here.
+    """
     parts = _VARYING.split(data.decode("latin-1"))
     repeated = _parse_common_head("".join(parts[::3]), fields_max - len(parts) // 3)
     if repeated is None:
@@ -143,7 +155,10 @@ _parse_head_cached: Final = lru_cache(256)(_parse_head)
 
 @lru_cache(256)
 def _parse_common_head(text: str, fields_max: int) -> CommonHead | None:
-    """Read a head without the lines that `_VARYING` found. Those are valid, so the whole head is valid if this is."""
+    """Parse a head from which the `_VARYING` lines were removed. Return None to fall back to aiohttp.
+
+    The removed lines are valid, so the whole head is valid if this part is.
+    """
     match = _HEAD.fullmatch(text) if text.count("\r\n") - 2 <= fields_max else None
     if match is None:
         return None

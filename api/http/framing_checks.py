@@ -1,4 +1,6 @@
-"""The form of requests that aiohttp reads: what is refused although aiohttp would take it, and why it took none."""
+"""Checks the HTTP framing of requests that aiohttp parses, more strictly than aiohttp, and explains its
+parse errors.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +14,17 @@ from raftq.api.http import problems, responses
 from raftq.api.http.problems import Problem
 from raftq.api.interfaces import Limits
 
-#: The end of a head. Some clients write line feeds alone.
+#: The empty line that ends a request head. Some clients send LF instead of CRLF.
 END_OF_HEAD: Final = re.compile(rb"\r?\n\r?\n")
 _FIRST_WORDS: Final = re.compile(r"(?:[A-Za-z /-]|'[A-Za-z-]+' header)*")
 
 
 def check(request: BaseRequest) -> None:
-    """Raises Problem 400 when a proxy before this node could disagree about where the request ends. aiohttp refuses
-    a request with two lengths, or with a length and a coding."""
+    """Prevent request smuggling: raise Problem 400 if a proxy could disagree with this node about where the request
+    ends.
+
+    aiohttp itself refuses a request with two `Content-Length` headers, or with a length and a `Transfer-Encoding`.
+    """
     if request.version != HttpVersion11 and request.version != HttpVersion10:
         raise Problem("malformed", "Send HTTP/1.1.", close=True)
     coding = request.headers.get(hdrs.TRANSFER_ENCODING)
@@ -28,7 +33,7 @@ def check(request: BaseRequest) -> None:
 
 
 def exceeded_limit(request: BaseRequest, limits: Limits) -> tuple[str, str] | None:
-    """Return the setting of the limit that the head of the request exceeds, and what to tell the client."""
+    """If the request head exceeds a limit, return the name of that setting and a message for the client."""
     target_bytes, fields = len(request.raw_path), request.raw_headers
     if target_bytes > limits.target_bytes:
         return "target_bytes_max", f"The target of a request may have {limits.target_bytes:,} bytes"
@@ -47,9 +52,11 @@ def head_too_large(limits: Limits) -> tuple[str, str]:
 
 
 def malformed(data: bytes, reason: str) -> Problem:
-    """Return the problem for what is not a request. It repeats nothing of `data`, which may be secret.
+    """Return the Problem for bytes that are not an HTTP request. It quotes nothing of `data`, which may contain
+    secrets.
 
-    reason: of aiohttp."""
+    `reason` is the error message of aiohttp's parser.
+    """
     line = data.lstrip().partition(b"\r\n")[0]
     if line.startswith(b"\x16"):
         reason = "it is HTTPS, and this node has no TLS. Write http:// in the URL"
@@ -57,7 +64,7 @@ def malformed(data: bytes, reason: str) -> Problem:
         reason = "it is HTTP/2. Send HTTP/1.1"
     elif line.count(b" ") > 2 or not line.isascii():
         reason = "its target has characters that must be percent-encoded. Write a blank in the path as %20"
-    else:  # aiohttp's reason may repeat what was sent. Its first words do not, as a rule.
+    else:  # aiohttp's message may quote the client's bytes. Its first words usually do not.
         reason = _FIRST_WORDS.match(reason)[0].strip()  # type: ignore[index]
         if reason.encode() in data:
             reason = "its first line is malformed"
@@ -65,7 +72,7 @@ def malformed(data: bytes, reason: str) -> Problem:
 
 
 def encode_problem(problem: Problem) -> bytes:
-    """Return the answer to a request that was not read."""
+    """Return the problem as a complete HTTP response, for a connection on which no request was parsed."""
     body = problem.body()
     headers = [*problem.headers(), ("Connection", "close"), ("Content-Length", str(len(body)))]
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers)

@@ -1,18 +1,18 @@
-"""The names of the HTTP headers that raftq defines, but for those that only `/q/...` answers with."""
+"""The names of raftq's own HTTP headers, except the response headers that only the `/q/...` routes use."""
 
 from __future__ import annotations
 
-#: Names the namespace of a request.
+#: Request header that selects the namespace.
 NAMESPACE = "Raftq-Namespace"
-#: `proxy` asks a node that does not lead to serve the request, instead of answering with a redirect.
+#: Request header. The value `proxy` makes a follower serve the request instead of redirecting it to the leader.
 FORWARD = "Raftq-Forward"
-#: On a request that a node of an older version passed on: the id of that node.
+#: Set by a node of an older version when it forwards a request over HTTP: the id of that node.
 FORWARDED = "Raftq-Forwarded"
-#: The same: the client that it counts for there.
+#: Set on a request that an older node forwards: the original client, to which admission control charges the request.
 FOR = "Raftq-For"
-#: The same, on a lease: the seconds that it already waited for messages there.
+#: Set on a lease that an older node forwards: the seconds that the lease has already waited for messages on that node.
 WAITED = "Raftq-Waited"
-#: On a lease, or the handshake of a stream: a name for the worker, which the dashboard shows.
+#: Request header of a lease or a stream handshake: the name of the worker, which the dashboard shows.
 WORKER = "Raftq-Worker"
-#: On the answer of a node that had to ask the leader: the URL of the leader, which the client can ask next time.
+#: Response header of a follower that needed the leader: the leader's URL, so that the client can go there next time.
 LEADER = "Raftq-Leader"

@@ -1,8 +1,8 @@
-"""Writes and parses names, message ids and receipts. No other module knows their form.
+"""Validates, formats and parses names, message ids and receipts. No other module knows their format.
 
-A message id is `{queue number}-{priority}-{number}`, a receipt `{queue number}.{lease id}.{slot}`. Clients do not look
-into them. Each queue has a number of its own, also after an earlier queue with the same name was deleted. So an old id
-or receipt never refers to a message of a new queue.
+A message id is `{queue number}-{priority}-{sequence number}`, and a receipt is `{queue number}.{lease id}.{slot}`. Both
+are opaque to clients. Each queue has a unique number, even if it reuses the name of a deleted queue. So an old id or
+receipt never refers to a message of a new queue.
 """
 
 from __future__ import annotations
@@ -22,34 +22,35 @@ from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
 NAMESPACE = "default"
 _NAME_CHARACTERS = frozenset(ascii_letters + digits + "._-")
 
-#: Pattern of the names in a grant, and of the namespace of a token.
+#: Regular expressions for the names in a token's grant, and for the namespace of a token. Both allow the wildcard `*`.
 NAMES_PATTERN = (
     rf"^(?!\.\.?$)([A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}|[A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX - 1}}}\*)$"
 )
 NAMESPACES_PATTERN = rf"^(?!\.\.?$)([A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}|\*)$"
-#: Pattern of a message id.
+#: Regular expression for a message id, used in the OpenAPI document.
 MESSAGE_ID_PATTERN = r"^(0|[1-9][0-9]{0,17})-[0-9]-(0|[1-9][0-9]{0,17})$"
-#: Numbers in ids and receipts are lower.
+#: Exclusive upper bound of the numbers in message ids and receipts.
 _U63 = 1 << 63
 _NUMBER = "(0|[1-9][0-9]{0,18})"
 _MESSAGE_ID = re.compile(f"{_NUMBER}-([0-9])-{_NUMBER}").fullmatch
 _LEASE = re.compile(rf"{_NUMBER}\.{_NUMBER}").fullmatch
 _HEADER = headers.NAMESPACE.lower()
-#: Similarity, as `difflib` measures it, from which another header counts as a misspelt `_HEADER`.
+#: A header whose `difflib` similarity to `Raftq-Namespace` is at least this counts as a misspelling of it.
 _TYPO_SIMILARITY = 0.85
 
 
-#: Namespace of the request that this context serves. Only this module makes keys, so all have this namespace.
+#: Namespace of the request that the current task serves. Only this module builds queue keys, so every key gets this
+#: namespace.
 current_namespace: ContextVar[str] = ContextVar("namespace", default=NAMESPACE)
 
 
 def set_namespace(namespace: str) -> None:
-    """Set the namespace of this context. Raises Problem 422."""
+    """Set the namespace of the current request. Raises Problem 422 for an invalid name."""
     current_namespace.set(checked_name(headers.NAMESPACE, namespace))
 
 
 def check_headers(header_names: Iterable[str]) -> None:
-    """Raises Problem 422 for a misspelt Raftq-Namespace: the request would use the queues of another namespace."""
+    """Raises Problem 422 for a misspelt Raftq-Namespace header: the request would silently use the wrong namespace."""
     for name in header_names:
         plain = name.lower()
         if plain.startswith("raftq") and plain != _HEADER and get_close_matches(plain, [_HEADER], 1, _TYPO_SIMILARITY):
@@ -61,10 +62,11 @@ def namespace() -> str:
 
 
 def queue_key(name: str, field: str = "queue") -> QueueKey:
-    """Return the key of a queue in the context's namespace. Raises Problem 422 for an invalid name.
+    """Return the key `namespace/name` of a queue in the request's namespace. Raises Problem 422 for an invalid name.
 
-    A name has 1 to 128 characters of A-Z a-z 0-9 . _ - but is not `.` or `..`, which clients resolve in a path.
-    `field` is the name of the field in the problem."""
+    A name has 1 to 128 characters of A-Z a-z 0-9 . _ - but is not `.` or `..`, which clients resolve in a URL path.
+    `field` is the request field that the Problem reports.
+    """
     try:
         return _key(current_namespace.get(), name)
     except ValueError:
@@ -106,13 +108,13 @@ def queue_name(key: QueueKey) -> str:
 
 
 def split_key(key: QueueKey) -> tuple[str, str]:
-    """Return namespace and name."""
+    """Split a key such as `default/jobs` into namespace and name."""
     namespace, _, name = key.partition("/")
     return namespace, name
 
 
 def checked_id(field: str, value: str) -> str:
-    """Return a request id, dedup id, replace key or group key. Raises Problem 422 for an invalid one."""
+    """Validate and return a request id, dedup id, replace key or group key. Raises Problem 422 if it is invalid."""
     if not value or len(value) > ID_BYTES_MAX or len(value.encode()) > ID_BYTES_MAX:
         raise problems.invalid(field, f"give 1 to {ID_BYTES_MAX} bytes of text")
     return value
@@ -123,7 +125,7 @@ def message_id(queue_number: int, priority: int, number: int) -> str:
 
 
 def checked_message_id(field: str, text: str) -> tuple[int, int, int]:
-    """Return (queue number, priority, number). Raises Problem 422."""
+    """Parse a message id into (queue number, priority, sequence number). Raises Problem 422 if it is malformed."""
     position = parse_message_id(text)
     if position is None:
         raise problems.invalid(field, f"{text[:60]!r} is not a message id: send the id as it was given, as 1-0-7")
@@ -135,7 +137,7 @@ def receipt(leased: Leased, slot: int) -> str:
 
 
 def parse_message_id(text: str) -> tuple[int, int, int] | None:
-    """Return (queue number, priority, number); None when `text` is not a message id."""
+    """Return (queue number, priority, sequence number), or None if `text` is not a message id."""
     match = _MESSAGE_ID(text)
     if match is None:
         return None
@@ -143,13 +145,15 @@ def parse_message_id(text: str) -> tuple[int, int, int] | None:
     return None if max(queue_number, number) >= _U63 else (queue_number, priority, number)
 
 
-#: Text of a slot -> slot. A lease holds at most 1,000 messages.
+#: Lookup table that parses and validates a receipt's slot, the index of a message in its lease of at most 1,000.
 _SLOTS = {str(slot): slot for slot in range(1000)}
 
 
 def parse_receipts(receipts: Sequence[str]) -> dict[int, list[Slots]]:
-    """Return queue number -> leases with their slots, in the order of `receipts`, which must be distinct.
-    Raises Problem 422 for the first malformed receipt."""
+    """Group receipts by queue and lease: return queue number -> leases with their slots, in the order of `receipts`.
+
+    The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
+    """
     queues: dict[int, list[Slots]] = {}
     leases: dict[str, list[int]] = {}
     for receipt in receipts:
@@ -174,7 +178,10 @@ def _explain_invalid_receipt(text: str) -> str:
 
 
 def _add_lease(queues: dict[int, list[Slots]], lease: str) -> list[int]:
-    """Parse `{queue number}.{lease id}`, add the lease, and return its list of slots. Raises ValueError."""
+    """Parse `{queue number}.{lease id}`, add that lease to `queues`, and return its empty slot list.
+
+    Raises ValueError.
+    """
     match = _LEASE(lease)
     queue_number, lease_id = map(int, match.groups()) if match is not None else (_U63, _U63)
     if max(queue_number, lease_id) >= _U63:

@@ -1,6 +1,7 @@
-"""Refuses a large request with too many items before it is decoded: 8 MB can hold 700,000 messages, which take 200 ms.
+"""Refuses a large request that has too many list items, before it is decoded.
 
-The check itself ends at the first item too many.
+8 MB can hold 700,000 messages, and decoding them would block the event loop for 200 ms. The check stops at the first
+item over the limit.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from msgspec.structs import astuple
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import JSON
 
-#: Requests up to this size need no check.
+#: Requests up to this size are decoded without this check.
 UNCHECKED_BYTES = 1024 * 1024
-#: No list of messages, receipts or results may be longer, whatever the settings.
+#: Hard limit on the length of a list of messages, receipts or results, whatever the node's settings.
 _ITEMS_MAX = 1000
 _TOO_LONG = "Expected `array` of at most length"
 
@@ -39,7 +40,7 @@ class _Lists(msgspec.Struct, gc=False):
     operations: _Operations | None = None
 
 
-#: Decoders of a request, and of an operation in a transaction.
+#: Two decoders for each format: one for a whole request, and one for an operation of a transaction.
 _json = msgspec.json.Decoder(_Lists), msgspec.json.Decoder(dict[str, _Lists])
 _msgpack = msgspec.msgpack.Decoder(_Lists), msgspec.msgpack.Decoder(dict[str, _Lists])
 
@@ -52,7 +53,7 @@ def check(data: bytes | msgspec.Raw, content_type: str) -> None:
         for raw_operation in _present(request.decode(data).operations):
             for lists in operation.decode(raw_operation).values():
                 items += len(_present(lists.messages)) + len(_present(lists.receipts))
-            if items > 2 * _ITEMS_MAX:  # a transaction may have as many messages, and as many receipts
+            if items > 2 * _ITEMS_MAX:  # a transaction may have _ITEMS_MAX messages plus _ITEMS_MAX receipts
                 raise _too_long()
     except (msgspec.MsgspecError, RecursionError) as error:
         if str(error).startswith(_TOO_LONG):

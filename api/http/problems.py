@@ -1,8 +1,8 @@
-"""Problems: every answer that is not a success, as `application/problem+json` (RFC 9457).
+"""Error responses, called problems, in the format `application/problem+json` (RFC 9457).
 
-This module has the list of problem types, and turns the errors of the replica into problems. `detail` says what to do.
-`applied` says whether the request took effect: `no` is certain. After `unknown`, the client retries with the same
-`request_id` or `dedup_id`.
+This module lists the problem types, and turns errors of the replica into problems. `detail` says what to do. `applied`
+says whether the request took effect: `no` is certain. After `unknown`, the client retries with the same `request_id` or
+`dedup_id`.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from raftq.api.http import token_format
 from raftq.api.http.responses import Response
 from raftq.replication import replica
 
-#: A problem's `type` is this and its slug. Types never change, and are the addresses of documents.
+#: A problem's `type` is this URL followed by its slug. Types never change, and are the URLs of their documentation.
 TYPES = "https://raftq.dev/problems/"
 CONTENT_TYPE = "application/problem+json"
 
 Applied = Literal["no", "unknown"]
 
-#: Slug -> (status, title).
+#: Slug of each problem type -> (HTTP status, title).
 KINDS = {
     "malformed": (400, "The request could not be read"),
     "unauthorized": (401, "Missing or invalid token"),
@@ -65,7 +65,7 @@ KINDS = {
 
 
 class Problem(Exception):
-    """A problem that answers the request. Anything that the dispatch calls may raise it."""
+    """An exception that becomes the error response of the request. Any code that the dispatcher calls may raise it."""
 
     def __init__(
         self,
@@ -82,12 +82,13 @@ class Problem(Exception):
         self.kind = kind
         self.status, self.title = KINDS[kind]
         self.detail = detail
-        #: None: nothing was applied, unless an earlier command of the request has changed something (`Call.perform`).
+        #: Whether the request took effect. None means "no", unless an earlier command of the same request has changed
+        #: something (see `RequestContext.run_handler`).
         self.applied = applied
         self.retry_after = retry_after
-        #: Close the connection after the answer.
+        #: Whether to close the connection after the response.
         self.close = close
-        #: One more header of the answer.
+        #: An additional response header, as (name, value).
         self.header = header
         self.fields = fields
 
@@ -95,8 +96,10 @@ class Problem(Exception):
         return msgspec.json.encode(self.document())
 
     def document(self) -> dict[str, Any]:
-        """Return the fields of the answer. In text that came from the client, replace invalid Unicode and the secrets
-        of tokens."""
+        """Return the JSON fields of the response, with invalid Unicode replaced and token secrets redacted.
+
+        Both can occur in text that came from the client.
+        """
         return {
             "type": TYPES + self.kind,
             "title": self.title,
@@ -157,7 +160,9 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
 
 
 def unknown(kind: str, key: str) -> Problem:
-    """kind: queue, topic, schedule or batch. key: names it, as `default/jobs`."""
+    """Return the 404 Problem for a missing queue, topic, schedule or batch (`kind`) with a key such as
+    `default/jobs`.
+    """
     name = key.partition("/")[2]
     fields: dict[str, Any] = {kind: name}
     plural = "batches" if kind == "batch" else f"{kind}s"
@@ -165,7 +170,10 @@ def unknown(kind: str, key: str) -> Problem:
 
 
 def unknown_message(advice: str = "") -> Problem:
-    """advice: how to ask for the end of the message, if the request did not."""
+    """Return the 404 Problem for a message id.
+
+    `advice` tells the client how to request the outcome of a completed message.
+    """
     detail = (
         "No message has this id: it was settled or deleted, or never existed. A purge, or a new queue of that name, "
         f"makes older ids invalid. Only a queue with result_seconds keeps how its messages ended{advice}."
@@ -174,13 +182,15 @@ def unknown_message(advice: str = "") -> Problem:
 
 
 def unknown_token() -> Problem:
-    """The detail does not repeat the given id, since it may be a whole token."""
+    """Return the 404 Problem for a token id. The detail omits the id, since the client may have sent a whole token."""
     detail = "No token has this id: it was revoked, or never existed. An id is the 12 characters after rq_."
     return Problem("unknown-token", detail)
 
 
 def unknown_credentials() -> Problem:
-    """An unknown id, a wrong secret and a revoked token get the same answer, which helps no attacker to guess."""
+    """Return the 401 Problem. An unknown id, a wrong secret and a revoked token look the same, so an attacker learns
+    nothing.
+    """
     return Problem("unauthorized", "This token is unknown, or was revoked: use another.")
 
 
@@ -248,13 +258,13 @@ def from_replica_error(error: replica.ReplicaError) -> Problem:
 
 
 def partially_applied(cause_problem: Problem) -> Problem:
-    """Return the problem for a request that has changed something before `rest` was raised."""
+    """Return the Problem for a request that had already changed something when `cause_problem` was raised."""
     detail = f"A part of this request was done, but maybe not all of it: {cause_problem.detail}"
     return Problem("outcome-unknown", detail, applied="unknown", retry_after=1, close=cause_problem.close)
 
 
 def internal_error(error: BaseException) -> Problem:
-    """Return the problem for an error that no part of the API expects."""
+    """Return the 500 Problem for an unexpected exception."""
     detail = f"This is a defect of raftq ({type(error).__name__}); the node logged it."
     if isinstance(error, MemoryError):
         detail = "The system gave this node no memory for the request: send less at once, or ask another node."
@@ -262,14 +272,14 @@ def internal_error(error: BaseException) -> Problem:
 
 
 def log_fields(error: BaseException) -> dict[str, Any]:
-    """Return the fields of the log that explain such an error: its traceback, if it is a defect."""
+    """Return the log fields for an unexpected exception: its traceback, or advice if the node ran out of memory."""
     if isinstance(error, MemoryError):
         return {"reason": "the system gave this node no memory: give it more, or lower held_bytes_max"}
     return {"exc_info": error}
 
 
 def _sentence(error: Exception) -> str:
-    """Errors of the replica have no full stop."""
+    """Return the message of a replica error with a full stop, which these messages lack."""
     return f"{error}."
 
 

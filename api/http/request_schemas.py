@@ -1,8 +1,8 @@
-"""The structs that requests are decoded into.
+"""The structs that request bodies are decoded into.
 
-A request with any other field is refused, so that no field is silently ignored. msgspec checks types, numbers and
-sizes. The handlers check limits that are settings, and rules about several fields. Requests whose fields the client's
-types share are in `raftq/requests.py`.
+A request with an unknown field is refused, so that no field is silently ignored. msgspec checks types, numeric ranges
+and sizes. The handlers check the limits that depend on node settings, and the rules that involve several fields. The
+request structs that are shared with the client library are in `raftq/requests.py`.
 """
 
 from __future__ import annotations
@@ -44,23 +44,23 @@ from raftq.requests import (
 
 T = TypeVar("T")
 
-#: Maximum number of group keys in one lease.
+#: Maximum number of group keys in one lease request.
 GROUPS_MAX = 100
-#: The highest integer that every JSON reader keeps exact.
+#: The highest integer that every JSON parser represents exactly.
 NUMBER_MAX = (1 << 53) - 1
 
 RateLimit = Annotated[int, Meta(ge=1, le=OPTIONS["rate"][1])]
 Partitions = Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
-# The handlers check what `extra_json_schema` says; it is for the OpenAPI document.
+# `extra_json_schema` only feeds the OpenAPI document. msgspec does not enforce it: the handlers do.
 MessageId = Annotated[str, Meta(extra_json_schema={"pattern": identifiers.MESSAGE_ID_PATTERN})]
 AttributeValue = bool | int | float | str
 Attributes = dict[str, AttributeValue]
-#: Decoded later, once their size is checked (`message_content.py`).
+#: Message attributes as undecoded bytes. `message_content.py` decodes them after checking their size.
 RawAttributes = Annotated[msgspec.Raw, Meta(extra_json_schema=msgspec.json.schema(Attributes | None))]
 NO_ATTRIBUTES = (UNSET, msgspec.Raw(b"null"), msgspec.Raw(b"\xc0"))
 
 
-#: Rules for the OpenAPI document that the types cannot express.
+#: JSON Schema rule for the OpenAPI document: with `encoding: base64`, the body must be a base64 string.
 _BASE64: dict[str, Any] = {
     "if": {"required": ["encoding"], "properties": {"encoding": {"const": "base64"}}},
     "then": {
@@ -78,7 +78,7 @@ _BASE64: dict[str, Any] = {
 class MessageRequest(MessageFields, forbid_unknown_fields=True, gc=False):
     """A message to enqueue."""
 
-    #: Added to the struct's schema in the OpenAPI document.
+    #: JSON Schema rules that the field types cannot express. They are merged into this struct's OpenAPI schema.
     BEYOND_TYPES: ClassVar[dict[str, Any]] = _BASE64 | {"required": ["body"]}
 
     #: Any JSON value. In msgpack, it may also be raw bytes.
@@ -87,18 +87,22 @@ class MessageRequest(MessageFields, forbid_unknown_fields=True, gc=False):
     #: cannot hold.
     encoding: Literal["base64", "json"] | None = None
     attributes: RawAttributes | UnsetType = UNSET
-    #: The batch that the message is a part of. It must exist, and not have ended.
+    #: The batch that the message is a part of. The batch must exist, and must not have completed.
     batch: Name | None = None
-    #: Sent when the message is acked, or as their `when` says: at most 10 messages, with all that follows them 16 KiB.
+    #: Follow-up messages, which are sent when this message is acked, or as their `when` says. At most 10 messages, and
+    #: at most 16 KiB including their own follow-ups.
     then: list[FollowUpRequest] | None = None
 
 
-#: Fields that a message which follows another one cannot have.
+#: Fields that a follow-up message (one in `then`) must not have.
 _NO_IDS = ("dedup_id", "dedup_until", "replace_key")
 
 
 class FollowUpRequest(MessageRequest, forbid_unknown_fields=True, gc=False, kw_only=True):
-    """A message that is sent when another one, or a batch, is done. It has no `dedup_id` and no `replace_key`."""
+    """A follow-up message, sent when another message or a batch completes.
+
+    It has no `dedup_id` and no `replace_key`.
+    """
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
         "allOf": [_BASE64, {"properties": {name: {"type": "null"} for name in _NO_IDS}}],
@@ -108,16 +112,16 @@ class FollowUpRequest(MessageRequest, forbid_unknown_fields=True, gc=False, kw_o
         ],
     }
 
-    #: Created if it does not exist.
+    #: The queue that the message is sent to. It is created if it does not exist.
     queue: Name
-    #: The body is the result of the message before it, or null if that has none. Only for `then` of a message.
+    #: If true, the body is the result of the preceding message, or null if it has none. Not for the `then` of a batch.
     takes_result: bool = False
-    #: The outcome after which it is sent. The default is `succeeded` after a message, and `always` after a batch.
+    #: The outcome that triggers this message. The default is `succeeded` after a message, and `always` after a batch.
     when: When | None = None
 
 
 _BULK_LIMITS = {"minItems": 1, "maxItems": "limits.batch_messages"}
-#: Default of each field of a message that must not be given next to `messages`.
+#: Per-message fields and their defaults. A bulk request must not set these fields at the top level, next to `messages`.
 MESSAGE_DEFAULTS = {
     name: getattr(MessageRequest(), name)
     for name in MessageRequest.__struct_fields__
@@ -126,7 +130,7 @@ MESSAGE_DEFAULTS = {
 
 
 class PublishRequest(MessageRequest, forbid_unknown_fields=True, gc=False):
-    """One message, or `messages`."""
+    """Publish one message given by the top-level fields, or several given in `messages`."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
         "allOf": [_BASE64],
@@ -146,7 +150,7 @@ class PublishRequest(MessageRequest, forbid_unknown_fields=True, gc=False):
 
 
 class EnqueueRequest(PublishRequest, forbid_unknown_fields=True, gc=False):
-    """One message, or `messages`."""
+    """Enqueue one message given by the top-level fields, or several given in `messages`."""
 
     auto_create: bool = True
 
@@ -164,38 +168,42 @@ class LeaseRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class QueueRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Settings of a queue. One that is left out gets its default (PUT) or stays (PATCH). null sets the default."""
+    """Settings of a queue. An omitted setting gets its default (PUT) or stays unchanged (PATCH). null
+    sets the default.
+    """
 
     lease_seconds: LeaseSeconds | None | UnsetType = UNSET
     delay_seconds: Delay | None | UnsetType = UNSET
     dedup_window_seconds: Period | None | UnsetType = UNSET
-    #: If it is left out, a pause made with the pause route stays.
+    #: Whether leasing is paused. If omitted, a pause made with the pause route stays in effect.
     paused: bool | None | UnsetType = UNSET
-    #: How long a ready message is kept, from its enqueue or the end of its initial delay. Then it is dead-lettered, or
-    #: discarded if there is no dead-letter queue.
+    #: How long a ready message is kept, counted from its enqueue or the end of its initial delay. Then it is
+    #: dead-lettered, or discarded if there is no dead-letter queue.
     retention_seconds: Annotated[float, Meta(ge=1, le=RETENTION_SECONDS_MAX)] | None | UnsetType = UNSET
-    #: The name of another queue.
+    #: Name of another queue, which receives the dead letters of this queue.
     dead_letter_queue: Name | None | UnsetType = UNSET
     #: Failures after which a message is dead-lettered. The default is 20 with a dead-letter queue, else no limit.
     max_failures: Annotated[int, Meta(ge=1, le=NUMBER_MAX)] | None | UnsetType = UNSET
     backoff: BackoffFields | None | UnsetType = UNSET
-    #: Limits of the queue: an enqueue that would exceed one gets 429.
+    #: Capacity of the queue: an enqueue that would exceed `max_messages` or `max_bytes` gets 429.
     max_messages: Annotated[int, Meta(ge=1, le=NUMBER_MAX)] | None | UnsetType = UNSET
     max_bytes: Annotated[int, Meta(ge=1, le=NUMBER_MAX)] | None | UnsetType = UNSET
-    #: How many messages of one group key may be leased at once. 1 means strict order. It can be set or removed only
-    #: while the queue is empty, and changed at any time.
+    #: How many messages of one group key may be leased at once. 1 means strict order. The limit can be added or removed
+    #: only while the queue is empty, but its value can be changed at any time.
     max_leased_per_group: Annotated[int, Meta(ge=1, le=LEASED_PER_GROUP_MAX)] | None | UnsetType = UNSET
-    #: Groups take turns, and so do messages without a group, as one more. Not for partitioned queues.
+    #: If true, groups are served round robin. Messages without a group count as one more group. Not for partitioned
+    #: queues.
     fair: bool | None | UnsetType = UNSET
-    #: How long the queue keeps how its messages ended, with their results.
+    #: How long the queue stores the outcomes and results of completed messages.
     result_seconds: Annotated[float, Meta(ge=1, le=PERIOD_SECONDS_MAX)] | None | UnsetType = UNSET
     #: At most this many messages are leased in any `rate_seconds`, by all workers together. Not for partitioned queues.
     rate_limit: RateLimit | None | UnsetType = UNSET
-    #: The same for the messages of each group key. The queue needs `max_leased_per_group`.
+    #: Like `rate_limit`, but for each group key separately. The queue must have `max_leased_per_group`.
     group_rate_limit: RateLimit | None | UnsetType = UNSET
-    #: The time that both limits count in. The default is 1.
+    #: The time window of `rate_limit` and `group_rate_limit`. The default is 1.
     rate_seconds: Annotated[float, Meta(ge=0.1, le=3600)] | None | UnsetType = UNSET
-    #: Number of queues that share the name, as `name.0`, `name.1`. Give it when the queue is created: it cannot change.
+    #: Number of partitions, which are queues named `name.0`, `name.1` and so on. It can be set only when the queue is
+    #: created.
     partitions: Partitions | None | UnsetType = UNSET
 
 
@@ -206,7 +214,7 @@ class EmptyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 class TopicRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """Settings of a topic."""
 
-    #: Number of partitions of the queues that subscriptions will create. Left out, it stays as it is.
+    #: Number of partitions of the queues that subscriptions will create. If omitted, it stays unchanged.
     partitions: Partitions | None = None
 
 
@@ -216,7 +224,7 @@ class PurgeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TextCondition(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Give exactly one of these."""
+    """A text pattern for `anything_but`. Give exactly one of these fields."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {"minProperties": 1, "maxProperties": 1}
 
@@ -227,46 +235,48 @@ class TextCondition(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class Condition(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A condition on one attribute. Give exactly one of these."""
+    """A filter condition on one message attribute. Give exactly one of these fields."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {"minProperties": 1, "maxProperties": 1}
 
-    #: The text begins with this.
+    #: Matches a text that begins with this.
     prefix: str | UnsetType = UNSET
-    #: Whether the message has the attribute.
+    #: Matches if the message has the attribute (true), or does not have it (false).
     exists: bool | UnsetType = UNSET
-    #: The message has the attribute, and it equals none of these, or is not a text like this.
+    #: Matches if the attribute exists and equals none of these values, or does not match this text pattern.
     anything_but: list[AttributeValue] | TextCondition | UnsetType = UNSET
-    #: One or two bounds, each an operator (< <= = >= >) and a number, as `[">=", 1, "<", 10]`.
+    #: Matches a number within one or two bounds, each an operator (< <= = >= >) and a number, as `[">=", 1, "<", 10]`.
     numeric: list[str | int | float] | UnsetType = UNSET
-    #: The text ends with this.
+    #: Matches a text that ends with this.
     suffix: str | UnsetType = UNSET
-    #: The text is equal to this, in upper or lower case.
+    #: Matches a text that equals this, ignoring case.
     equals_ignore_case: str | UnsetType = UNSET
-    #: The text has this form: * stands for any characters.
+    #: Matches a text with this pattern, in which * stands for any characters.
     wildcard: str | UnsetType = UNSET
-    #: The text is an IP address of this network, as `10.0.0.0/24`.
+    #: Matches an IP address in this network, such as `10.0.0.0/24`.
     cidr: str | UnsetType = UNSET
 
 
-#: Only `$body` has an object: the conditions on the fields of a JSON body, which can be nested.
+#: A message filter: attribute name -> accepted values and conditions. Only the key `$body` takes an object instead of a
+#: list: the conditions on the fields of a JSON body, which can be nested.
 Filter = dict[str, list[str | int | float | bool | Condition] | dict[str, Any]]
 
 
 class SubscriptionRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    #: Values and conditions for each attribute. A message matches if it meets at least one of them for every attribute.
-    #: `{}` matches every message. Left out, a subscription keeps its filter, and a new one matches every message.
+    #: Accepted values and conditions for each attribute. A message matches if it meets at least one of them for every
+    #: attribute. `{}` matches every message. If omitted, an existing subscription keeps its filter, and a new
+    #: subscription matches every message.
     filter: Filter | UnsetType = UNSET
 
 
 class RedriveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    #: An existing queue. null: each dead letter goes back to its own queue.
+    #: The target queue, which must exist. null: each dead letter goes back to the queue that it came from.
     to: Name | None = None
-    #: A filter like that of a subscription. Messages that do not match stay in the queue.
+    #: Move only messages that match this filter, which has the syntax of a subscription's filter.
     filter: Filter = {}
-    #: null: no limit.
+    #: Maximum rate at which messages are moved. null: no limit.
     messages_per_second: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
-    #: Messages that were redriven this many times stay.
+    #: Messages that were already redriven this many times are not moved.
     max_redrives: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
     #: Maximum number of messages to move.
     limit: Annotated[int, Meta(ge=1, le=1 << 53)] | None = None
@@ -283,12 +293,12 @@ class MessageIdsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class RedriveMessagesRequest(MessageIdsRequest, forbid_unknown_fields=True, gc=False):
-    #: An existing queue. null: each dead letter goes back to its own queue.
+    #: The target queue, which must exist. null: each dead letter goes back to the queue that it came from.
     to: Name | None = None
 
 
 class EndLeasesRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Exactly one of these."""
+    """Selects the leases to end. Give exactly one of `ids`, `group` and `worker`."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
         "anyOf": [
@@ -308,7 +318,7 @@ class EndLeasesRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
         Annotated[list[MessageId], Meta(extra_json_schema={"minItems": 1, "maxItems": "limits.lease_messages"})] | None
     ) = None
     group: Id | None = None
-    #: Its name, as in the list of consumers.
+    #: Name of the worker, as the list of consumers shows it.
     worker: str | None = None
 
 
@@ -322,12 +332,13 @@ class EnqueueOperation(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 OPERATIONS = ("enqueue", "ack", "nack", "release", "reject")
 
 
-#: A JSON value for each receipt.
+#: The results of acked jobs: one JSON value for each receipt.
 Results = Annotated[list[msgspec.Raw], Meta(extra_json_schema={"maxItems": "limits.lease_messages"})]
 
 
 class AckRequest(ReceiptsRequest):
-    #: The return value of the work for each receipt, in their order. A queue with `result_seconds` keeps it.
+    #: The job's result for each receipt, in the order of the receipts. A queue with `result_seconds` stores the
+    #: results.
     results: Results | None = None
 
 
@@ -336,12 +347,12 @@ class AckOperation(SettleOperation, frozen=True):
 
 
 class ExtendWithProgressRequest(ExtendRequest):
-    #: How far the work is: any value. The messages keep it until another one comes.
+    #: Progress of the job: any value. It is stored with the messages until the next report replaces it.
     progress: msgspec.Raw | UnsetType = UNSET
 
 
 class OperationRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One operation of a transaction. Give exactly one of these."""
+    """One operation of a transaction. Give exactly one of these fields."""
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
         "oneOf": [{"required": [kind], "properties": {kind: {"type": "object"}}} for kind in OPERATIONS]
@@ -355,7 +366,10 @@ class OperationRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class TransactionRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Operations in their order. Together, they have at most as many messages and receipts as one batch."""
+    """The operations of a transaction, in order.
+
+    Together they may have as many messages and receipts as one bulk request.
+    """
 
     operations: Annotated[list[OperationRequest], Meta(extra_json_schema={"minItems": 1})]
     request_id: Id | None = None
@@ -363,9 +377,9 @@ class TransactionRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class ScheduleRequest(GenericSchedule[MessageRequest], frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
-    """A message and its times. Give either `cron` or `interval_seconds`, and either `queue` or `topic`."""
+    """A message and when to send it. Give either `cron` or `interval_seconds`, and either `queue` or `topic`."""
 
-    #: If it is left out, a pause made with the pause route stays, and a pause made by a definition ends.
+    #: If omitted, a pause made with the pause route stays in effect, and a pause made by an earlier definition ends.
     paused: bool | UnsetType = UNSET  # type: ignore[assignment]
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
@@ -377,7 +391,7 @@ class ScheduleRequest(GenericSchedule[MessageRequest], frozen=True, kw_only=True
 
 
 class TraceContext(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A trace, as in the headers of W3C Trace Context and W3C Baggage."""
+    """Distributed tracing context, as in the headers of W3C Trace Context and W3C Baggage."""
 
     traceparent: str | None = None
     tracestate: str | None = None
@@ -385,17 +399,19 @@ class TraceContext(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Messages that belong together, and what is sent when all of them are done."""
+    """Defines a batch: jobs (its parts) that complete together, and the follow-up messages that are sent then."""
 
-    #: At most 10 messages, with all that follows them 16 KiB.
+    #: Follow-up messages, sent when the batch is done. At most 10, and at most 16 KiB including their own follow-ups.
     then: list[FollowUpRequest] = []
     #: The batch fails unless it is closed within this time. The default is an hour.
     open_seconds: Annotated[float, Meta(gt=0, le=OPEN_MS_MAX / 1000)] = 3600
-    #: How long the results of its parts are kept after its end. The default is a day, the maximum.
+    #: How long the results of the parts are stored after the batch completes. The default is a day, the maximum.
     result_seconds: Annotated[float, Meta(ge=0, le=RESULTS_MS_MAX / 1000)] = RESULTS_MS_MAX / 1000
-    #: wait: a dead letter keeps the batch open until it is redriven or removed. count: it counts as a lost part.
+    #: What happens when a part is dead-lettered. wait: the batch does not complete until the dead letter is redriven or
+    #: removed. count: the part counts as lost.
     dead: Literal["wait", "count"] = "wait"
-    #: Added to the attributes of all messages in `then`, if they have room. A repeated request may have another trace.
+    #: Tracing context, added to the attributes of all messages in `then` if they have room. A retry of the request may
+    #: have a different trace.
     trace: TraceContext | None = None
 
 
@@ -411,9 +427,9 @@ class TransferRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 class AddNodeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     id: str
-    #: Address at which the other nodes reach it.
+    #: The `host:port` at which the other nodes reach the new node.
     peer_address: str
-    #: Node that is removed once this one votes. Its own id, if it returns with a new, empty data folder.
+    #: Id of a node to remove once the new node votes. Give the node's own id if it returns with an empty data folder.
     replaces: str | None = None
 
 
@@ -421,24 +437,24 @@ class GrantRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """A scope, and the queues, topics and schedules that it applies to."""
 
     scope: Scope
-    #: A name, or a prefix that ends in `*`. `*` means every name.
+    #: The names that the grant covers: one name, or a prefix that ends in `*`. `*` alone means every name.
     names: Annotated[str, Meta(extra_json_schema={"pattern": identifiers.NAMES_PATTERN})]
 
 
 class CreateTokenRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    #: A name for people.
+    #: A human-readable name.
     name: Name
     grants: Annotated[list[GrantRequest], Meta(extra_json_schema={"minItems": 1, "maxItems": GRANTS_MAX})]
-    #: The namespace that it is valid in. `*` means every namespace.
+    #: The namespace in which the token is valid. `*` means every namespace.
     namespace: Annotated[str, Meta(extra_json_schema={"pattern": identifiers.NAMESPACES_PATTERN})] = (
         identifiers.NAMESPACE
     )
-    #: How long it is valid. By default, it is valid until it is revoked.
+    #: Lifetime of the token. By default, it is valid until it is revoked.
     expires_seconds: Annotated[float, Meta(ge=1, le=RETENTION_SECONDS_MAX)] | None = None
 
 
 class Schema(Generic[T]):
-    """Decoders of one struct, built once."""
+    """The JSON and msgpack decoders of one request struct, built once and reused."""
 
     def __init__(self, struct: type[T]) -> None:
         self.struct = struct
@@ -474,5 +490,5 @@ TOKEN = Schema(CreateTokenRequest)
 
 
 def milliseconds(seconds: float) -> int:
-    """Round to the nearest millisecond."""
+    """Convert seconds to milliseconds, rounded to the nearest whole number."""
     return round(seconds * 1000)

@@ -1,8 +1,8 @@
-"""The structs of answers: handlers return them, and the OpenAPI document is made of them.
+"""The structs of response bodies. Handlers return them, and the OpenAPI document is generated from them.
 
-The answers to enqueues and settlements are written as bytes, which is several times as fast. The tests decode every
-answer that they get with its struct, so a field that one of them lacks fails. The table of routes (`route_table.py`)
-names the struct of each answer.
+Responses to enqueues and settlements are written directly as bytes, which is several times as fast. The tests decode
+every response with its struct, so they fail if the bytes and the struct have different fields. `route_table.py` names
+the struct of each route's response.
 """
 
 from __future__ import annotations
@@ -24,21 +24,21 @@ Milliseconds = Annotated[int, Meta(ge=0)]
 
 
 class MediaBody(NamedTuple):
-    """A body that is neither JSON nor msgpack."""
+    """Describes, for the OpenAPI document, a request or response body that has no struct, such as text or a file."""
 
-    #: Its possible media types.
+    #: The media types that the body can have.
     types: tuple[str, ...]
     description: str
-    #: Name and description of each header of the answer.
+    #: Name and description of each response header.
     headers: Mapping[str, str] = {}
 
 
 class ResponseStruct(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """Base of all answers in JSON or msgpack."""
+    """Base class of all response bodies in JSON or msgpack."""
 
 
 class Backoff(ResponseStruct):
-    """How long a nack without a delay keeps a message back."""
+    """Exponential backoff: how long a message is delayed after a nack that gives no delay of its own."""
 
     initial_seconds: float
     factor: float
@@ -53,10 +53,10 @@ class Queue(ResponseStruct):
     delay_seconds: float
     dedup_window_seconds: float
     paused: bool
-    #: null means no limit, here and below.
+    #: In this field and the following ones, null means no limit.
     retention_seconds: float | None
     dead_letter_queue: str | None
-    #: The default is 20 with a dead-letter queue, else null.
+    #: Failures after which a message is dead-lettered. The default is 20 with a dead-letter queue, else null.
     max_failures: Count | None
     backoff: Backoff | None
     max_messages: Count | None
@@ -67,12 +67,12 @@ class Queue(ResponseStruct):
     rate_limit: Count | None
     group_rate_limit: Count | None
     rate_seconds: float
-    #: Number of queues that share the name. null for an ordinary queue.
+    #: Number of partitions of the queue. null for an unpartitioned queue.
     partitions: Count | None
 
 
 class Totals(ResponseStruct):
-    """Number of messages since the queue was created."""
+    """Cumulative message counts since the queue was created."""
 
     enqueued: Count
     delivered: Count
@@ -84,15 +84,15 @@ class Totals(ResponseStruct):
     rejected: Count
     dead_lettered: Count
     discarded: Count
-    #: Purged, deleted by id, or replaced.
+    #: Messages that were purged, deleted by id, or replaced.
     removed: Count
     redriven: Count
 
 
 class Rate(ResponseStruct):
-    """Messages a second for each of the totals."""
+    """Messages per second for each of the totals."""
 
-    #: The measured time: up to 5 seconds longer than named, and shorter soon after the node started.
+    #: Length of the measured period: up to 5 seconds longer than nominal, and shorter soon after the node started.
     seconds: float
     enqueued: float
     delivered: float
@@ -109,41 +109,41 @@ class Rate(ResponseStruct):
 
 
 class Rates(ResponseStruct):
-    """Growth of the totals, measured by the node that answers."""
+    """Message rates over two periods, measured by the node that responds."""
 
     last_10_seconds: Rate
     last_60_seconds: Rate
 
 
 class Counts(ResponseStruct):
-    """Number of messages in each state, and their bytes."""
+    """Number of messages in each state, and their total size in bytes."""
 
-    #: Includes messages that wait for others of their group.
+    #: Ready messages, including those that wait behind earlier messages of their group.
     ready: Count
     leased: Count
     delayed: Count
     bytes: Count
-    #: null when no message is ready.
+    #: Age of the oldest ready message. null when no message is ready.
     oldest_ready_seconds: float | None
     totals: Totals
     rates: Rates
 
 
 class QueueStats(Counts):
-    """Counts of one queue."""
+    """Message counts of one queue."""
 
     name: str
     paused: bool
 
 
 class AllStats(Counts):
-    """Counts of all queues together."""
+    """Message counts of all queues together."""
 
     queues: Count
 
 
 class QueueListItem(Queue):
-    """A queue, with its counts when `stats=true`."""
+    """A queue, with its message counts when `stats=true`."""
 
     stats: Counts | UnsetType = UNSET
 
@@ -152,30 +152,30 @@ class QueuePage(ResponseStruct):
     """Queues, ordered by name."""
 
     queues: list[QueueListItem]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
 class RemoveQueueResponse(ResponseStruct):
     """The queue was removed."""
 
-    #: Number of messages that were removed with it.
+    #: Number of messages that were removed with the queue.
     messages: Count
 
 
 class PurgeResponse(ResponseStruct):
     """The messages were removed."""
 
-    #: Their number.
+    #: Number of removed messages.
     messages: Count
 
 
 class Redrive(ResponseStruct):
     """A redrive: its parameters and its progress."""
 
-    #: failed: the queue `to` was deleted.
+    #: `failed` means that the target queue `to` was deleted.
     state: Literal["running", "done", "cancelled", "failed"]
-    #: null: each dead letter goes back to its own queue.
+    #: Target queue. null: each dead letter goes back to the queue that it came from.
     to: str | None
     filter: Filter
     messages_per_second: int | None
@@ -183,7 +183,8 @@ class Redrive(ResponseStruct):
     limit: int | None
     #: Messages moved so far.
     moved: Count
-    #: Messages that stay: the filter does not match, they were redriven too often, or their queue does not exist.
+    #: Messages that were not moved: the filter does not match, they were redriven too often, or their original queue
+    #: does not exist.
     skipped: Count
     #: Estimated number of messages still to check.
     left: Count
@@ -195,15 +196,15 @@ class EnqueueResult(ResponseStruct):
     """One enqueued message."""
 
     id: str
-    #: Its `dedup_id` was enqueued before: `id` names that earlier message, and nothing was added.
+    #: True if the `dedup_id` was enqueued before: `id` then names that earlier message, and nothing was added.
     duplicate: bool
 
 
 class EnqueueResponse(ResponseStruct):
-    """The messages in the order of the request. They are durable on a majority of the nodes."""
+    """The enqueued messages, in the order of the request. They are durable on a majority of the nodes."""
 
     messages: list[EnqueueResult]
-    #: Index of the log entry.
+    #: Index of the Raft log entry that contains the enqueue.
     index: Count
 
 
@@ -211,7 +212,7 @@ class Topic(ResponseStruct):
     """A topic."""
 
     name: str
-    #: Number of messages published so far, also of those that no queue took.
+    #: Number of messages published so far, including messages that matched no subscription.
     published: Count
     #: Number of partitions of each queue that a subscription creates. null: ordinary queues.
     partitions: int | None
@@ -221,22 +222,22 @@ class TopicPage(ResponseStruct):
     """Topics, ordered by name."""
 
     topics: list[Topic]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
 class RemoveTopicResponse(ResponseStruct):
     """The topic was removed."""
 
-    #: Number of subscriptions that were removed with it.
+    #: Number of subscriptions that were removed with the topic.
     subscriptions: Count
 
 
 class Subscription(ResponseStruct):
-    """A queue that gets the messages which its filter matches."""
+    """A subscription of a queue to a topic: the queue gets the published messages that match the filter."""
 
     queue: str
-    #: The filter of the request. An empty filter matches every message.
+    #: The filter that the subscription was defined with. An empty filter matches every message.
     filter: Filter
 
 
@@ -249,35 +250,38 @@ class SubscriptionList(ResponseStruct):
 class PublishResult(ResponseStruct):
     """One published message."""
 
-    #: Number of queues that it was enqueued into.
+    #: Number of queues that the message was enqueued into.
     queues: Count
-    #: Number of queues that had its `dedup_id` already.
+    #: Number of queues that dropped the message because they had seen its `dedup_id` before.
     duplicates: Count
 
 
 class PublishResponse(ResponseStruct):
-    """The messages in the order of the request. They are durable on a majority of the nodes, in all their queues."""
+    """The published messages, in the order of the request.
+
+    They are durable on a majority of the nodes, in all their queues.
+    """
 
     messages: list[PublishResult]
-    #: Index of the log entry.
+    #: Index of the Raft log entry that contains the publish.
     index: Count
 
 
 class OperationResult(ResponseStruct):
-    """One operation of a transaction."""
+    """The result of one operation of a transaction."""
 
-    #: Only for an enqueue.
+    #: The enqueued messages. Present only for an enqueue.
     messages: list[EnqueueResult] | UnsetType = UNSET
-    #: Only for the other operations.
+    #: The result for each receipt. Present only for an ack, nack, release or reject.
     results: list[SettleResult] | UnsetType = UNSET
 
 
 class TransactionResponse(ResponseStruct):
-    """Every operation was done. All are durable on a majority of the nodes."""
+    """The transaction was committed. All its operations are durable on a majority of the nodes."""
 
-    #: In the order of the request.
+    #: The result of each operation, in the order of the request.
     operations: list[OperationResult]
-    #: Index of the log entry.
+    #: Index of the Raft log entry that contains the transaction.
     index: Count
 
 
@@ -285,16 +289,16 @@ class DeadLetter(ResponseStruct):
     """Where a dead-lettered message comes from, and why."""
 
     queue: str
-    #: The message's id in that queue.
+    #: The id that the message had in its original queue.
     id: str
-    #: max_failures, retention, or rejected. A reason that was given follows as `rejected: REASON`.
+    #: Why it was dead-lettered: max_failures, retention, or rejected. A worker's reason follows as `rejected: REASON`.
     reason: str
-    #: Counted in that queue.
+    #: Number of failures in the original queue.
     failures: Count
     deliveries: Count
     enqueued_at_ms: Milliseconds
     dead_at_ms: Milliseconds
-    #: How often it was redriven from a dead-letter queue.
+    #: How often the message was redriven from a dead-letter queue.
     redriven: Count
 
 
@@ -302,7 +306,7 @@ class DeadLetter(ResponseStruct):
 
 
 class MessageContent(ResponseStruct, kw_only=True):
-    """The fields of a message that its sender gave."""
+    """The fields of a message that its producer set."""
 
     #: Any JSON value. A binary body is base64 text in JSON, and raw bytes in msgpack.
     body: msgspec.Raw
@@ -316,36 +320,36 @@ class ScheduledMessage(MessageContent, kw_only=True):
     """The message of a schedule."""
 
     priority: Priority
-    #: null: the queue's default.
+    #: null: the default delay of the queue applies.
     delay_seconds: float | None
     replace_key: str | None
-    #: A tick enqueues nothing while the message of an earlier one is not done, or not leased.
+    #: If set, a tick enqueues nothing until the message of the previous tick is done, or leased.
     dedup_until: DedupUntil | None
 
 
 class StoredMessage(MessageContent, kw_only=True):
     """A stored message."""
 
-    #: null unless it came from another queue as a dead letter.
+    #: null unless the message came from another queue as a dead letter.
     dead_letter: DeadLetter | None
     priority: Priority
-    #: How often it was leased.
+    #: How often the message was leased.
     deliveries: Count
-    #: How many of these leases ended with a nack or expired.
+    #: How many leases of the message ended with a nack or expired.
     failures: Count
     enqueued_at_ms: Milliseconds
 
 
 class _LeasedFields(StoredMessage, kw_only=True):
-    #: Why the message failed last. Only if its nack gave a reason.
+    #: The reason of the message's last nack. Omitted if that nack gave no reason.
     nack_reason: str | UnsetType = UNSET
-    #: How far an earlier attempt was, by its last report. Left out if there is none.
+    #: The last progress that an earlier attempt reported. Omitted if there is none.
     progress: Any = UNSET
     #: When the lease expires.
     deadline_ms: Milliseconds
-    #: The batch that the message is a part of. Left out if there is none.
+    #: The batch that the message is a part of. Omitted if there is none.
     batch: str | UnsetType = UNSET
-    #: A batch or a following message needs the result of the work: give it with the ack. Left out if it is false.
+    #: True if a batch or a follow-up message needs the job's result: send the result with the ack. Omitted if false.
     needs_result: bool | UnsetType = UNSET
 
 
@@ -353,20 +357,22 @@ class LeasedMessage(_LeasedFields):
     """A message that is leased to you until its deadline."""
 
     id: str
-    #: Ack, nack, release, extend or reject the message with this.
+    #: Pass the receipt to ack, nack, release, extend or reject the message.
     receipt: str
-    #: Grows with every lease. A store that keeps the highest one can refuse late writers.
+    #: Fencing token, which increases with every lease. A store that remembers the highest fence can refuse stale
+    #: writers.
     fence: Count
 
 
 class _PeekedFields(StoredMessage, kw_only=True):
-    #: Why the message failed last, in this queue or in the one that it came from. null if its nack gave no reason.
+    #: The reason of the message's last nack, in this queue or in the queue that it came from. null if the nack gave
+    #: none.
     nack_reason: str | None
     #: When a delayed message becomes ready.
     due_ms: Milliseconds | None
     #: When the lease of a leased message expires.
     deadline_ms: Milliseconds | None
-    #: The worker that has leased the message, and since when. null if that is unknown.
+    #: The worker that has leased the message, and when. null if that is unknown.
     worker: str | None
     leased_at_ms: Milliseconds | None
 
@@ -379,25 +385,26 @@ class PeekedMessage(_PeekedFields):
 
 
 class MessageStatus(ResponseStruct, kw_only=True):
-    """A message in its queue, or how it has ended. Fields that its state does not have are left out."""
+    """The state of a message in its queue, or its final outcome. Fields that do not apply to the state are omitted."""
 
     id: str
     state: Literal["ready", "delayed", "leased", "acked", "dead"]
-    #: The return value of the work on an acked message. null if there is none.
+    #: The result that the worker sent with the ack. null if there is none.
     result: Any = UNSET
     #: Why a message is dead: `max_failures`, `retention`, `rejected: ` with the reason of its worker, `cancelled`,
-    #: `deleted` or `replaced`. An acked message has one only if its result was too large for an almost full disk.
+    #: `deleted` or `replaced`. An acked message has a reason only if its result was too large for an almost full disk.
     reason: str | UnsetType = UNSET
-    #: When the message was acked or died.
+    #: When the message was acked or became dead.
     ended_at_ms: Milliseconds | UnsetType = UNSET
-    #: Why the message failed last. null if its nack gave no reason.
+    #: The reason of the message's last nack. null if that nack gave no reason.
     nack_reason: str | None | UnsetType = UNSET
-    #: The last report of its worker, and whether the message was cancelled while it is leased.
+    #: The last progress that the worker reported, and whether the message was cancelled while it is leased.
     progress: Any = UNSET
     cancelled: bool | UnsetType = UNSET
     #: The batch that the message is a part of.
     batch: str | UnsetType = UNSET
-    #: The fields from here on are as in a list of messages. A dead message has the first five while its letter exists.
+    #: From here on, the fields are the same as in a list of messages. A dead message has the first five of them while
+    #: its dead letter exists.
     body: Any = UNSET
     encoding: Literal["base64", "json"] | UnsetType = UNSET
     attributes: dict[str, AttributeValue] | UnsetType = UNSET
@@ -414,12 +421,12 @@ class MessageStatus(ResponseStruct, kw_only=True):
 
 
 class JobState(ResponseStruct, kw_only=True):
-    """Where a message is, or how it has ended. Fields that its state does not have are left out."""
+    """The state of a message, or its final outcome. Fields that do not apply to the state are omitted."""
 
     id: str
-    #: unknown: there is no such message, or its end is not kept any more.
+    #: `unknown` means that there is no such message, or that its outcome is no longer stored.
     state: Literal["ready", "delayed", "leased", "acked", "dead", "unknown"]
-    #: These fields are as in `MessageStatus`.
+    #: This field and the following ones mean the same as in `MessageStatus`.
     result: Any = UNSET
     reason: str | UnsetType = UNSET
     ended_at_ms: Milliseconds | UnsetType = UNSET
@@ -429,14 +436,14 @@ class JobState(ResponseStruct, kw_only=True):
 
 
 class JobList(ResponseStruct):
-    #: In the order of the ids.
+    #: One item for each requested id, in the order of the request.
     jobs: list[JobState]
 
 
 class CancelResponse(ResponseStruct):
     """A message that will not be delivered again."""
 
-    #: dead: it was removed. leased: its worker learns it when it extends the lease, and may still ack the message.
+    #: dead: the message was removed. leased: its worker is notified when it extends the lease, and may still ack it.
     state: Literal["dead", "leased"]
 
 
@@ -444,7 +451,7 @@ class LeaseResponse(ResponseStruct):
     """The leased messages. Empty when no message was ready."""
 
     messages: list[LeasedMessage]
-    #: Only if the queue has a rate limit: ask for no more messages than you can begin to work on at once.
+    #: Present only if the queue has a rate limit: lease no more messages than you can start to process immediately.
     rate_limited: bool | UnsetType = UNSET
 
 
@@ -452,7 +459,8 @@ class MessagePage(ResponseStruct):
     """Messages in the order of delivery. With `state=any` they are in the order of enqueueing."""
 
     messages: list[PeekedMessage]
-    #: Gets the next page. null on the last page. With `state=any` it is never null, and gets later messages.
+    #: Pass this as `cursor` to get the next page. null on the last page. With `state=any` it is never null, and returns
+    #: the messages that are enqueued later.
     cursor: str | None
 
 
@@ -460,7 +468,7 @@ class BulkActionResult(ResponseStruct):
     """The result for one message."""
 
     id: str
-    #: gone: there is no such message. stays: it is no dead letter, or its queue does not exist.
+    #: gone: there is no such message. stays: the message is not a dead letter, or its original queue does not exist.
     status: Literal["done", "gone", "leased", "stays"]
 
 
@@ -473,39 +481,39 @@ class BulkActionResponse(ResponseStruct):
 class EndLeasesResponse(ResponseStruct):
     """The messages are ready again, and their old receipts are `gone`."""
 
-    #: Their number.
+    #: Number of messages whose lease was ended.
     messages: Count
-    #: The ids of the first 1,000.
+    #: The ids of the first 1,000 of these messages.
     ids: list[str]
 
 
 class Schedule(ResponseStruct):
-    """A schedule, and the results of its ticks."""
+    """A schedule, and the results of its ticks (the times at which it fires)."""
 
     name: str
     #: Either `cron` and `time_zone` are set, or `interval_seconds`.
     cron: str | None
     time_zone: str | None
     interval_seconds: float | None
-    #: The message goes to this queue or topic: one of them is null.
+    #: The message is sent to either this queue or this topic. The other field is null.
     queue: str | None
     topic: str | None
     message: ScheduledMessage
     missed: Literal["skip", "one"]
     paused: bool
-    #: When the next tick is due. null while the schedule is paused, and after its end.
+    #: When the next tick is due. null while the schedule is paused, and after its last tick.
     next_at_ms: Milliseconds | None
-    #: When the last tick that was not skipped was due.
+    #: Due time of the latest tick that was not skipped.
     last_at_ms: Milliseconds | None
     #: Number of ticks whose message was enqueued or published.
     ticks: Count
-    #: Number of ticks that were missed and not made up for, or that sent nothing because of `dedup_until`.
+    #: Number of ticks that were missed and not caught up on, or that sent nothing because of `dedup_until`.
     skipped: Count
     #: Number of ticks whose message was refused: the queue was full, or the topic did not exist.
     failed: Count
     #: Why the last tick failed. null when it succeeded.
     failure: str | None
-    #: After how many ticks the schedule ends, and how many of them are left. null: it does not end.
+    #: Number of ticks after which the schedule ends, and how many of these ticks are left. null: it runs forever.
     repeat: int | None = None
     left: Count | None = None
 
@@ -514,32 +522,32 @@ class SchedulePage(ResponseStruct):
     """Schedules, ordered by name."""
 
     schedules: list[Schedule]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
 class Batch(ResponseStruct):
-    """A batch, and how many of its parts have ended."""
+    """A batch of jobs (its parts), and how many of the parts have completed."""
 
     name: str
-    #: open: parts may be missing. closed: it waits for its parts. done: what follows was sent. failed: it was not
-    #: closed in time, so nothing was sent.
+    #: open: more parts may be added. closed: the batch waits for its parts. done: its follow-up messages were sent.
+    #: failed: it was not closed in time, so nothing was sent.
     state: Literal["open", "closed", "done", "failed"]
-    #: Parts so far.
+    #: Number of parts added so far.
     parts: Count
-    #: Parts that have not ended.
+    #: Number of parts that have not completed.
     left: Count
-    #: Those of them that are dead letters.
+    #: Number of parts counted in `left` that are dead letters.
     dead_letters: Count
     acked: Count
     cancelled: Count
-    #: Parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
     lost: Count
     created_at_ms: Milliseconds
-    #: When it fails unless it is closed. null once it is closed.
+    #: When the batch fails if it is still open. null once it is closed.
     fails_at_ms: Milliseconds | None
     ended_at_ms: Milliseconds | None
-    #: Queues with its dead letters, at most 10. Only in answers to GET.
+    #: Up to 10 queues that contain dead letters of this batch. Present only in responses to GET.
     dead_letter_queues: list[str] | UnsetType = UNSET
 
 
@@ -547,7 +555,7 @@ class BatchPage(ResponseStruct):
     """Batches, ordered by name."""
 
     batches: list[Batch]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
@@ -555,18 +563,18 @@ class BatchResults(ResponseStruct):
     """The results of a batch that is done, in the order of its parts. A part without a result has null."""
 
     results: list[Any]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
 class ScheduleRun(ResponseStruct):
     """The message that was sent. It is durable on a majority of the nodes."""
 
-    #: null if the schedule has a topic: each queue has its own message.
+    #: Id of the message. null if the schedule publishes to a topic, because each queue then has its own message.
     id: str | None
-    #: Number of queues that it was enqueued into.
+    #: Number of queues that the message was enqueued into.
     queues: Count
-    #: Index of the log entry.
+    #: Index of the Raft log entry that contains the message.
     index: Count
 
 
@@ -587,16 +595,16 @@ class SettleResponse(ResponseStruct):
 class ExtendResponse(SettleResponse):
     """One result for each receipt, in the order of the request."""
 
-    #: The new deadline of the messages that are `done`. Left out when there is none.
+    #: The new lease deadline of the receipts with status `done`. Omitted if no lease was extended.
     deadline_ms: Milliseconds | UnsetType = UNSET
-    #: The receipts whose messages were cancelled: stop their work. Left out when there are none.
+    #: The receipts whose messages were cancelled: stop processing them. Omitted if there are none.
     cancelled: list[str] | UnsetType = UNSET
 
 
 class PeerStatus(replica.PeerStatus):
-    """A member, as this node or its leader sees it."""
+    """A cluster member, as this node or its leader sees it."""
 
-    #: It said that it stops, and has not started again.
+    #: True if the member announced its shutdown and has not started again.
     stopping: bool = False
 
 
@@ -611,18 +619,21 @@ class Cluster(ResponseStruct):
 
 
 class Action(ResponseStruct, forbid_unknown_fields=False):
-    """An action of an operator. Nodes keep it in a file and send it to each other, so later versions may add fields."""
+    """An operator's action in the activity log.
+
+    Nodes store it in a file and send it to each other, so later versions may add fields.
+    """
 
     at_ms: Milliseconds
-    #: Name of the token, or the address of a client without one.
+    #: Who did it: the name of the token, or the address of a client without a token.
     by: str
     #: Id of the token.
     token: str | None
-    #: Such as `paused`, `changed` or `messages deleted`.
+    #: What was done, such as `paused`, `changed` or `messages deleted`.
     did: str
-    #: queue, topic, schedule, token or node.
+    #: Kind of the affected resource: queue, topic, schedule, token or node.
     kind: str
-    #: null for tokens and nodes.
+    #: Namespace of the affected resource. null for tokens and nodes.
     namespace: str | None
     name: str
     #: New values of the settings that changed, or how many messages were deleted.
@@ -637,7 +648,7 @@ class TransferResponse(ResponseStruct):
 
 
 class Learner(ResponseStruct):
-    """A node that catches up with the log. It becomes a voter when it has done so."""
+    """A node that is catching up with the log. It becomes a voter when it has caught up."""
 
     id: str
     peer_address: str
@@ -647,29 +658,29 @@ class Learner(ResponseStruct):
 
 
 class AddNodeResponse(ResponseStruct):
-    """The change was written to the log."""
+    """The node's addition was written to the log."""
 
     index: Count
     node: Learner
 
 
 class RemoveNodeResponse(ResponseStruct):
-    """The change was written to the log."""
+    """The node's removal was written to the log."""
 
     index: Count
 
 
 class Digests(ResponseStruct):
-    """Digests of all tables at one index of the log. Equal digests mean equal tables."""
+    """A hash of each node's tables at one log index. Equal digests mean equal tables."""
 
     index: Count
-    #: Node id and digest. null for a node that did not answer.
+    #: Node id -> digest. null for a node that did not respond.
     nodes: dict[str, str | None]
 
 
 class GrantInfo(ResponseStruct):
     scope: Scope
-    #: A name, or a prefix that ends in `*`.
+    #: The names that the grant covers: one name, or a prefix that ends in `*`.
     names: str
 
 
@@ -677,18 +688,18 @@ class TokenInfo(ResponseStruct):
     """A token, without its secret."""
 
     id: str
-    #: A name for people.
+    #: A human-readable name.
     name: str
-    #: `*` means every namespace.
+    #: The namespace in which the token is valid. `*` means every namespace.
     namespace: str
     grants: list[GrantInfo]
     created_at_ms: Milliseconds
-    #: null: it is valid until it is revoked.
+    #: When the token expires. null: it is valid until it is revoked.
     expires_at_ms: Milliseconds | None
 
 
 class Rights(ResponseStruct):
-    """The rights of the token that the request was sent with."""
+    """The permissions of the token that the request was sent with."""
 
     #: null: this node requires no token, and everyone may do everything.
     token: TokenInfo | None
@@ -709,20 +720,21 @@ class CreateTokenResponse(TokenInfo, kw_only=True):
 
 class TokenPage(ResponseStruct):
     tokens: list[TokenInfo]
-    #: Gets the next page. null on the last page.
+    #: Pass this as `cursor` to get the next page. null on the last page.
     cursor: str | None
 
 
 class ProblemResponse(msgspec.Struct):
-    """A problem as RFC 9457 defines it. `detail` says what to do."""
+    """An error response in the format of RFC 9457. `detail` says what to do."""
 
     type: str
     title: str
     status: int
     detail: str
-    #: no: the request changed nothing. unknown: it may have. Repeat it with the same request_id or dedup_id.
+    #: no: the request changed nothing. unknown: it may have taken effect, so retry it with the same request_id or
+    #: dedup_id.
     applied: Literal["no", "unknown"]
-    #: The wrong field, such as `messages[3].priority`.
+    #: The invalid field of the request, such as `messages[3].priority`.
     field: str | UnsetType = UNSET
     #: The node's setting whose limit was reached.
     limit: str | UnsetType = UNSET

@@ -1,8 +1,8 @@
-"""An answer: its status, headers and body are written to the socket at once.
+"""`Response`: a minimal HTTP response whose status line, headers and body are written to the socket in one call.
 
-`aiohttp.web.Server` needs three things of the object that a handler returns: `prepare`, `write_eof` and `keep_alive`. A
-`web.Response` would take 13 us longer. The connection sends the bytes, so that a slow client is not sent more than it
-reads.
+`aiohttp.web.Server` needs only `prepare`, `write_eof` and `keep_alive` from the object that a handler returns. A
+`web.Response` would take 13 us longer. The bytes go through `ClientConnection.write`, which applies backpressure, so
+that a slow client is not sent more than it reads.
 """
 
 from __future__ import annotations
@@ -24,12 +24,13 @@ from raftq.api.interfaces import ClientConnection, ClientProtocol
 JSON = "application/json"
 MSGPACK = "application/msgpack"
 
-#: Bodies, answers and frames up to this size are not counted in bytes: each connection has buffers for them.
+#: Request bodies, responses and WebSocket frames up to this size do not count against the memory budget, because each
+#: connection has buffers of this size anyway.
 SMALL_BYTES = 64 * 1024
 
-#: Most answers are true only once: a cache that repeated a lease would give its messages to several workers.
+#: Default `Cache-Control`. A cache that replayed a lease response would give the same messages to several workers.
 NO_STORE: Final = "no-store"
-#: A cache asks each time whether its copy is still right.
+#: `Cache-Control` for static files: a cache must revalidate its copy on every use.
 REVALIDATE: Final = "no-cache"
 
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
@@ -42,15 +43,15 @@ class Response(Struct):
     content_type: str = JSON
     headers: Iterable[tuple[str, str]] = ()
     close: bool = False
-    #: `Cache-Control`.
+    #: Value of the `Cache-Control` header.
     caching: str = NO_STORE
-    #: Whether the connection stays open. None until the answer is written.
+    #: Whether the connection stays open. None until the response is written.
     keep_alive: bool | None = None
-    #: The request, if aiohttp read it.
+    #: The request, if aiohttp parsed it. None on the fast path.
     _request: BaseRequest | None = None
 
     async def write(self, connection: ClientConnection, request: Request) -> None:
-        """Send the answer, and return when the client has read nearly everything. Raises ConnectionError."""
+        """Send the response, and wait until the write buffer has drained. Raises ConnectionError."""
         body, self.body = self.body, b""
         head = self._head(request, len(body))
         if request.method == "HEAD":
@@ -60,10 +61,10 @@ class Response(Struct):
         else:
             with connection.holding_bytes(len(body)):
                 await connection.write(head)
-                await connection.write(body)  # not joined: that would copy it
+                await connection.write(body)  # written separately, since concatenating would copy the large body
 
     async def prepare(self, request: BaseRequest) -> None:
-        """aiohttp calls this, and then `write_eof`."""
+        """Remember the request. aiohttp calls this first, and then `write_eof`."""
         self._request = request
 
     async def write_eof(self) -> None:
@@ -83,7 +84,8 @@ class Response(Struct):
     def _extra_headers(self) -> bytes:
         text = ""
         for name, value in self.headers:
-            # No value contains a line break: those from clients are percent-encoded.
+            # Guard against header injection. Values that come from clients are percent-encoded, so none has a line
+            # break.
             assert "\r" not in value, value
             assert "\n" not in value, value
             text += f"{name}: {value}\r\n"
@@ -92,10 +94,12 @@ class Response(Struct):
 
 
 class StreamedResponse(Response):
-    """An answer whose body the handler itself sends in pieces. When it does not send the whole body, the connection is
-    closed, so that the client notices."""
+    """A response whose body the handler sends in chunks.
 
-    #: The connection that the body goes to. None if there is no body. Set by `begin`.
+    If the handler does not send the whole body, the connection is closed, so that the client notices.
+    """
+
+    #: The connection that the body is written to. None for a HEAD request, which gets no body. Set by `begin`.
     _connection: ClientConnection | None = None
     _left: int = 0
 
@@ -114,7 +118,7 @@ class StreamedResponse(Response):
 
 @lru_cache(256)
 def common_header_lines(status: int, content_type: str, caching: str = NO_STORE) -> bytes:
-    """Return the lines that equal answers share."""
+    """Return the status line and the headers that are the same for all responses with these arguments."""
     type_line = f"Content-Type: {content_type}\r\n" if content_type else ""
     phrase = _PHRASES.get(status, "")
     return f"HTTP/1.1 {status} {phrase}\r\nServer: raftq\r\nCache-Control: {caching}\r\n{type_line}".encode()

@@ -1,5 +1,7 @@
-"""Pages and their files. A browser keeps them, and asks each time whether they have changed: a new version of a node is
-seen at once, and an unchanged file is not sent again."""
+"""Serves static pages and files with an ETag, so that browsers cache them and revalidate on every use.
+
+After an upgrade of the node, browsers see the new files at once. An unchanged file is not sent again.
+"""
 
 from __future__ import annotations
 
@@ -13,10 +15,10 @@ from raftq.api.http.responses import REVALIDATE, Response
 
 
 def respond(request: Request, content: bytes, content_type: str, *headers: tuple[str, str]) -> Response:
-    """Return the content, or 304 if the client has it with these headers."""
+    """Return a response with the content, or 304 if the client's ETag matches the content and these headers."""
     tag = _etag(content, headers)
     all_headers = [("ETag", tag), ("X-Content-Type-Options", "nosniff"), *headers]
-    if tag in request.headers.get(hdrs.IF_NONE_MATCH, ""):  # a proxy that compresses writes W/ before the tag
+    if tag in request.headers.get(hdrs.IF_NONE_MATCH, ""):  # a substring test, since a compressing proxy prepends W/
         return Response(status=304, content_type="", headers=all_headers, caching=REVALIDATE)
     return Response(content, content_type=content_type, headers=all_headers, caching=REVALIDATE)
 

@@ -1,8 +1,8 @@
-"""Writes, parses and digests the text of a token: `rq_<id>_<secret>`.
+"""Generates, formats, parses and hashes API tokens, which have the form `rq_<id>_<secret>`.
 
-The id is public, and names the token in lists, logs and answers. The secret is shown once, to the client that creates
-the token. A cluster keeps only its SHA-256 digest. No slow hash is necessary: unlike a password, a secret of 256 random
-bits cannot be guessed.
+The id is public, and identifies the token in lists, logs and responses. The secret is shown once, to the client that
+creates the token. The cluster stores only its SHA-256 digest. No slow hash is necessary: unlike a password, a secret of
+256 random bits cannot be guessed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 _ID_BYTES = 6
 _SECRET_BYTES = 32
-#: 43 characters of base64url hold 32 bytes.
+#: A complete token. Its secret of 32 bytes takes 43 characters of base64url.
 _TEXT = re.compile(r"rq_([0-9a-f]{12})_([A-Za-z0-9_-]{43})", re.ASCII)
 _IN_TEXT = re.compile(r"rq_([0-9a-f]{12})_[A-Za-z0-9_-]+", re.ASCII)
 
@@ -43,10 +43,10 @@ def parse(text: str) -> Token | None:
 
 
 def digest(secret: str) -> bytes:
-    """Return the 32 bytes that a cluster keeps of a secret."""
+    """Return the SHA-256 hash of a secret, which is all that the cluster stores of it."""
     return hashlib.sha256(secret.encode("ascii")).digest()
 
 
 def redacted(text: str) -> str:
-    """Replace the secret of each token in the text, also of a token that was cut short."""
+    """Replace the secret of each token in the text with `***`, even if the token is truncated."""
     return _IN_TEXT.sub(r"rq_\1_***", text)

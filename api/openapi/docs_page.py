@@ -1,7 +1,7 @@
 """The page `/docs`, which shows the OpenAPI document with Swagger UI.
 
-The node serves every file of the page, so it works without the internet. The page has no inline script, as its content
-security policy demands. Requests that people try out go to this node, which proxies them to the leader: a browser would
+The node serves every file of the page, so it works offline. The page has no inline script, as its content security
+policy demands. Requests that users try out go to this node, which proxies them to the leader, because a browser would
 not follow a redirect to another origin.
 """
 
@@ -16,7 +16,7 @@ from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 
 _PACKAGE = "openapi_ui_bundles.swagger_ui"
-#: File of the package -> its content type.
+#: File name in the Swagger UI package -> its content type.
 ASSETS = {
     "swagger-ui.css": "text/css; charset=utf-8",
     "swagger-ui-bundle.js": "text/javascript; charset=utf-8",
@@ -44,9 +44,9 @@ _PAGE = b"""<!doctype html>
 </body>
 </html>
 """
-#: Where tokens are required, the browser cannot load the files that the page names. Then this script takes the token
-#: that the dashboard got in this tab, or asks for one. It loads the files with it, and sends it with every request that
-#: people try out.
+#: The script that starts Swagger UI. If the node requires tokens, the browser cannot load the page's files by itself.
+#: The script then takes the token that the dashboard stored in this tab, or prompts for one. It loads the files with
+#: that token, and sends it with every request that the user tries out.
 _START_SCRIPT = f"""const show = (token) => SwaggerUIBundle({{
   dom_id: "#page",
   url: "openapi.json",
@@ -90,12 +90,12 @@ async def read(ctx: RequestContext) -> Response:
 
 
 async def begin(ctx: RequestContext) -> Response:
-    """GET /docs/begin.js: Load the script that begins the page."""
+    """GET /docs/begin.js: Load the script that starts the API browser."""
     return static_files.respond(ctx.request, _START_SCRIPT, "text/javascript; charset=utf-8")
 
 
 async def asset(ctx: RequestContext) -> Response:
-    """GET /docs/{asset}: Load a file of that page."""
+    """GET /docs/{asset}: Load a static file of the API browser."""
     name = ctx.parameters[0]
     if name not in ASSETS:
         raise Problem("not-found", f"The page has no such file: it has {', '.join(ASSETS)}.")
@@ -104,6 +104,6 @@ async def asset(ctx: RequestContext) -> Response:
 
 @cache
 def _content(name: str) -> bytes:
-    from importlib.resources import files  # a node that nobody asks for the page does not need it
+    from importlib.resources import files  # imported lazily: most nodes never serve this page
 
     return (files(_PACKAGE) / "vendor" / name).read_bytes()

@@ -1,9 +1,9 @@
-"""Makes the OpenAPI 3.1 document from the code, so that nothing in it is written twice.
+"""Generates the OpenAPI 3.1 document from the code, so that nothing in it is written twice.
 
-The table of routes gives paths, bodies and answers. Handlers give the summaries: their docstrings, without method and
-path. Structs give the schemas, and their `#:` comments the descriptions of fields. `problems.py` gives the answers to
-failures. `described.py` adds what none of them says: the parameters of paths and queries, the problems of single
-routes, and links, which say how the answer of one operation is used in the next.
+The route table provides paths, request bodies and responses. The docstrings of the handlers, without method and path,
+provide the summaries. Structs provide the schemas, and their `#:` comments the descriptions of fields. `problems.py`
+provides the error responses. `route_metadata.py` adds the rest: path and query parameters, the problems of individual
+routes, and links, which say how the response of one operation is used in the next.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from raftq.api.openapi.route_metadata import LINKS, NAME, PATH, PROBLEMS, QUERY
 from raftq.api.request.context import RequestContext
 from raftq.api.request.routing import Handler, Permission, Route
 
-#: Rule for every request that takes `request_seconds`: it needs a `request_id`.
+#: JSON Schema rule for every request struct with `request_seconds`: that field requires a `request_id`.
 _NEEDS_REQUEST_ID = {
     "if": {"required": ["request_seconds"], "properties": {"request_seconds": {"type": "number"}}},
     "then": {"required": ["request_id"], "properties": {"request_id": {"type": "string"}}},
 }
 
-#: Part of a path -> the problem when what it names does not exist.
+#: Fragment of a route's path -> the problem type that is returned if the named resource does not exist.
 _UNKNOWN = {
     "{queue}": "unknown-queue",
     "/messages/{id}": "unknown-message",
@@ -47,7 +47,7 @@ _UNKNOWN = {
     "/tokens/{id}": "unknown-token",
     "{node}": "unknown-node",
 }
-#: Beginnings of the paths that use the namespace.
+#: Prefixes of the paths that accept the `Raftq-Namespace` header.
 _NAMESPACED = (
     "/v1/queues",
     "/v1/topics",
@@ -59,17 +59,17 @@ _NAMESPACED = (
     "/q/",
 )
 _PARAMETERS = re.compile(r"{(\w+)}")
-#: `POST /v1/queues/{queue}/lease: ` at the beginning of a docstring.
+#: Matches method and path at the start of a handler's docstring, such as `POST /v1/queues/{queue}/lease: `.
 _METHOD_AND_PATH = re.compile(r"[A-Z]+ /\S*[^\s:,.]?[:,.]?\s*")
 _CLASS = re.compile(r"^class (\w+).*\n((?:(?:[ )].*)?\n)*)", re.MULTILINE)
 _FIELD = re.compile(r"((?:^ *#: ?.*\n)+)^ *(\w+):", re.MULTILINE)
-#: The security scheme.
+#: Name of the security scheme in the OpenAPI document.
 _TOKEN = "token"  # noqa: S105 - its name
 _REF = REF_PREFIX + "{name}"
 
 
 def make_handler(routes: Callable[[], Iterable[Route]]) -> Handler:
-    """Return the handler that answers with the document of these routes."""
+    """Return the route handler that serves the OpenAPI document of these routes."""
 
     @cache
     def encoded(limits: Limits, tokens_required: bool) -> bytes:
@@ -77,7 +77,7 @@ def make_handler(routes: Callable[[], Iterable[Route]]) -> Handler:
 
     async def read(ctx: RequestContext) -> Response:
         """GET /openapi.json: Describe this API."""
-        # In a thread: in the event loop it would delay the heartbeats of a leader.
+        # Generate the document in a thread. In the event loop, it would delay a leader's heartbeats.
         text = await asyncio.to_thread(encoded, ctx.node.limits, ctx.node.tokens_required)
         return static_files.respond(ctx.request, text, JSON)
 
@@ -85,9 +85,10 @@ def make_handler(routes: Callable[[], Iterable[Route]]) -> Handler:
 
 
 def document(routes: Iterable[Route], limits: Limits, *, tokens_required: bool = False) -> dict[str, Any]:
-    """Return the document of the routes, for a node with these limits.
+    """Return the OpenAPI document of the routes, for a node with these limits.
 
-    A test checks that the routes and handlers give everything that the document needs."""
+    A test checks that the routes and handlers provide everything that the document needs.
+    """
     routes = list(routes)
     schemas = _Schemas(routes)
     ids = operation_ids(routes)
@@ -118,7 +119,10 @@ def document(routes: Iterable[Route], limits: Limits, *, tokens_required: bool =
 
 
 def _security(route: Route, *, tokens_required: bool) -> dict[str, Any]:
-    """A node that requires no tokens accepts requests with a token, too."""
+    """Return the security requirements of an operation.
+
+    A node that requires no tokens also accepts requests with one.
+    """
     if route.needs is Permission.NOTHING:
         return {"security": []}
     token_optional = not tokens_required or route.needs is Permission.HEALTH
@@ -126,8 +130,10 @@ def _security(route: Route, *, tokens_required: bool) -> dict[str, Any]:
 
 
 def operation_ids(routes: Iterable[Route]) -> dict[Route, str]:
-    """Return `{tag}_{handler}` for each route. When routes share a handler, the method is added to the ids after the
-    first."""
+    """Return the operation id `{tag}_{handler}` of each route.
+
+    If several routes share a handler, all but the first get their HTTP method as a suffix.
+    """
     ids: dict[Route, str] = {}
     for route in routes:
         name = f"{route.tag}_{route.handler.__name__}"
@@ -152,7 +158,7 @@ def _operation(route: Route, ids: dict[Route, str], schemas: _Schemas, responses
 
 
 def summary_and_description(handler: Handler) -> tuple[str, str]:
-    """Return the first sentence of the handler's docstring, without method and path, and the rest."""
+    """Split the handler's docstring, without method and path, into its first sentence and the rest."""
     text = " ".join((inspect.getdoc(handler) or "").split())
     text = _METHOD_AND_PATH.sub("", text, count=1) if _METHOD_AND_PATH.match(text) else text
     summary, _, rest = text.partition(". ")
@@ -189,14 +195,14 @@ def may_need_leader(route: Route) -> bool:
 
 
 def problem_types(route: Route) -> list[str]:
-    """Return the types of the problems that the route can answer with."""
+    """Return the slugs of all problem types that the route can respond with."""
     types = ["malformed", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
     if route.needs is not Permission.NOTHING:
         types += ["unauthorized", "forbidden", "not-formed"]
     if not route.always_served:
         types.append("stopping")
     if route.request_schema is not None or may_need_leader(route):
-        # A node also reads a body that it passes on.
+        # A node also reads the body of a request that it passes on to the leader.
         types += ["timeout", "too-large", "expectation-failed", "unsupported-media-type"]
     for part, kind in _UNKNOWN.items():
         creates = route.method == "PUT" and route.pattern.endswith(part)
@@ -206,13 +212,13 @@ def problem_types(route: Route) -> list[str]:
         types += ["no-leader"] + ([] if route.proxied else ["not-leader"])
     if route.leader:
         types += ["overloaded", "outcome-unknown", "conflict"]
-    if "limit" in route.query or "prefix" in route.query:  # It reads many records.
+    if "limit" in route.query or "prefix" in route.query:  # A listing route scans many records, and scans are limited.
         types.append("overloaded")
     return sorted(set(types), key=list(problems.KINDS).index)
 
 
 def _failures(route: Route, responses: dict[str, Any]) -> dict[str, Any]:
-    """Return status -> reference to a response in `responses`, which routes with the same problems share."""
+    """Return the route's error responses as status -> reference into `responses`, which all routes share."""
     statuses: dict[int, list[str]] = defaultdict(list)
     for kind in problem_types(route):
         statuses[problems.KINDS[kind][0]].append(kind)
@@ -259,7 +265,7 @@ def _link(operation: str, parameters: dict[str, str], body: Any) -> dict[str, An
 
 
 class _Schemas:
-    """The schemas of all structs in requests and answers."""
+    """The JSON Schemas of all structs in requests and responses."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
         structs: dict[Any, None] = {ProblemResponse: None}
@@ -277,7 +283,7 @@ class _Schemas:
             if "request_seconds" in component["properties"]:
                 component |= _NEEDS_REQUEST_ID
         for struct in set(_all_structs(structs)) - set(_all_structs(requests)):
-            # Later versions may add fields to answers.
+            # Allow additional properties in responses, because later versions may add fields.
             self.components[struct.__name__].pop("additionalProperties", None)
 
     def request(self, request_schema: Schema[Any] | MediaBody) -> dict[str, Any]:
@@ -335,7 +341,7 @@ def _as_tuple(value: Any) -> tuple[Any, ...]:
 
 
 def _add_field_descriptions(struct: type, component: dict[str, Any]) -> None:
-    """Add the `#:` comments of the fields as descriptions."""
+    """Copy the `#:` comments of the struct's fields into its schema, as descriptions."""
     for base in reversed(struct.__mro__):
         for name, text in _comments(base.__module__).get(base.__name__, {}).items():
             if name in component["properties"]:
@@ -344,8 +350,10 @@ def _add_field_descriptions(struct: type, component: dict[str, Any]) -> None:
 
 @cache
 def _comments(module: str) -> dict[str, dict[str, str]]:
-    """Return class -> field -> comment. One search of the module's text is much faster than `inspect.getsource` of each
-    class."""
+    """Return class name -> field -> `#:` comment for a module.
+
+    One search through the module's source is much faster than `inspect.getsource` for each class.
+    """
     if not module.startswith("raftq."):
         return {}
     comments: dict[str, dict[str, str]] = {}
@@ -358,7 +366,7 @@ def _comments(module: str) -> dict[str, dict[str, str]]:
 
 
 def _with_limits(value: Any, limits: Limits) -> Any:
-    """Return `value` with each `limits.NAME` replaced by that limit."""
+    """Return `value` with each string `limits.NAME` replaced by the value of that limit, recursively."""
     if isinstance(value, dict):
         return {key: _with_limits(inner, limits) for key, inner in value.items()}
     if isinstance(value, list):

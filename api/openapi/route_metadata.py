@@ -1,4 +1,7 @@
-"""The parts of the document that neither routes nor structs contain: parameters, links, and the problems of a route."""
+"""Hand-written parts of the OpenAPI document that cannot be derived from routes or structs.
+
+These are the path and query parameters, the links between operations, and the problem types of individual routes.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from raftq.api.request.reads import PAGE_MAX
 from raftq.requests import LEASE_SECONDS_MAX, NAME_CHARACTERS_MAX, NAME_PATTERN, REASON_BYTES_MAX, RECEIPT_PATTERN
 
 NAME = {"type": "string", "pattern": NAME_PATTERN}
-#: Parameters of paths that are not names.
+#: Schemas of the path parameters that are not plain resource names.
 PATH: dict[str, Any] = {
     "id": {"type": "string", "description": "The id in the answer to the request that created it.", "example": "1-0-1"},
     "receipt": {
@@ -20,9 +23,10 @@ PATH: dict[str, Any] = {
     },
     "asset": {"type": "string", "description": "A file of the page."},
 }
-#: Parameters of queries. `document` replaces a text such as `limits.wait_seconds` by that limit of the node.
+#: The pattern of a message id without its anchors, for use in `QUERY` below. `QUERY` has the schema of each query
+#: parameter; `generator.document` replaces a text such as `limits.wait_seconds` in it by that limit of the node.
 _MESSAGE_ID = MESSAGE_ID_PATTERN.strip("^$")
-#: Wall time in milliseconds since 1970.
+#: Schema of a timestamp: wall time in milliseconds since 1970.
 _TIMESTAMP = {"type": "integer", "minimum": 0, "maximum": 10**13}
 QUERY: dict[str, Any] = {
     "consistency": {
@@ -120,7 +124,8 @@ QUERY: dict[str, Any] = {
     },
 }
 
-#: Links: operation -> status of its answer -> name of the link -> (next operation, its parameters, its body).
+#: Runtime expressions for `LINKS` below, the OpenAPI links: operation id -> response status -> link name -> (next
+#: operation, its parameters, its body).
 _QUEUE = {"queue": "$request.path.queue"}
 _TOPIC = {"topic": "$request.path.topic"}
 _SUBSCRIPTION = _TOPIC | _QUEUE
@@ -194,7 +199,8 @@ LINKS: dict[str, dict[int, dict[str, tuple[str, dict[str, str], Any]]]] = {
     },
 }
 
-#: Types of problems that do not follow from the line of a route in the table.
+#: Route -> the problem types that it can return beyond those that `generator.problem_types` derives from the route
+#: table.
 PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "POST /v1/queues/{queue}/messages": ("unknown-batch", "queue-full", "disk-reserve"),
     "GET /v1/queues/{queue}/messages": ("conflict",),

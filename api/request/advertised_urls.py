@@ -1,11 +1,11 @@
-"""Choose which of its URLs a node is named by to a client.
+"""Chooses which of a node's advertised URLs is given to a client, for example in a redirect.
 
-Clients may come from several networks, such as the containers' network and that of their host. Then each node
-advertises one URL for each network, in the same order on all nodes. A client that reached this node by the host of its
-second URL gets the second URL of every other node. All other clients, and the nodes themselves, get the first.
+Clients may come from several networks, such as a container network and its host's network. Each node then advertises
+one URL for each network, in the same order on all nodes. A client that reached this node through the host of its second
+URL gets the second URL of every other node. All other clients, and the nodes themselves, get the first URL.
 
-A node that stays alone may have `http://0.0.0.0:7701`, as in a container whose ports are published under other numbers.
-It stands for the host and port that each client used.
+A single node may advertise `http://0.0.0.0:7701`, for example in a container whose ports are published under other
+numbers. This URL is replaced by the host and port that each client used.
 """
 
 from __future__ import annotations
@@ -20,17 +20,19 @@ _WILDCARD_HOSTS = ("://0.0.0.0:", "://[::]:")
 
 
 def url_for_client(urls: str, local_urls: str, host: str | None) -> str:
-    """Return the one of a node's `urls` that a client can reach.
+    """Return the URL, out of a node's `urls`, that the client can reach.
 
-    urls, own: the URLs of that node and of this one, separated by commas.
-    host: the client's `Host` header."""
+    - urls: the URLs of the target node, separated by commas.
+    - local_urls: the URLs of this node, separated by commas.
+    - host: the client's `Host` header.
+    """
     if host and any(wildcard in urls for wildcard in _WILDCARD_HOSTS):
         return f"{urls.partition('://')[0]}://{host}"
     return _choose_url(urls, local_urls, host or "") if "," in urls else urls
 
 
 def own_urls(status: Status) -> str:
-    """Return the URLs of the node that `status` is of."""
+    """Return the advertised URLs of the node that reported `status`, separated by commas."""
     return next((peer.api_url for peer in status.peers if peer.id == status.node_id), "")
 
 
@@ -38,8 +40,9 @@ def own_urls(status: Status) -> str:
 def matches_host(url: str, host: str) -> bool:
     """Return whether a client that sent this `Host` header already uses the host and port of `url`.
 
-    A `Host` without a port means the usual port of the client's scheme, which a proxy may have changed on the way. So
-    it fits to the usual port of either scheme."""
+    A `Host` without a port means the default port of the client's scheme. A proxy may have changed the scheme, so such
+    a header matches the default port of either scheme.
+    """
     try:
         target, used = urlsplit(url), urlsplit(f"//{host}")
         usual = _PORTS.get(target.scheme)
@@ -58,7 +61,7 @@ def _choose_url(urls: str, local_urls: str, host: str) -> str:
 
 
 def _hostname(url: str) -> str | None:
-    """Return the host of a URL. All names of this machine count as `localhost`."""
+    """Return the host name of a URL. All loopback addresses count as `localhost`."""
     try:
         host = urlsplit(url).hostname
     except ValueError:

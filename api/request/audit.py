@@ -1,10 +1,12 @@
 """The audit log: which token changed queues, topics, schedules, members and tokens, and which requests were refused.
 
-The logger `raftq.audit` writes one line for each operation, on the node that did or refused it. A node that only passed
-the request on writes none. A line holds the method, the route and names, but never the secret of a token, even when a
-client wrote one into a path. Operations that succeeded and changed something also go into the activity of the node.
-Invariant: a client without a token cannot fill the log. For each status, LINES_A_SECOND refusals have a line of their
-own; the others of that second share one.
+The logger `raftq.audit` writes one line for each operation, on the node that executed or refused it. A node that only
+redirected the request writes none. A line contains the method, the route and names, but never the secret of a token,
+even if a client put one into a path. Operations that succeeded and changed something are also added to the node's
+activity log, which `GET /v1/activity` returns.
+
+Invariant: a client without a token cannot flood the log. For each status, at most LINES_PER_SECOND refusals in a second
+get their own line. The other refusals of that second share one summary line.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from raftq.queues.features.tokens import TokenRecord
 
 REFUSALS = (401, 403)
 LINES_PER_SECOND = 10
-#: Maximum number of addresses in the line that refusals share.
+#: Maximum number of client addresses in the summary line for suppressed refusals.
 ADDRESSES_MAX = 5
 _TEXT_MAX = 128
 _ADMIN_KINDS = ("token", "node")
@@ -36,36 +38,38 @@ Kind = Literal["queue", "topic", "schedule", "token", "node"]
 
 
 class RouteActivity(NamedTuple):
-    """Effect of a successful request, as the activity shows it: `Does("messages deleted", "queue")`."""
+    """What the activity log records for a successful request to a route: `RouteActivity("messages
+    deleted", "queue")`.
+    """
 
     action: str
-    #: Kind of the thing that the path names first.
+    #: Kind of the resource that the first path parameter names.
     kind: Kind
-    #: Programs do it all the time, so the audit log has no line for it.
+    #: True for an operation that workers do all the time. It gets no line in the audit log.
     is_routine: bool = False
 
 
 class RequestActivity(NamedTuple):
-    """Effect of one request, where it differs from that of its route."""
+    """What the activity log records for one request, where that differs from the `RouteActivity` of its route."""
 
-    #: None: as the route says. Empty: nothing.
+    #: The action to record. None: the action of the route. Empty: record nothing.
     action: str | None = None
     changes: Mapping[str, Any] = {}
-    #: None: the path has the name.
+    #: Name of the affected resource. None: the first path parameter.
     name: str | None = None
 
 
 def activity_for_messages(messages: int) -> RequestActivity:
-    """Return what a request did that deletes or moves messages: nothing, if there were none."""
+    """Build the activity entry for a request that deletes or moves messages. It has no action if `messages` is 0."""
     return RequestActivity(None if messages else "", {"messages": messages})
 
 
 class AuditedRequest(Protocol):
-    """A request that is logged."""
+    """The members of `RequestContext` that the audit log reads."""
 
     node: Node
     request: Request
-    #: Pattern of its route; empty when no route matched.
+    #: Path pattern of the request's route. Empty if no route matched.
     pattern: str
     parameters: list[str]
     token: TokenRecord | None
@@ -75,7 +79,7 @@ class AuditedRequest(Protocol):
 
 class AuditLog:
     def __init__(self, add_action: Callable[[Action], None]) -> None:
-        """keep: adds an action to the activity of the node."""
+        """`add_action` adds an action to the node's activity log."""
         self._add_action = add_action
         self._refused = {status: _RefusalRateLimiter(status) for status in REFUSALS}
 
@@ -87,9 +91,10 @@ class AuditLog:
         name: str = "",
         route_activity: RouteActivity | None = None,
     ) -> None:
-        """Log a request that was answered with `status`.
+        """Log a request whose response has this `status`, and record its effect in the activity log.
 
-        operation, name: for an operation of a stream, what it does and the queue that it names."""
+        For an operation of a stream, `operation` is its type and `name` is its queue.
+        """
         if status not in REFUSALS:
             if route_activity is None or not route_activity.is_routine:
                 _log.info("operation", **_log_fields(ctx, status, operation, name))
@@ -120,7 +125,7 @@ class AuditLog:
 
 
 class _RefusalRateLimiter:
-    """The refusals with one status within a second."""
+    """Rate-limits the audit lines for refusals with one HTTP status, in windows of one second."""
 
     def __init__(self, status: int) -> None:
         self._status = status
@@ -130,7 +135,7 @@ class _RefusalRateLimiter:
         self._timer: asyncio.TimerHandle | None = None
 
     def allows_line(self, remote: str) -> bool:
-        """Return whether the next refusal gets a line of its own. Otherwise count it for the shared line."""
+        """Return whether the next refusal gets its own log line. Otherwise, count it for the summary line."""
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(1.0, self.flush)
         if self._lines < LINES_PER_SECOND:
@@ -167,9 +172,10 @@ def _log_fields(ctx: AuditedRequest, status: int, operation: str | None, name: s
     if token is None and (
         claimed := token_format.parse(request.headers.get(hdrs.AUTHORIZATION, "").rpartition(" ")[2])
     ):
-        line["claims"] = claimed.id  # The client did not prove it.
+        line["claims"] = claimed.id  # the token id that the client sent, which was not verified
     if headers.FORWARDED in request.headers:
-        line["forwarded_by"] = _sanitize(request.headers[headers.FORWARDED])  # The client may have written it.
+        # untrusted: any client can send this header
+        line["forwarded_by"] = _sanitize(request.headers[headers.FORWARDED])
     return line
 
 
@@ -182,5 +188,5 @@ def _truncate(value: Any) -> Any:
 
 
 def _sanitize(text: str) -> str:
-    """Return the text on one line, in ASCII, without the secret of a token."""
+    """Make client-supplied text safe to log: truncated, on one line, in ASCII, and without token secrets."""
     return token_format.redacted(text[:_TEXT_MAX]).encode("unicode_escape").decode("ascii")

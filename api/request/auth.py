@@ -1,9 +1,11 @@
-"""Verifies the token of a request, and that it has what the route needs.
+"""Authentication and authorization: verifies the token of a request, and that it has the permission that the route
+needs.
 
-The dispatch checks the head of each request. Handlers check what a request names beside its path with `require`: the
-dead-letter queue of a queue, the target of a redrive, each operation of a transaction or a stream.
-Invariant: where the node requires tokens, it reads, does and reveals nothing for a request until the token is verified.
-Where the node requires no tokens, it only refuses requests from web pages of other origins.
+The dispatcher checks the head of each request. Handlers call `require` for resources that are named in the body: the
+dead-letter queue of a queue, the target of a redrive, and each operation of a transaction or a stream.
+
+Invariant: a node that requires tokens reads, does and reveals nothing for a request until its token is verified. A node
+that requires no tokens only refuses requests from web pages of other origins.
 """
 
 from __future__ import annotations
@@ -24,11 +26,11 @@ from raftq.queues.commands import Scope
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import NotLeader, ReplicaError
 
-#: Values of `FETCH_SITE` for pages of other origins.
+#: Values of the `Sec-Fetch-Site` header for requests from pages of other origins.
 OTHER_SITES = ("cross-site", "same-site")
-#: A subprotocol that begins with this has a token.
+#: Prefix of a WebSocket subprotocol name that carries a token.
 PROTOCOL = "raftq.token."
-#: Compared with when no token has the given id. No known secret has this digest.
+#: Digest to compare with when the token id is unknown, to keep the timing constant. No known secret has this digest.
 _DUMMY_DIGEST = bytes(32)
 
 _SCOPES: dict[Permission, Scope | None] = {
@@ -41,8 +43,11 @@ _SCOPES: dict[Permission, Scope | None] = {
 
 
 def authenticate(ctx: RequestContext, route: Route) -> None:
-    """Set `call.token`. It stays None when the route needs no token, and when this node does not know the token's id.
-    Raises Problem 401, and 503 while a snapshot replaces the tables."""
+    """Verify the request's token and set `ctx.token`.
+
+    `ctx.token` stays None if the route needs no token, or if this node does not know the token's id. Raises Problem
+    401, or 503 while a snapshot replaces the tables.
+    """
     if _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE:
         return
     presented = _token_from_headers(ctx, route)
@@ -50,7 +55,7 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
         record = ctx.node.replica.stale().token(presented.id)
     except NotLeader:
         raise problems.no_leader() from None
-    # An unknown id takes the same time as a known one.
+    # Always compare a digest, so that timing does not reveal whether the token id exists.
     same = hmac.compare_digest(
         token_format.digest(presented.secret), _DUMMY_DIGEST if record is None else record.digest
     )
@@ -64,11 +69,12 @@ def authenticate(ctx: RequestContext, route: Route) -> None:
 
 
 def refuse_cross_origin(ctx: RequestContext, route: Route) -> None:
-    """Raises Problem 403 for a request from a web page of another origin than this node's.
+    """Raises Problem 403 for a request from a web page whose origin is not this node.
 
-    Where no token is required, any page could otherwise use the browser to change queues, and read their messages over
-    a WebSocket. Images and scripts have no `Origin` header; for them the browser names the kind of site. A user may
-    follow a link to this node."""
+    If no token is required, any page could otherwise use the browser to change queues, and read their messages over a
+    WebSocket. Requests for images and scripts have no `Origin` header, so `Sec-Fetch-Site` is checked for them. A user
+    may still follow a link to this node.
+    """
     request_headers = ctx.request.headers
     origin = request_headers.get(hdrs.ORIGIN)
     if origin is None:
@@ -84,12 +90,15 @@ def refuse_cross_origin(ctx: RequestContext, route: Route) -> None:
 
 
 async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) -> None:
-    """Enter the token's namespace, and check what the route needs. Raises Problem 401 and 403, and 503 before the
-    cluster has any token."""
+    """Check that the token has the permission that the route needs, and select the token's namespace.
+
+    Raises Problem 401 or 403, or 503 before the cluster has any token.
+    """
     if _needs_nothing(ctx, route) or route.needs is Permission.SIGNATURE:
         return
     if ctx.token is None and (needs_leader or not ctx.node.leads() or ctx.shared.elected_term):
-        # The token may be so new that this node did not know it yet. Some routes also work without a leader.
+        # The token may be too new for this node's tables: catch up with a linearizable read, and look it up again.
+        # Errors are ignored for the routes that also work without a leader.
         with nullcontext() if needs_leader else suppress(ReplicaError):
             await ctx.node.replica.read()
         authenticate(ctx, route)
@@ -105,7 +114,7 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
         except Problem:
             if not (needs_leader and grants.partitioned_name(record, scope, name)):
                 raise
-            await ctx.node.replica.read()  # The queue may be so new that this node did not know its partitions yet.
+            await ctx.node.replica.read()  # catch up: this follower may not know the partitions of a new queue yet
             _require(ctx, record, scope, name)
     elif needs is Permission.LISTED or needs is Permission.HEALTH:
         _require_listed(ctx, record)
@@ -120,7 +129,7 @@ async def authorize(ctx: RequestContext, route: Route, *, needs_leader: bool) ->
 
 
 def require(ctx: RequestContext, scope: Scope | None, name: str) -> None:
-    """Check the scope (None: any) on a queue or topic that the request names beside its path. Raises Problem 403."""
+    """Check that the token has `scope` (None: any scope) on a queue or topic named in the body. Raises Problem 403."""
     if not ctx.node.tokens_required:
         return
     if ctx.token is None:
@@ -129,7 +138,11 @@ def require(ctx: RequestContext, scope: Scope | None, name: str) -> None:
 
 
 def lacks_partition(ctx: RequestContext, scope: Scope, queues: Iterable[str]) -> bool:
-    """Return whether the token lacks the scope on a queue only because this node does not know it as a partition."""
+    """Return whether the token may lack `scope` on one of the queues only because this node's tables are stale.
+
+    This is the case if the name looks like a partition of a permitted queue, but this node does not know that
+    partition.
+    """
     token = ctx.token
     return token is not None and any(
         grants.partitioned_name(token, scope, name)
@@ -139,7 +152,7 @@ def lacks_partition(ctx: RequestContext, scope: Scope, queues: Iterable[str]) ->
 
 
 def check_token_still_valid(ctx: RequestContext) -> None:
-    """Raises Problem 401 when the token was revoked or has expired while the request waited."""
+    """Raises Problem 401 if the token was revoked or has expired while the request was waiting."""
     if ctx.token is not None and not grants.is_valid(ctx.node, ctx.token):
         raise problems.unknown_credentials()
 
@@ -149,9 +162,10 @@ def _needs_nothing(ctx: RequestContext, route: Route) -> bool:
 
 
 def _token_from_headers(ctx: RequestContext, route: Route) -> token_format.Token:
-    """Return the token of the Authorization header. Raises Problem 401.
+    """Return the token in the Authorization header. Raises Problem 401.
 
-    A browser cannot set that header for a WebSocket: there, the token may be one of the subprotocols."""
+    A browser cannot set that header for a WebSocket, so there the token may also be sent as a subprotocol.
+    """
     request_headers = ctx.request.headers
     scheme, _, text = request_headers.get(hdrs.AUTHORIZATION, "").partition(" ")
     if not text and route.needs is Permission.EACH:
@@ -167,7 +181,7 @@ def _token_from_headers(ctx: RequestContext, route: Route) -> token_format.Token
 
 
 def enter_namespace(ctx: RequestContext, record: TokenRecord) -> None:
-    """A token of one namespace selects it, with or without the header. Raises Problem 403 for another namespace."""
+    """If the token is limited to one namespace, select it. Raises Problem 403 if the header names another namespace."""
     if record.namespace == ALL:
         return
     if headers.NAMESPACE in ctx.request.headers:

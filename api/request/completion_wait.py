@@ -1,4 +1,4 @@
-"""Lets a request wait until a message or a batch has ended."""
+"""Long polling for completion: lets a request wait until a message or a batch has completed."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ async def wait(
     poll_seconds: float,
     is_live: Callable[[MessagePosition], bool],
 ) -> None:
-    """Wait until `lives(place)` returns False, or that time is over. Look again after `poll_interval_seconds`, because a
-    snapshot may hide the end. Raises Problem."""
+    """Wait until `is_live(position)` returns False, for at most `wait_seconds`. Raises Problem.
+
+    The wait also polls every `poll_seconds`, because a completion that arrives within a snapshot sends no notification.
+    """
     now = asyncio.get_running_loop().time
     waits, deadline = ctx.shared.admission.long_polls, now() + wait_seconds
     if not waits.try_acquire(ctx.client):

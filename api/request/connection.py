@@ -1,9 +1,9 @@
-"""One connection of a client: tells requests apart, and bounds the size and time of their heads.
+"""One client connection: splits the byte stream into requests, and limits the size and arrival time of their heads.
 
-A request that arrives whole is answered here. Any other is aiohttp's, and with it the rest of the connection: nothing
-but a socket stands between the client and aiohttp then, so that answers keep the order of their requests. Of aiohttp,
-only public methods are used. What arrives behind an unanswered request waits here, at most `_WAITING_BYTES` of it, so
-that a client cannot fill the memory by sending without reading answers.
+Requests that the fast path can parse (`fast_parser.py`) are served here. The first other request hands the connection
+over to aiohttp for good: aiohttp then writes directly to the socket, so responses keep the order of their requests.
+Only public methods of aiohttp are used. Pipelined bytes, which arrive while a request is in flight, are buffered here
+up to `_PIPELINE_BYTES_MAX`, so that a client cannot exhaust the memory by sending without reading responses.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.responses import NO_STORE, SMALL_BYTES, Response
 from raftq.api.request.open_connections import OpenConnections
 
-#: Bytes that may arrive behind a request that is not answered yet. Then the connection is not read any more.
+#: Maximum pipelined bytes that are buffered while a request is in flight. Beyond this, reading from the socket pauses.
 _PIPELINE_BYTES_MAX = 64 * 1024
 
 
 class Connection(asyncio.Protocol):
-    """Implements `ports.ClientConnection`."""
+    """The asyncio protocol of one client connection. Implements `interfaces.ClientConnection`."""
 
     __slots__ = (
         "_body",
@@ -61,47 +61,47 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, connections: OpenConnections, address: str, *, spare: bool) -> None:
         self._registry = connections
-        #: aiohttp's side, once a request did not arrive whole.
+        #: aiohttp's protocol object. None until a request falls back from the fast path to aiohttp.
         self._http: HttpProtocol | None = None
-        #: Address of the client, or its network.
+        #: IP address of the client, or its /64 network for IPv6.
         self.address = address
-        #: The client that its requests count for: the id of a token, or an address.
+        #: The client that admission control charges requests to: the id of a token, or an address.
         self.client = address
-        #: The node has too many connections: this one gets answers to health checks only.
+        #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
         self.over_limit = spare
-        #: `connection_made` was called, so `connection_lost` will be.
+        #: True once `connection_made` was called, which guarantees that `connection_lost` will be called.
         self.established = False
         self.transport: asyncio.Transport | None = None
-        #: The client has closed its side, or this node the connection.
+        #: True once the client has closed its side, or this node has closed the connection.
         self._closed = False
-        #: Called when the client leaves.
+        #: Callback that runs when the client disconnects.
         self._disconnect_callback: Callable[[], object] | None = None
-        #: Loop time at which the client must have sent more, and what is called if it has not.
+        #: Event loop time by which the client must send more data, and the method that is called if it does not.
         self.deadline = inf
         self._on_timeout: Callable[[Connection], None] = Connection._on_head_timeout
-        #: A request is being answered.
+        #: True while a request is being handled.
         self._request_in_flight = False
-        #: Answers the last request that arrived whole.
+        #: The task that serves the latest fast path request.
         self.task: asyncio.Task[None] | None = None
-        #: A whole head, and a part of its small body.
+        #: A fast path request whose head is complete, but whose small body has arrived only in part.
         self._partial_request = b""
-        #: The client reads less than is sent; what waits until it has read that.
+        #: Backpressure: whether the write buffer is full, and the future that `write` awaits until it has drained.
         self.writing_paused = False
         self._drained: asyncio.Future[None] | None = None
-        #: Bytes that arrived for aiohttp since it began with the last request, up to the maximum size of a head.
+        #: The first bytes of the next request for aiohttp, up to the maximum size of a head. Used to check that size.
         self._head = b""
-        #: Body of aiohttp's last request, while it may still be arriving.
+        #: Body stream of the request that aiohttp parsed last, while it may still be arriving.
         self._body: StreamReader | None = None
-        #: Bytes that arrived behind an unanswered request. Beyond `_WAITING_BYTES` the connection is not read.
+        #: Bytes that arrived while a request was in flight. Beyond `_PIPELINE_BYTES_MAX`, reading pauses.
         self._pipelined = b""
         self._reading_paused = False
         self._websocket = False
-        #: Bytes that arrived since the last frame of the WebSocket was taken.
+        #: Bytes that have arrived since the last WebSocket frame was consumed.
         self._frame_bytes = 0
-        #: Called once, when the frames that are arriving take too much memory.
+        #: Callback that runs once if incoming WebSocket frames exceed the client's memory budget.
         self.on_memory_limit: Callable[[], None] | None = None
 
-    # Called by the transport
+    # Callbacks of the asyncio transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.established = True
@@ -120,12 +120,17 @@ class Connection(asyncio.Protocol):
         if self._http is None:
             self.transport = None
             self.resume_writing()
-        else:  # aiohttp fails when it is told before it has begun with a request that arrived in this pass of the loop
+        # Deferred: aiohttp fails if it learns of the loss before it has started a request from this loop iteration.
+        else:
             self._registry.loop.call_soon(self._registry.shared.throttle.call, partial(self._detach_aiohttp, exc))
 
     def _detach_aiohttp(self, exc: Exception | None) -> None:
-        """End aiohttp's side, and forget it. Otherwise, when thousands of clients leave at once, collecting their
-        cycles of objects would take longer than followers wait for their leader."""
+        """Tell aiohttp that the connection is lost, and drop the reference to its protocol to break the reference
+        cycle.
+
+        Otherwise, when thousands of clients disconnect at once, garbage collection would pause the node for longer than
+        the election timeout.
+        """
         cast("HttpProtocol", self._http).connection_lost(exc)
         self.transport = self._http = None
 
@@ -166,13 +171,13 @@ class Connection(asyncio.Protocol):
         cast("HttpProtocol", self._http).data_received(data)
 
     def _is_receiving_body(self) -> bool:
-        """Return whether aiohttp waits for more of the body of its last request."""
+        """Return whether aiohttp is still waiting for body bytes of its current request."""
         if self._body is not None and self._body.is_eof():
             self._body = None
         return self._body is not None
 
     def _process_pipelined(self) -> None:
-        """Take what arrived behind the last request, if that is answered."""
+        """Process the buffered pipelined bytes, unless the previous request or its response is still in progress."""
         transport = self.transport
         if not self._pipelined or transport is None or transport.is_closing():
             return
@@ -184,20 +189,20 @@ class Connection(asyncio.Protocol):
             transport.resume_reading()
         self.data_received(pipelined)
 
-    # Time limits of the client
+    # Timeouts
 
     def _set_timeout(self, seconds: float, on_timeout: Callable[[Connection], None]) -> None:
-        """Call `late`, a method of this class, unless the client sends more within `seconds`."""
+        """Call `on_timeout`, a method of this class, unless the client sends more data within `seconds`."""
         self.deadline, self._on_timeout = self._registry.loop.time() + seconds, on_timeout
 
     def time_out(self) -> None:
-        """The client has not sent in time what was due."""
+        """Run the timeout callback. Called when `deadline` has passed without the expected data from the client."""
         self.deadline = inf
         if not self._closed:
             self._on_timeout(self)
 
     def _on_partial_body_timeout(self) -> None:
-        """Have aiohttp wait for the rest of the body, and limit the time for it."""
+        """The rest of a small body did not follow promptly: let aiohttp wait for it, under the body timeout."""
         part, self._partial_request = self._partial_request, b""
         self._fall_back_to_aiohttp(part)
 
@@ -207,16 +212,19 @@ class Connection(asyncio.Protocol):
         self._refuse(problem if self._head else None)
 
     def _on_idle_timeout(self) -> None:
-        if self.writing_paused:  # the client still reads the last answer
+        if self.writing_paused:  # not idle: the client is still reading the last response
             self._set_timeout(self._registry.limits.keepalive_seconds, Connection._on_idle_timeout)
             return
         self._registry.shared.counters.limit_hits["idle_seconds_max"] += 1
         self.close()
 
-    # Requests that arrive whole
+    # The fast path
 
     def _try_fast_path(self, data: bytes) -> None:
-        """Begin with a request, or wait once for the rest of its body. Leave any other to aiohttp."""
+        """Serve the request in `data` on the fast path, waiting for at most one more read.
+
+        Otherwise fall back to aiohttp.
+        """
         part, self._partial_request = self._partial_request, b""
         data = part + data
         registry = self._registry
@@ -242,7 +250,7 @@ class Connection(asyncio.Protocol):
             await response.write(self, request)
             is_last = not response.keep_alive
         except ConnectionError:
-            pass  # the client has left
+            pass  # the client has disconnected
         finally:
             if is_last:
                 self.close()
@@ -262,11 +270,13 @@ class Connection(asyncio.Protocol):
         if self.transport is not None:
             self.transport.close()
 
-    # Requests for aiohttp
+    # The fallback to aiohttp
 
     def _fall_back_to_aiohttp(self, data: bytes) -> None:
-        """Have aiohttp read the request, in a pass of the loop that has room for it. What arrives until then waits, as
-        if a request was being answered."""
+        """Hand the connection over to aiohttp as soon as the loop throttle allows.
+
+        Until then, incoming bytes are buffered as if a request were in flight.
+        """
         self.deadline, self._request_in_flight, self._pipelined = inf, True, data
         self._registry.shared.throttle.call(self._attach_aiohttp)
 
@@ -284,9 +294,10 @@ class Connection(asyncio.Protocol):
         self._http.data_received(data)
 
     def _check_head(self, data: bytes) -> None:
-        """Refuse a head whose end is too far away. `begin` checks the exact size. `data` may be more than the head.
+        """Refuse a request early if its head does not end within the size limit. `data` may include more than the head.
 
-        aiohttp refuses what does not begin like a request."""
+        `begin_request` checks the exact size later. aiohttp itself refuses bytes that do not begin like a request.
+        """
         if not self._head:
             if not data.strip(b"\r\n"):
                 return  # some clients send a line break after a body
@@ -299,7 +310,7 @@ class Connection(asyncio.Protocol):
                 self._refuse(self._too_large(*framing_checks.head_too_large(self._registry.limits)))
 
     def _refuse(self, problem: Problem | None) -> None:
-        """Answer what is not a whole request, if there is anything, and close the connection."""
+        """Close the connection without a parsed request, after sending `problem` if there is one."""
         self._closed, self.deadline = True, inf
         if problem is not None:
             self._registry.shared.counters.responses["", "", problem.status] += 1
@@ -309,7 +320,7 @@ class Connection(asyncio.Protocol):
         self.close()
 
     def malformed(self, reason: str) -> Response:
-        """Return the answer to a request that aiohttp could not read."""
+        """Return the 400 response for a request that aiohttp could not parse."""
         self._registry.shared.counters.responses["", "", 400] += 1
         return framing_checks.malformed(self._head, reason).response()
 
@@ -317,10 +328,10 @@ class Connection(asyncio.Protocol):
         kind = "target-too-long" if limit == "target_bytes_max" else "headers-too-large"
         return self._registry.shared.counters.limit_problem(limit, f"{detail}: send less.", kind, close=True)
 
-    # Called while a request is answered
+    # Called while a request is being handled
 
     def begin_request(self, request: BaseRequest) -> None:
-        """The head of a request has arrived at aiohttp. Raises Problem 400, 414 and 431."""
+        """Called when aiohttp has parsed a request head, to validate it. Raises Problem 400, 414 or 431."""
         self._request_in_flight, self.deadline = True, inf
         small = 0 < len(self._head) <= self._registry.small_head_bytes
         self._head = b""
@@ -333,17 +344,18 @@ class Connection(asyncio.Protocol):
             raise self._too_large(*exceeded)
 
     def end_request(self) -> None:
-        """The answer of the request is on its way."""
+        """Called when the handler has finished and its response is about to be sent. Starts the idle timeout."""
         self._request_in_flight = False
         self._set_timeout(self._registry.limits.keepalive_seconds, Connection._on_idle_timeout)
         if self._pipelined:
-            # If aiohttp already has the next request, it begins within two passes of the loop. Then this waits for it.
+            # If aiohttp has already buffered the next request, it starts that request within two loop iterations. Wait
+            # three iterations, so that the pipelined bytes stay behind it.
             loop = self._registry.loop
             loop.call_soon(loop.call_soon, loop.call_soon, self._process_pipelined)
 
     @contextmanager
     def on_disconnect(self, callback: Callable[[], object]) -> Iterator[None]:
-        """Call `gone` when the client closes the connection within the block."""
+        """Call `callback` if the client disconnects during the `with` block."""
         self._disconnect_callback = callback
         try:
             yield
@@ -352,7 +364,7 @@ class Connection(asyncio.Protocol):
 
     @contextmanager
     def holding_bytes(self, size: int) -> Iterator[None]:
-        """Count an answer of `size` bytes as held for the client within the block."""
+        """Charge a response of `size` bytes to the client's memory budget for the duration of the `with` block."""
         budget, client = self._registry.shared.admission.held_bytes, self.client
         budget.force_acquire(client, size)
         try:
@@ -363,14 +375,14 @@ class Connection(asyncio.Protocol):
     # WebSockets
 
     def upgrade(self) -> None:
-        """The connection has become a WebSocket."""
+        """Switch the connection to WebSocket mode, and process the bytes that arrived during the handshake."""
         self._websocket = True
         pipelined, self._pipelined = self._pipelined, b""
         if pipelined:
             self.data_received(pipelined)
 
     def _count_frame_bytes(self, size: int) -> None:
-        """Count a part of a frame that has arrived, unless all that has arrived is small."""
+        """Charge incoming frame bytes to the client's memory budget, once the unconsumed bytes exceed SMALL_BYTES."""
         before, self._frame_bytes = self._frame_bytes, self._frame_bytes + size
         if self._frame_bytes > SMALL_BYTES:
             budget = self._registry.shared.admission.held_bytes
@@ -380,14 +392,16 @@ class Connection(asyncio.Protocol):
                 on_full()
 
     def release_frame_bytes(self) -> None:
-        """The last frame was taken in: its bytes do not count any more."""
+        """Release the bytes of the frame that was just consumed from the client's memory budget."""
         size, self._frame_bytes = self._frame_bytes, 0
         if size > SMALL_BYTES:
             self._registry.shared.admission.held_bytes.release(self.client, size)
 
 
 class HttpProtocol(RequestHandler):
-    """aiohttp's side of a connection. Requests that it cannot read get a problem as their answer, like all others."""
+    """aiohttp's protocol for a connection, changed so that parse errors get a problem response like all
+    other errors.
+    """
 
     __slots__ = ("connection",)
     connection: Connection

@@ -1,4 +1,8 @@
-"""One request while it is answered: decodes its parts on demand, and reads its body within limits."""
+"""`RequestContext`: the state of one request while it is being handled.
+
+It decodes the query and the body on demand, reads the body within limits, and holds the request's admission permit and
+its share of the memory budget.
+"""
 
 from __future__ import annotations
 
@@ -29,59 +33,61 @@ from raftq.replication.replica import ReplicaError
 
 T = TypeVar("T")
 
-#: Bodies without any field, in JSON and msgpack.
+#: Request bodies that count as empty, in JSON and msgpack.
 _EMPTY = (b"", b"{}", b"null", b"\x80", b"\xc0")
 #: Maximum number of parameters in a query.
 _QUERY_FIELDS_MAX = 20
 _WORKER_CHARACTERS_MAX = 128
-#: The limit that a request meets when the node has no room for it.
+#: Name of the setting that a 429 response reports when admission control has no permit for the request.
 REQUESTS_LIMIT = "requests_max"
 
 
 class RequestContext:
-    #: None until the token is verified, and on nodes that need none.
+    #: The client's token. None until it is verified, and on nodes that require no tokens.
     token: TokenRecord | None = None
-    #: None until it is found.
+    #: None until routing has found the route.
     route: Route | None = None
-    #: Pattern of its route, such as `/v1/queues/{queue}`. Empty until the route is found.
+    #: Path pattern of the route, such as `/v1/queues/{queue}`. Empty until the route is found.
     pattern = ""
-    #: Its route is for clients that cannot follow a redirect.
+    #: True if the route is for clients that cannot follow a redirect, so a follower serves the request itself.
     proxied = False
-    #: The format of the body (empty: unknown) and of the answer: JSON or MSGPACK.
+    #: The formats of the request body (empty: unsupported) and of the response: JSON or MSGPACK.
     content_type = JSON
     response_type = JSON
-    #: This node follows, and serves the request with the help of the leader.
+    #: True if this node is a follower that forwards the request's commands or reads to the leader.
     via_leader = False
-    #: The client was redirected to the leader.
+    #: True if the client was redirected to the leader.
     redirected = False
-    #: A command of the request was committed and has changed something.
+    #: True once a command of this request was committed and has changed something.
     changed = False
-    #: For the activity. None: what its route says, if `changed`.
+    #: What to record in the activity log. None: record the route's default action, if `changed` is true.
     activity: RequestActivity | None = None
-    #: How long its commands and reads wait for a leader (`retries`). 0: they are repeated once. None: never.
+    #: How long commands and reads wait for a leader before a retry (see `leader_retries.py`). 0: retry once without
+    #: waiting. None: never retry.
     leader_wait_seconds: float | None = 0.0
-    #: The body, once it is `received`.
+    #: The request body. Valid once `received` is true.
     body = b""
     received = False
-    #: Bytes counted until the request is answered, for a large body or answer.
+    #: Bytes charged to the client's memory budget until the request completes, for a large body or response.
     _held_bytes = 0
-    #: Size of an answer that grows (`hold_more`).
+    #: Size so far of a response that is built incrementally (see `hold_response_bytes`).
     _response_bytes = 0
-    #: Part of the requests in work, while it is one of them.
+    #: Weight of the admission permit that this request holds. 0 if it holds none.
     _permit_weight = 0
 
     def __init__(self, shared: SharedState, connection: ClientConnection, request: Request) -> None:
-        #: Monotonic time of its arrival. 0 once `Counts.parsed` has its duration.
+        #: Monotonic time at which the request arrived. Reset to 0 once `ApiCounters.parse_seconds` has recorded it.
         self.arrived_at = monotonic()
         self.shared = shared
         self.node = shared.node
         self.request = request
         self.connection = connection
-        #: The client that the request counts for: the id of its token, or its address.
+        #: The client that admission control charges the request to: the id of its token, or its address.
         self.client = connection.client
-        #: Path and query as they came. Anything but a path is `*`, or the absolute URL that a forward proxy may send.
+        #: The raw path and query. A target that does not start with `/` is `*`, or the absolute URL that a forward
+        #: proxy may send.
         self.target = request.raw_path
-        #: The parameters of the path, decoded, in order, and those of the query.
+        #: The decoded path parameters in order, and the query parameters.
         self.parameters: list[str] = []
         self.query: dict[str, str] = {}
         if isinstance(request, BufferedRequest):
@@ -91,12 +97,12 @@ class RequestContext:
 
     @property
     def queue(self) -> str:
-        """The queue of the path, as commands and views name it: `default/jobs`. Raises Problem 422."""
+        """The key of the queue in the path, as commands and views use it: `default/jobs`. Raises Problem 422."""
         return identifiers.queue_key(self.parameters[0])
 
     @property
     def worker(self) -> str:
-        """The name of the worker that sends this, or else of the client."""
+        """The worker name from the `Raftq-Worker` header, or else the client's token id or address."""
         name = self.request.headers.get(WORKER, self.client)[:_WORKER_CHARACTERS_MAX]
         if name.isascii():
             return name
@@ -104,21 +110,21 @@ class RequestContext:
 
     @property
     def has_body(self) -> bool:
-        """The request has a body, which may still be arriving."""
+        """Whether the request has a body. The body may still be arriving."""
         return bool(self.body) if self.received else cast("BaseRequest", self.request).body_exists
 
     @property
     def disconnected(self) -> bool:
-        """The client has closed the connection."""
+        """Whether the client has closed the connection."""
         transport = self.connection.transport
         return transport is None or transport.is_closing()
 
     def on_disconnect(self, callback: Callable[[], object]) -> AbstractContextManager[None]:
-        """Call `gone` when the client closes the connection within the block."""
+        """Call `callback` if the client disconnects during the `with` block."""
         return self.connection.on_disconnect(callback)
 
     async def cancel_on_disconnect(self, work: asyncio.Future[T]) -> T:
-        """Return the result of `work`. When the client leaves, cancel it and raise ConnectionResetError."""
+        """Await `work` and return its result. If the client disconnects, cancel it and raise ConnectionResetError."""
         with self.on_disconnect(work.cancel):
             try:
                 if self.disconnected:
@@ -131,8 +137,11 @@ class RequestContext:
                 raise
 
     async def run_handler(self, handler: Handler) -> Response:
-        """Answer the request. Raises like the handler, but after a command that has changed something, no error says
-        that nothing was applied."""
+        """Run the route's handler and return its response.
+
+        Errors propagate, with one exception: once a command has changed something, an error that would claim that
+        nothing was applied is replaced by `outcome-unknown`.
+        """
         try:
             return await handler(self)
         except (Problem, ReplicaError) as error:
@@ -142,27 +151,29 @@ class RequestContext:
             raise problems.partially_applied(problem) from error
 
     async def acquire_permit(self) -> None:
-        """Become one of the requests in work. Raises Problem 429."""
+        """Acquire a permit from admission control, which may involve waiting. Raises Problem 429."""
         self._permit_weight = await self.shared.admission.requests.begin(self.client, len(self.body))
         if not self._permit_weight:
-            self.body = b""  # the refusal may have to wait
+            self.body = b""  # free the memory now, because the 429 response may be delayed
             detail = "The node has as many requests of yours as it can take: send fewer at once, and retry."
             raise self.limit_problem(REQUESTS_LIMIT, detail, retry_after=1)
 
     def release_permit(self) -> bool:
-        """Let the node work on another request: this one is answered, or waits for something. Return whether the node
-        worked on it."""
+        """Release the admission permit, because the request has completed or begins a long wait.
+
+        Return whether the request held a permit.
+        """
         weight, self._permit_weight = self._permit_weight, 0
         if weight:
             self.shared.admission.requests.end(self.client, weight)
         return bool(weight)
 
     def suspended(self) -> AbstractContextManager[None]:
-        """Let the node work on other requests within the block, while this one keeps its place."""
+        """Keep the permit during the `with` block, but count as idle, so that waiting requests can be admitted."""
         return self.shared.admission.requests.suspended(self.client, self._permit_weight)
 
     def limit_problem(self, limit: str, detail: str, kind: str = "overloaded", **fields: Any) -> Problem:
-        """Count that the limit of this setting was met, and return the problem that says so."""
+        """Count a hit of the limit with this setting name in the metrics, and return the Problem that reports it."""
         return self.shared.counters.limit_problem(limit, detail, kind, **fields)
 
     def memory_limit_problem(self, *, close: bool = False) -> Problem:
@@ -171,9 +182,11 @@ class RequestContext:
         return self.limit_problem("held_bytes_max", detail, retry_after=1, close=close)
 
     def parse_query(self, allowed: frozenset[str], request_schema: object = None) -> None:
-        """Fill `query`. Raises Problem 422 for a parameter that is not `allowed`, or is given twice.
+        """Parse the query string into `query`. Raises Problem 422 for a parameter that is not `allowed`, or is
+        repeated.
 
-        takes: the schema of the route's body, for a better explanation."""
+        `request_schema` is the schema of the route's body, and is used only to improve the error message.
+        """
         text = self.target.partition("?")[2].partition("#")[0]
         try:
             pairs = parse_qsl(text, keep_blank_values=True, errors="strict", max_num_fields=_QUERY_FIELDS_MAX)
@@ -187,7 +200,9 @@ class RequestContext:
             self.query[name] = value
 
     async def read(self, bytes_max: int) -> bytes:
-        """Return the body. Raises Problem 413 for one over `bytes_max`, and 408 when it does not arrive in time."""
+        """Return the request body. Raises Problem 413 if it exceeds `bytes_max`, and 408 if it does not
+        arrive in time.
+        """
         if not self.received:
             self.body = await self._receive(cast("BaseRequest", self.request), bytes_max)
             self.received = True
@@ -223,20 +238,25 @@ class RequestContext:
         return bytes(body)
 
     def hold_bytes(self, size: int, *, close: bool = False) -> None:
-        """Count `size` bytes against the client's share of the memory until the request is answered. Raises Problem
-        429."""
+        """Charge `size` bytes to the client's memory budget until the request completes. Raises Problem 429."""
         if not self.shared.admission.held_bytes.try_acquire(self.client, size):
             raise self.memory_limit_problem(close=close)
         self._held_bytes += size
 
     def hold_response_bytes(self, size: int) -> None:
-        """Do the same for `size` bytes of a growing answer, once the answer is large. Raises Problem 429."""
+        """Note that the response grows by `size` bytes, and charge it to the memory budget once it is large.
+
+        Raises Problem 429.
+        """
         before, self._response_bytes = self._response_bytes, self._response_bytes + size
         if self._response_bytes > SMALL_BYTES:
             self.hold_bytes(size if before > SMALL_BYTES else self._response_bytes)
 
     def adjust_held_bytes(self, held_bytes: int, size: int) -> None:
-        """Count `size` bytes, which are in memory already, instead of `held_bytes`."""
+        """Replace the estimate `held_bytes` in the memory budget by the actual `size`.
+
+        This never fails, since the bytes are already in memory.
+        """
         if size > held_bytes:
             self.shared.admission.held_bytes.force_acquire(self.client, size - held_bytes)
         elif size < held_bytes:
@@ -244,18 +264,18 @@ class RequestContext:
         self._held_bytes += size - held_bytes
 
     def release_held_bytes(self) -> None:
-        """Count none of these bytes any more."""
+        """Release all bytes that this request has charged to the memory budget."""
         if self._held_bytes:
             self.adjust_held_bytes(self._held_bytes, 0)
 
     def finish(self) -> None:
-        """Take none of the node's room any more: the request is answered."""
+        """Release the permit and the memory budget, because the request has completed."""
         self.release_permit()
         if self._held_bytes:
             self.release_held_bytes()
 
     async def _send_continue(self, request: BaseRequest) -> None:
-        """Answer `Expect: 100-continue`, which curl sends before a large body. HTTP/1.0 has no such answer."""
+        """Respond to `Expect: 100-continue`, which curl sends before a large body. HTTP/1.0 has no such response."""
         expect = request.headers.get(hdrs.EXPECT)
         if expect is None or request.version == HttpVersion10:
             return
@@ -264,7 +284,10 @@ class RequestContext:
         await self.connection.write(b"HTTP/1.1 100 Continue\r\n\r\n")
 
     async def decode(self, schema: Schema[T]) -> T:
-        """Return the body, decoded by `schema`. No body means an empty object. Raises Problem 400, 413, 415 or 422."""
+        """Return the body, decoded with `schema`.
+
+        No body means an empty object. Raises Problem 400, 413, 415 or 422.
+        """
         if not self.content_type and self.has_body:
             raise content_types.unsupported_media_type(self.request.headers.get(hdrs.CONTENT_TYPE, ""))
         body = self.body if self.received else await self.read(self._bytes_max())
@@ -273,7 +296,7 @@ class RequestContext:
             await asyncio.sleep(0)
         try:
             if self.content_type is JSON:
-                # msgspec does not check that the parts which it keeps raw are UTF-8.
+                # Validate UTF-8 here, because msgspec does not validate the fields that it keeps as `Raw`.
                 if not body.isascii():
                     body.decode()
                 return schema.json.decode(body or b"{}")
@@ -286,7 +309,10 @@ class RequestContext:
         return limits.batch_bytes if self.route is not None and self.route.large_body else limits.request_bytes
 
     def _decode_other_encoding(self, schema: Schema[T], body: bytes, error: Exception) -> T:
-        """Decode JSON in another encoding than UTF-8. Raises Problem 400 or 422 when that was not the reason."""
+        """After a decoding error, try the JSON body as UTF-16 or another encoding.
+
+        Raises Problem 400 or 422 if that fails.
+        """
         if self.content_type is not JSON:
             raise decode_errors.decode_problem(error, None, schema.struct) from error
         text = decode_errors.as_utf8(body)
@@ -299,9 +325,10 @@ class RequestContext:
         raise decode_errors.decode_problem(error, body, schema.struct) from error
 
     async def check_no_body(self, query: Iterable[str] = ()) -> None:
-        """Raises Problem 422 for a body: a request that deletes would delete more than the body says.
+        """Raises Problem 422 if the request has a body. Ignoring the body could delete more than the client intended.
 
-        query: the parameters that the route takes in the URL."""
+        `query` has the names of the route's query parameters, for the error message.
+        """
         if not self.has_body:
             return
         body = await self.read(self.node.limits.request_bytes)

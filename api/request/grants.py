@@ -1,4 +1,4 @@
-"""Decides whether a token is valid and what its grants cover, by this node's tables."""
+"""Decides whether a token is valid and what its grants permit, using this node's local tables."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from raftq.queues.commands import Grant, Scope
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import NotLeader
 
-#: Stands for every namespace in a token, and for every name in a grant. At the end of a name: for every ending.
+#: The wildcard: every namespace in a token, every name in a grant, or any suffix at the end of a name.
 ALL = "*"
 
 
@@ -26,7 +26,9 @@ def allows(node: Node, token: TokenRecord, scope: Scope | None, namespace: str, 
 
 
 def partitioned_name(token: TokenRecord, scope: Scope | None, name: str) -> str | None:
-    """Return the queue of which `name` may be a partition, if the token has the scope on that queue."""
+    """If `name` looks like a partition (`jobs.3`) of a queue on which the token has the scope, return that queue's
+    name.
+    """
     parent, dot, number = name.rpartition(".")
     return (
         parent if dot and number.isdecimal() and identifiers.is_name(parent) and _covers(token, scope, parent) else None
@@ -39,11 +41,11 @@ def covers_all(token: TokenRecord, scope: Scope | None) -> bool:
 
 
 def is_valid(node: Node, token: TokenRecord) -> bool:
-    """Return whether the token was neither revoked nor has expired."""
+    """Return whether the token is still valid: neither revoked nor expired."""
     try:
         stored = node.replica.stale().token(token.id)
     except NotLeader:
-        return True  # A snapshot is replacing the tables. The caller asks again later.
+        return True  # A snapshot is replacing the tables. The caller checks again later.
     return stored is not None and stored.digest == token.digest and not has_expired(node, token)
 
 
@@ -61,5 +63,5 @@ def _covers(token: TokenRecord, scope: Scope | None, name: str) -> bool:
 
 
 def _includes(grant: Grant, scope: Scope | None) -> bool:
-    """`consume` includes `read`."""
+    """Return whether the grant has this scope (None: any scope). `consume` includes `read`."""
     return scope in (None, grant.scope) or (scope == "read" and grant.scope == "consume")

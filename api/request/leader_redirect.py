@@ -1,7 +1,9 @@
-"""Redirects a request to the leader, for clients that can follow: those without a token that did not ask for a proxy.
+"""Redirects requests from a follower to the leader, for clients that have no token and did not ask for a proxy.
 
-A follower serves all other requests itself: their commands and reads go to the leader between the nodes. It does the
-same when all nodes are behind one URL, since a redirect would lead the client to where it already is."""
+A follower serves all other requests itself, and forwards their commands and reads to the leader over the peer
+connection. It does the same if all nodes are behind one URL, since a redirect would send the client to where it already
+is.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +18,15 @@ from raftq.api.http.responses import Response
 from raftq.api.request import advertised_urls
 from raftq.api.request.context import RequestContext
 
-#: Characters of a target that are not escaped in a Location header.
+#: Characters of the request target that are not percent-encoded in a Location header.
 _SAFE = "/?&=%:;,+!$'()*@~-._[]"
 
 
 def should_redirect(ctx: RequestContext) -> bool:
-    """Return whether the client gets a redirect when this node does not lead. Older nodes, which pass requests on by
-    HTTP, cannot follow one."""
+    """Return whether this request is to be redirected if this node is not the leader.
+
+    Requests that older nodes forward over HTTP are never redirected, because these nodes cannot follow a redirect.
+    """
     headers = ctx.request.headers
     if ctx.proxied or headers.get(FORWARD) == "proxy" or hdrs.AUTHORIZATION in headers or FORWARDED in headers:
         return False
@@ -31,19 +35,19 @@ def should_redirect(ctx: RequestContext) -> bool:
 
 
 def _points_to_this_node(ctx: RequestContext, url: str) -> bool:
-    """Return whether `url`, of the leader, is also the URL of this node, or the one that the client used."""
+    """Return whether the leader's `url` is also a URL of this node, or the URL that the client has used."""
     if advertised_urls.matches_host(url, ctx.request.headers.get(hdrs.HOST, "")):
         return True
     return url in ctx.node.api_url.split(",")
 
 
 def redirect(ctx: RequestContext) -> Response:
-    """Raises Problem 503 when no leader is known."""
+    """Return the 307 redirect to the leader. Raises Problem 503 if no leader is known."""
     ctx.redirected = True
     url = ctx.node.leader_url(ctx.request.headers.get(hdrs.HOST))
     if url is None:
         raise problems.no_leader()
-    # The target stays as it came, except for characters that a header cannot hold.
+    # Keep the original path and query, and escape only the characters that a header cannot contain.
     location = url + quote(ctx.target.encode("utf-8", "surrogateescape"), safe=_SAFE)
     detail = f"The leader is at {url}: follow Location (curl -L), or send {FORWARD}: proxy."
     problem = Problem("not-leader", detail)
@@ -51,7 +55,7 @@ def redirect(ctx: RequestContext) -> Response:
 
 
 def add_leader_header(ctx: RequestContext, response: Response) -> None:
-    """Tell the client in a header which node it can ask directly next time, if that is another one."""
+    """Add the `Raftq-Leader` header, so that the client can go to the leader directly next time, if its URL differs."""
     url = ctx.node.leader_url(ctx.request.headers.get(hdrs.HOST))
     if url is not None and not _points_to_this_node(ctx, url):
         response.headers = [*response.headers, (LEADER, url)]

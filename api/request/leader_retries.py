@@ -1,6 +1,8 @@
-"""Repeats single commands and reads that certainly had no effect, because no leader took them.
+"""Retries single commands and reads that failed with NotLeader, and therefore certainly had no effect.
 
-Invariant: only the command or the read is repeated, never a handler, whose first command may have been committed."""
+Invariant: only the command or the read is retried, never the whole handler, whose first command may have been
+committed.
+"""
 
 from __future__ import annotations
 
@@ -14,15 +16,15 @@ from raftq.replication.replica import NotLeader
 
 T = TypeVar("T")
 
-#: How long a request waits for a leader if its client cannot repeat it well. Newer SDKs of AWS send a request again
-#: only twice, within 0.15 seconds: an election may last longer. The shortest time that a client waits for an answer is
-#: 5 s (Celery, when it ends).
+#: How long a request waits for a leader if its client is poor at retrying. Newer AWS SDKs retry only twice, within 0.15
+#: seconds, and an election may take longer. The value stays below the shortest known client timeout, which is 5 s
+#: (Celery, during its shutdown).
 LEADER_WAIT_SECONDS = 4.0
 _PAUSE_SECONDS = 0.01
 
 
 async def run_with_retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]]) -> T:
-    """Return what `question` returns. Raises the errors of `again`."""
+    """Run `operation` and return its result. After NotLeader, continue with `retry`, and raise what it raises."""
     try:
         return await operation()
     except NotLeader as error:
@@ -30,9 +32,11 @@ async def run_with_retry(ctx: RequestContext, operation: Callable[[], Awaitable[
 
 
 async def retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]], error: NotLeader) -> T:
-    """Repeat a question that ended with `error`, and return what it returns. Raises NotLeader when no leader took it.
+    """Retry an operation that failed with `error`, and return its result. Raises NotLeader if no leader accepts it in
+    time.
 
-    A client that can follow a redirect gets one instead, unless the request has done a part of its work."""
+    A client that can follow a redirect is redirected instead, unless the request has already changed something.
+    """
     seconds = ctx.leader_wait_seconds
     if seconds is None or (not seconds and not ctx.changed and leader_redirect.should_redirect(ctx)):
         raise error
@@ -48,14 +52,15 @@ async def retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]], erro
 
 
 async def _wait_for_leader(ctx: RequestContext, deadline: float) -> bool:
-    """Wait until loop time `until` for a leader that takes commands, and return whether there is one."""
+    """Wait until event loop time `deadline` for a leader that accepts commands, and return whether there is one."""
     loop, waits, replica = asyncio.get_running_loop(), ctx.shared.admission.long_polls, ctx.node.replica
     if loop.time() >= deadline or not waits.try_acquire(ctx.client):
         return False
-    had_permit = not ctx.changed and ctx.release_permit()  # one that did a part of its work must not be refused
+    # a partly applied request keeps its permit: it must not get 429
+    had_permit = not ctx.changed and ctx.release_permit()
     try:
         async with asyncio.timeout_at(deadline):
-            await asyncio.sleep(_PAUSE_SECONDS)  # a deposed leader may not know it yet
+            await asyncio.sleep(_PAUSE_SECONDS)  # a deposed leader may not know yet that it is deposed
             while not replica.accepts_commands() and not ctx.node.stopping:
                 await ctx.shared.leader_changed.next()
             if ctx.disconnected:

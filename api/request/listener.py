@@ -1,4 +1,4 @@
-"""Accepts the connections of clients, and bounds their number."""
+"""Listens on the API socket, accepts client connections, and limits their number."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from raftq.api.request.connection import Connection
 from raftq.api.request.open_connections import OpenConnections, RequestCallback
 from raftq.api.request.shared_state import SharedState
 
-#: Connections beyond `connections_max` that are accepted for health checks.
+#: Number of connections that are accepted beyond `connections_max`, for health checks only.
 HEALTH_CHECK_CONNECTIONS = 64
 _BACKLOG = 1024
-#: Connections accepted in one pass of the event loop.
+#: Maximum number of connections accepted in one iteration of the event loop.
 _ACCEPTS_PER_ITERATION = 64
-#: Seconds between two TLS handshakes. Each takes up to a millisecond of the event loop, and costs the client nothing.
+#: Pause between two TLS handshakes. Each takes up to a millisecond of the event loop, and is free for the client.
 _HANDSHAKE_SECONDS = 0.001
-#: Seconds until connections are accepted again after the system had no file descriptor for one.
+#: How long accepting pauses after it has failed, typically because the process ran out of file descriptors.
 _PAUSE_SECONDS = 0.1
 
 _log = structlog.get_logger("raftq.api")
@@ -36,7 +36,7 @@ class Listener:
         self.open = OpenConnections(shared, handle)
         self._handshakes: set[asyncio.Task[None]] = set()
         self._bound: socket.socket | None = None
-        #: The last connection could not be accepted, and that is logged.
+        #: True if the last `accept` failed. Only the first failure of a series is logged.
         self._accept_failing = False
         self._ssl: ssl.SSLContext | None = None
 
@@ -64,14 +64,14 @@ class Listener:
         detail = f"The node has {self.limits.connections:,} connections, and takes no more: try another, or later."
         return self._limit_problem("connections_max", detail)
 
-    # Accepting
+    # Accepting connections
 
     def _listen(self) -> None:
         if self._bound is not None:
             self.loop.add_reader(self._bound, self._accept)
 
     def _pause(self, seconds: float) -> None:
-        """Clients that connect meanwhile wait in the backlog of the socket."""
+        """Stop accepting for `seconds`. Clients that connect meanwhile wait in the socket's backlog."""
         assert self._bound is not None
         self.loop.remove_reader(self._bound)
         self.loop.call_later(seconds, self._listen)
@@ -84,7 +84,7 @@ class Listener:
             except (BlockingIOError, InterruptedError):
                 return
             except ConnectionError:
-                continue  # the client has left already
+                continue  # the client has already disconnected
             except OSError as error:
                 if not self._accept_failing:
                     _log.warning("no connection can be accepted", reason=error.strerror)
@@ -120,7 +120,7 @@ class Listener:
             if not connection.established:
                 accepted.close()
                 self.open.remove(connection)
-            if isinstance(error, ConnectionAbortedError):  # the handshake took too long
+            if isinstance(error, ConnectionAbortedError):  # the TLS handshake timed out
                 self.shared.counters.limit_hits["head_seconds_max"] += 1
             if not isinstance(error, OSError):
                 raise
@@ -129,12 +129,13 @@ class Listener:
         return self.shared.counters.limit_problem(limit, detail, "too-many-connections", retry_after=1, close=True)
 
     def _refuse(self, accepted: socket.socket, problem: Problem) -> None:
-        """Close a connection that was accepted; without TLS, say why."""
+        """Close a connection that exceeds a limit. Without TLS, send `problem` as a response first."""
         try:
             if self._ssl is None:
                 accepted.setblocking(False)
                 accepted.send(encode_problem(problem))
-                accepted.recv(65536)  # closing with unread data would reset the connection before the answer is read
+                # closing with unread data would reset the connection before the client reads the response
+                accepted.recv(65536)
         except OSError:
             pass
         finally:
@@ -142,7 +143,10 @@ class Listener:
 
 
 def client_address(host: str) -> str:
-    """Return the address, or the network of an IPv6 address: one client has 2^64 of these."""
+    """Return the address that identifies a client.
+
+    For IPv6 this is the /64 network, since one client can own all of it.
+    """
     address = ipaddress.ip_address(host.partition("%")[0])
     if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped is None:
         return str(ipaddress.IPv6Network((address, 64), strict=False))

@@ -1,4 +1,4 @@
-"""The open connections of a node: what they share, and one timer that closes those whose time is over."""
+"""The registry of a node's open client connections: their shared settings, and one timer for all their timeouts."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from raftq.api.http.responses import SMALL_BYTES, Response
 from raftq.api.interfaces import ClientConnection, ClientProtocol
 from raftq.api.request.shared_state import SharedState
 
-#: The longest time between two looks for connections whose time is over.
+#: Maximum interval between two sweeps for connections that have timed out.
 _SWEEP_SECONDS = 1.0
 
 
-#: Answers a request that came on a connection.
+#: The function that handles a request and returns its response: `Api.handle`.
 RequestCallback = Callable[[ClientConnection, Request], Awaitable[Response]]
 
 
 class OpenConnection(Protocol):
     address: str
-    #: Loop time at which `cut` is called.
+    #: Event loop time at which `time_out` is called.
     deadline: float
     task: asyncio.Task[None] | None
 
@@ -39,27 +39,27 @@ class OpenConnections:
         self.shared, self.handle = shared, handle
         self.limits = limits = shared.node.limits
         self.loop = asyncio.get_running_loop()
-        #: Knows the connections on which aiohttp speaks HTTP, and closes them.
+        #: aiohttp's server object, which tracks and closes the connections that have fallen back to aiohttp.
         self.server = Server(cast("Any", self._handle_http))
-        #: aiohttp's own limits are never reached: `Connection` has narrower ones.
+        #: Options for aiohttp's protocol. Its limits are never reached, because `Connection` enforces stricter ones.
         self.options: dict[str, Any] = {
             "access_log": None,
             "auto_decompress": False,
             "keepalive_timeout": 2 * limits.keepalive_seconds + _SWEEP_SECONDS,
-            # Otherwise all WebSockets that were opened within a second would get their pings at the same time.
+            # Do not round timers up to whole seconds, or all WebSockets opened within a second would be pinged at once.
             "timeout_ceil_threshold": inf,
             "lingering_time": limits.linger_seconds,
             "max_line_size": limits.head_bytes,
             "max_field_size": limits.head_bytes,
             "max_headers": limits.head_bytes,
         }
-        #: A head of this size is within all limits but that of the number of headers.
+        #: A request head up to this size can exceed no limit except the number of headers.
         self.fast_path_head_bytes = min(limits.target_bytes, limits.field_bytes, limits.head_bytes)
-        #: A head of this size is within all limits: a header has 5 bytes at least.
+        #: A request head up to this size can exceed no limit at all, since each header takes at least 5 bytes.
         self.small_head_bytes = min(self.fast_path_head_bytes, 5 * limits.fields)
-        #: A body of this size is within the limits of all routes.
+        #: A request body up to this size is within the limits of all routes.
         self.small_body_bytes = min(SMALL_BYTES, limits.request_bytes, limits.batch_bytes, limits.body_bytes)
-        #: A head that has no end within these bytes is too large, whatever its separators take.
+        #: A head that does not end within this many bytes is too large, even allowing for its separators.
         self.head_bytes_max = limits.head_bytes + 4 * limits.fields + 64
         self.count_by_address: Counter[str] = Counter()
         self.all: set[OpenConnection] = set()
@@ -77,7 +77,7 @@ class OpenConnections:
             self._timer = self.loop.call_later(self._sweep_seconds, self.sweep_timeouts)
 
     def remove(self, connection: OpenConnection) -> None:
-        """The connection is closed."""
+        """Unregister a connection that has closed."""
         self.shared.counters.connections -= 1
         self.count_by_address[connection.address] -= 1
         if not self.count_by_address[connection.address]:
@@ -85,14 +85,14 @@ class OpenConnections:
         self.all.discard(connection)
 
     def sweep_timeouts(self) -> None:
-        """End the wait for clients that have not sent in time what was due."""
+        """Time out the connections whose deadline has passed, and schedule the next sweep."""
         now = self.loop.time()
         for connection in [candidate for candidate in self.all if candidate.deadline <= now]:
             connection.time_out()
         self._timer = self.loop.call_later(self._sweep_seconds, self.sweep_timeouts) if self.all else None
 
     async def close(self, seconds: float) -> None:
-        """Close all connections. Requests that are not answered within `seconds` are cut off."""
+        """Close all connections. Requests that do not complete within `seconds` are aborted."""
         self.server.pre_shutdown()
         working = [candidate.task for candidate in self.all if candidate.task is not None and not candidate.task.done()]
         if working:

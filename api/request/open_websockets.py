@@ -1,4 +1,7 @@
-"""The open WebSockets of a node. Each hears when the leader changes or the node stops, and ends with its token."""
+"""The registry of a node's open WebSockets.
+
+It notifies them of leader changes and of shutdown, and closes each one when its token is revoked or expires.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +17,14 @@ from raftq.api.request import grants
 from raftq.api.state.loop_throttle import LoopThrottle
 from raftq.queues.features.tokens import TokenRecord
 
-#: Seconds between two checks of the tokens.
+#: Interval between checks that the tokens of open WebSockets are still valid.
 CHECK_SECONDS = 1.0
 
 
 class OpenWebSocket(Protocol):
-    """The part of a WebSocket that `OpenWebSockets` uses."""
+    """The members of a WebSocket that `OpenWebSockets` uses."""
 
-    #: The token that the WebSocket was opened with. None when this node need not check it.
+    #: The token that the WebSocket was opened with. None if this node need not check it.
     token: TokenRecord | None
 
     def end(self, code: int, reason: str) -> None: ...
@@ -41,7 +44,7 @@ class OpenWebSockets:
         return len(self._open)
 
     def __iter__(self) -> Iterator[OpenWebSocket]:
-        """Over a copy, so that a WebSocket may end meanwhile."""
+        """Iterate over a copy, so that WebSockets may close during the iteration."""
         return iter(list(self._open))
 
     def add(self, websocket: OpenWebSocket) -> None:
@@ -53,12 +56,12 @@ class OpenWebSockets:
         self._open.discard(websocket)
 
     def stop(self) -> None:
-        """The node stops."""
+        """Tell every WebSocket that the node is shutting down."""
         for websocket in self:
             self._throttle.call(websocket.stop)
 
     def on_leader_change(self, leader: str | None) -> None:
-        """The leader or the term has changed."""
+        """Tell every WebSocket that the leader or the term has changed."""
         for websocket in self:
             self._throttle.call(partial(websocket.on_leader_change, leader))
 
@@ -67,7 +70,7 @@ class OpenWebSockets:
             self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self.check_tokens)
 
     def check_tokens(self) -> None:
-        """End the WebSockets whose token was revoked or has expired."""
+        """Close the WebSockets whose token was revoked or has expired."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None

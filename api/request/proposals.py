@@ -1,4 +1,8 @@
-"""Commands on their way into the log, and their replies back: refusals become problems here."""
+"""Proposes the commands of a request to the Raft log, and returns the state machine's replies.
+
+A refusal by the state machine becomes a Problem here. This module also checks that the cluster's machine version
+supports a command.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +28,17 @@ from raftq.replication.replica import Committed, NotLeader, ReplicaError
 Reply = TypeVar("Reply")
 T = TypeVar("T")
 
-#: How long the first answer to a `request_id` is kept for retries.
+#: Default time for which the reply to a `request_id` is cached, which makes retries idempotent.
 REQUEST_SECONDS = 300.0
 
 
 async def propose(
     ctx: RequestContext, command: commands.QueueCommand, kind: type[Reply], queue: str
 ) -> tuple[Reply, Committed]:
-    """Propose the command. When a majority has it on disk, return its reply, which is of type `kind`.
+    """Propose the command, wait until it is committed, and return its reply, which is of type `kind`.
 
-    Raises ReplicaError and, for a refusal, Problem."""
+    Raises ReplicaError, or Problem if the state machine refuses the command.
+    """
     if command.since > ctx.shared.version:
         await confirm_version(ctx, command.since)
         command = downgrade_command(ctx, command)
@@ -62,7 +67,7 @@ async def propose(
 
 
 def record_producer(ctx: RequestContext, queue: str, reply: replies.Enqueued, wall_ms: int) -> None:
-    """Remember which program has enqueued these messages."""
+    """Record for monitoring which producer has enqueued these messages."""
     producer = Producer(queue, ctx.worker, None if ctx.token is None else ctx.token.name)
     ctx.shared.producers.record(producer, reply.count, wall_ms)
 
@@ -81,17 +86,22 @@ def _has_changed(reply: object) -> bool:
 
 
 def read_before_change(ctx: RequestContext, read: Callable[[View], T]) -> T | None:
-    """Return what this node knows before a change, to find what the change does. None while it loads a snapshot.
+    """Read a value from the local tables before a change, to find out afterwards what the change did.
 
-    read: returns a value that the change does not alter, not a record."""
+    Return None while the node loads a snapshot. `read` must return a value that the change cannot mutate, not a live
+    record.
+    """
     with suppress(ReplicaError):
         return read(ctx.node.replica.stale())
     return None
 
 
 async def confirm_version(ctx: RequestContext, min_version: int) -> None:
-    """Make sure that this node's machine version is lower than `least` only if the cluster's is. A follower that is
-    catching up has a lower one, down to 1 if its folder was empty. Raises like `reads.newest`."""
+    """Refresh the cached machine version, so that it is below `min_version` only if the cluster's version is.
+
+    A follower that is catching up has a lower version than the cluster, down to 1 if its data folder was empty. Raises
+    like `reads.linearizable_view`.
+    """
     shared = ctx.shared
     if shared.version < min_version:
         shared.version = read_before_change(ctx, lambda view: view.version) or shared.version
@@ -100,8 +110,10 @@ async def confirm_version(ctx: RequestContext, min_version: int) -> None:
 
 
 def downgrade_command(ctx: RequestContext, command: Any) -> Any:
-    """Return the command, or the older one that it extends while the cluster runs an older version. Raises Problem 409
-    if users must wait for that version. Call `confirm_version` first."""
+    """Return the command, or its older base command if the cluster's machine version does not support it yet.
+
+    Raises Problem 409 if the command has no older equivalent. Call `confirm_version` first.
+    """
     shared = ctx.shared
     if command.since > shared.version:
         shared.version = ctx.node.replica.stale().version
@@ -116,10 +128,12 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
 async def _commit_large(
     ctx: RequestContext, command: commands.QueueCommand, commit: Callable[[], Awaitable[Committed]]
 ) -> Committed:
-    """Commit a large command. Raises ReplicaError, and ConnectionResetError if the client left before its turn.
+    """Commit a large command when `LargeCommandGate` lets it pass.
 
-    A client that got no answer in time sends the request again. So the log must not get those that nobody waits for,
-    nor the messages of a request a second time: under load, nodes would do nothing else."""
+    A client that times out sends its request again. So the log must get neither commands that no client waits for, nor
+    the messages of a retried request a second time: under load, the nodes would do nothing else. Raises ReplicaError,
+    or ConnectionResetError if the client disconnected before its turn.
+    """
     probe = _reply_cache_probe(command)
 
     def is_known() -> bool:
@@ -137,17 +151,21 @@ async def _commit_large(
 
 
 def _reply_cache_probe(command: commands.QueueCommand) -> commands.Enqueue | commands.Publish | None:
-    """Return a small command that gets the first reply to the same request, and is refused if there is none."""
+    """Return a copy of the command without its messages, or None if it is not an enqueue or publish with a request id.
+
+    The copy gets the cached reply of an earlier attempt with the same request id, and is refused if there is none.
+    """
     if isinstance(command, commands.Enqueue | commands.Publish) and command.request is not None:
         return replace(command, parts=[commands.EnqueuePart(0, None, b"")])
     return None
 
 
 def check_version(ctx: RequestContext, min_version: int, feature: str) -> None:
-    """Raises Problem 409 while the cluster runs an older version of the state machine's rules than `least`.
-    Call `confirm_version` first, unless the route has `catches_up`.
+    """Raises Problem 409 while the cluster's machine version is below `min_version`.
 
-    what: names, in the plural, what needs that version."""
+    Call `confirm_version` first, unless the route has `catches_up`. `feature` names, in the plural, what needs that
+    version.
+    """
     if ctx.node.replica.stale().version < min_version:
         detail = (
             f"{feature} need this version on every node: upgrade the older nodes, and start the nodes that are down."
@@ -156,7 +174,7 @@ def check_version(ctx: RequestContext, min_version: int, feature: str) -> None:
 
 
 def request_key(request_id: str | None, request_seconds: float | None) -> commands.RequestKey | None:
-    """Raises Problem 422."""
+    """Return the idempotency key for a `request_id`, or None if the request has no id. Raises Problem 422."""
     if request_id is None:
         if request_seconds is not None:
             raise problems.invalid("request_seconds", "says how long a request_id is kept: give one")

@@ -1,4 +1,4 @@
-"""Reads the tables for a request, and the parameters of its query."""
+"""Helpers for handlers that read: views of the tables at several consistency levels, and query parameter parsing."""
 
 from __future__ import annotations
 
@@ -14,13 +14,15 @@ from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
 
 PAGE_MAX = 500
-#: A page of messages ends once it has this many bytes.
+#: A page of messages is cut off once it has this many bytes.
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
 async def requested_view(ctx: RequestContext) -> View:
-    """Return a view of the tables: linearizable, unless the client asks for a stale one. Use it before the next await.
-    Raises what `Replica.read` raises, and Problem 422."""
+    """Return a view of the tables: linearizable, unless the query has `consistency=stale`.
+
+    Use the view before the next await. Raises what `Replica.read` raises, and Problem 422.
+    """
     consistency = ctx.query.get("consistency", "linearizable")
     if consistency == "stale":
         return ctx.node.replica.stale()
@@ -30,34 +32,42 @@ async def requested_view(ctx: RequestContext) -> View:
 
 
 async def linearizable_view(ctx: RequestContext) -> View:
-    """Return a linearizable view. Raises what `Replica.read` raises, and Problem 401: a follower may learn only now
-    that the token was revoked."""
+    """Return a linearizable view of the tables.
+
+    Raises what `Replica.read` raises, and Problem 401, because a follower may learn only now that the token was
+    revoked.
+    """
     view = await leader_retries.run_with_retry(ctx, ctx.node.replica.read)
     auth.check_token_still_valid(ctx)
     return view
 
 
 async def up_to_date_view(ctx: RequestContext) -> View:
-    """Return a view that has all acknowledged changes, for a request that goes on to propose a command. Only a follower
-    needs a round trip for it: the command of a deposed leader fails. Raises like `newest`."""
+    """Return a view with all acknowledged changes, for a request that goes on to propose a command.
+
+    Only a follower needs a round trip for this. A deposed leader may return a stale view, but then its command fails.
+    Raises like `linearizable_view`.
+    """
     return ctx.node.replica.stale() if ctx.node.leads() else await linearizable_view(ctx)
 
 
 async def catch_up_for_targets(ctx: RequestContext, queues: Iterable[str]) -> None:
-    """Call this before checking `produce` on queues: one may be a partition that this follower does not know yet.
-    Raises like `current`."""
+    """Catch up with the leader if one of the queues may be a partition that this follower does not know yet.
+
+    Call this before checking the `produce` scope on the queues. Raises like `up_to_date_view`.
+    """
     if auth.lacks_partition(ctx, "produce", queues):
         await up_to_date_view(ctx)
 
 
 async def try_to_catch_up(ctx: RequestContext) -> None:
-    """Wait until this node has applied all acknowledged changes, unless no leader confirms which these are."""
+    """Wait until this node has applied all acknowledged changes. If no leader is available, just return."""
     with suppress(ReplicaError):
         await ctx.node.replica.read()
 
 
 async def apply_earlier_terms(ctx: RequestContext) -> None:
-    """Wait until this newly elected node has applied what earlier leaders acknowledged, or is deposed."""
+    """Wait until this newly elected leader has applied everything that earlier leaders acknowledged, or is deposed."""
     shared = ctx.shared
     term = shared.elected_term
     with suppress(ReplicaError):
@@ -67,15 +77,18 @@ async def apply_earlier_terms(ctx: RequestContext) -> None:
 
 
 async def local_view(ctx: RequestContext) -> View:
-    """Return this node's own view, for a route that also works without a leader. If the view lacks the queue of the
-    path, the node first catches up: the queue may be new. Raises NotLeader while a snapshot replaces the tables."""
+    """Return this node's possibly stale view, for a route that also works without a leader.
+
+    If the view lacks the queue in the path, the node first tries to catch up, since the queue may be new. Raises
+    NotLeader while a snapshot replaces the tables.
+    """
     if ctx.node.replica.stale().settings(ctx.queue) is None:
         await try_to_catch_up(ctx)
     return ctx.node.replica.stale()
 
 
 def require_queue(view: View, queue: str) -> QueueInfo:
-    """Raises Problem 404."""
+    """Return the queue's information. Raises Problem 404 if the queue does not exist."""
     info = view.queue(queue)
     if info is None:
         raise problems.unknown("queue", queue)
@@ -83,7 +96,7 @@ def require_queue(view: View, queue: str) -> QueueInfo:
 
 
 def require_unpartitioned_queue(view: View, queue: str) -> QueueInfo:
-    """Like `queue_of`, for a route that reads one partition only. Raises Problem 409 for a queue with partitions."""
+    """Like `require_queue`, for a route that reads a single partition. Raises Problem 409 for a partitioned queue."""
     info = require_queue(view, queue)
     if info.partitions is not None:
         name = identifiers.queue_name(queue)
@@ -93,16 +106,16 @@ def require_unpartitioned_queue(view: View, queue: str) -> QueueInfo:
 
 
 def name_parameter(ctx: RequestContext, parameter: str) -> str | None:
-    """Return a parameter that is the name of a queue, or the beginning of one. Raises Problem 422."""
+    """Return a query parameter that is a queue name or a prefix of one, or None. Raises Problem 422."""
     text = ctx.query.get(parameter)
     if text:
-        # `.` and `..` are invalid names, but valid beginnings of names.
+        # `.` and `..` are invalid names, but valid prefixes of names.
         identifiers.queue_key(f"{text}_" if text in (".", "..") else text, f"query.{parameter}")
     return text or None
 
 
 def int_parameter(ctx: RequestContext, name: str, default: int, *, minimum: int, maximum: int) -> int:
-    """Return a parameter that is a whole number. Raises Problem 422."""
+    """Return an integer query parameter between `minimum` and `maximum`. Raises Problem 422."""
     text = ctx.query.get(name)
     if text is None:
         return default
@@ -112,7 +125,7 @@ def int_parameter(ctx: RequestContext, name: str, default: int, *, minimum: int,
 
 
 def bool_parameter(ctx: RequestContext, name: str, *, default: bool = False) -> bool:
-    """Return a parameter such as `true` or `yes`. Raises Problem 422."""
+    """Return a boolean query parameter, written as `true` or `yes`, for example. Raises Problem 422."""
     try:
         return units.switch(ctx.query.get(name, default))
     except ValueError as error:
@@ -120,7 +133,7 @@ def bool_parameter(ctx: RequestContext, name: str, *, default: bool = False) -> 
 
 
 def seconds_parameter(ctx: RequestContext, name: str, *, minimum: float, maximum: float) -> float | None:
-    """Return a duration such as `10` or `10s` in seconds. Raises Problem 422."""
+    """Return a query parameter such as `10` or `10s` in seconds, or None if it is absent. Raises Problem 422."""
     text = ctx.query.get(name)
     if text is None:
         return None
@@ -135,5 +148,8 @@ def seconds_parameter(ctx: RequestContext, name: str, *, minimum: float, maximum
 
 
 def _parse_decimal(text: str) -> str | float:
-    """Return a number in seconds as such: programs send any number of decimals, and never separate thousands."""
+    """Parse a plain decimal number as a float, and return any other text unchanged.
+
+    Programs send any number of decimals, and never use the point as a thousands separator.
+    """
     return float(text) if re.fullmatch(r"\d+\.\d+", text) else text

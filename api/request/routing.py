@@ -1,7 +1,7 @@
-"""Finds the route of a request by its method and path, in a tree of path segments, and makes its plan.
+"""Routing: finds the route of a request by method and path in a trie of path segments, and builds its `RequestPlan`.
 
-`{name}` in a pattern matches one segment, which is percent-decoded. An unknown path gets 404, a known path with another
-method 405.
+`{name}` in a pattern matches one segment, which is percent-decoded. An unknown path gets 404, and a known path with
+another method gets 405.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ from raftq.api.http.response_schemas import MediaBody
 from raftq.api.http.responses import Response
 from raftq.api.request.audit import RouteActivity
 
-#: Takes the `Call`.
+#: A route handler: an async function that takes the `RequestContext` and returns the response.
 Handler = Callable[[Any], Awaitable[Response]]
 
 
 class Permission(Enum):
-    """The rights that a route needs, in the words of the documents. "Name" is the first parameter of the path."""
+    """The permission that a route needs. The values are shown in the documentation.
+
+    "The name in the path" is the first path parameter.
+    """
 
     NOTHING = "nothing, not even a token"
     TOKEN = "any token"  # noqa: S105 - what is needed, not a secret
@@ -46,11 +49,11 @@ class Permission(Enum):
     SIGNATURE = "a signature of AWS, made with a token"
 
 
-#: Needs of the GETs that HEAD may not do: they take a message or open a WebSocket.
+#: GET routes with these permissions do not allow HEAD, because they consume a message or open a WebSocket.
 _NO_HEAD = (Permission.CONSUME, Permission.EACH)
-#: Similarity, as `difflib` measures it, from which an unknown segment counts as a misspelt known one.
+#: An unknown path segment whose `difflib` similarity to a known one is at least this counts as a typo.
 _TYPO_SIMILARITY = 0.8
-#: Header by which a browser says whose page sends a request.
+#: Header in which a browser says whether a request comes from a page of the same origin, the same site or another site.
 FETCH_SITE = "Sec-Fetch-Site"
 
 
@@ -59,33 +62,34 @@ class Route:
     method: str
     pattern: str
     handler: Handler
-    #: It has no default, so that nobody forgets it for a new route.
+    #: The permission that the route needs. It has no default, so that nobody forgets it for a new route.
     needs: Permission
-    #: For the OpenAPI document: the schema with which the handler decodes the body.
+    #: For the OpenAPI document: the schema with which the handler decodes the request body.
     request_schema: Schema[Any] | MediaBody | None
-    #: For the OpenAPI document: status of success -> the struct of `answer_schemas` in the body of the answer.
+    #: For the OpenAPI document: success status -> the struct of the response body, from `response_schemas`.
     responses: Mapping[int, Any]
-    #: The query parameters that the route takes. Any other gets 422.
+    #: The query parameters that the route accepts. Any other parameter gets 422.
     query: frozenset[str] = frozenset()
-    #: The leader decides about it: other nodes redirect the request, or ask the leader. Always true, except for GET and
-    #: HEAD, and where nothing is needed.
+    #: True if the request needs the leader, so a follower redirects or forwards it. Set automatically for methods other
+    #: than GET and HEAD, unless the route needs no permission.
     leader: bool = False
-    #: Other nodes never redirect the request, for clients that cannot follow, such as curl.
+    #: True if followers never redirect the request, because its clients, such as curl, do not follow redirects.
     proxied: bool = False
-    #: The body may be as large as a batch of messages.
+    #: True if the body may be as large as a bulk enqueue (`Limits.batch_bytes`).
     large_body: bool = False
-    #: A node that is stopping, or has too many connections, answers, too.
+    #: True if the route is served even while the node is stopping or has too many connections.
     always_served: bool = False
-    #: An overloaded node answers, too: clients find the leader with it, or ask for the node's health.
+    #: True if the route bypasses admission control, because clients use it to find the leader or check the node's
+    #: health.
     skips_admission: bool = False
-    #: For the activity, if the route changes something.
+    #: What the activity log records for a successful request. None if the route changes nothing.
     activity: RouteActivity | None = None
-    #: The group of the route in the OpenAPI document. The operation id is the tag and the handler's name.
+    #: The route's group in the OpenAPI document. The operation id consists of the tag and the handler's name.
     tag: str = ""
-    #: The handler decides by the tables, so a follower first applies all acknowledged changes. Always true for
-    #: definitions: PUT and PATCH with the scope `admin`.
+    #: True if the handler bases decisions on the tables, so a follower first applies all acknowledged changes. Set
+    #: automatically for definitions: PUT and PATCH with the scope `admin`.
     catches_up: bool = False
-    #: Every request is told to the audit, not only refused ones.
+    #: True if every request to this route is passed to the audit log, not only the refused ones.
     audited: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -96,34 +100,34 @@ class Route:
 
     @property
     def allows_head(self) -> bool:
-        """The route is a GET that only reads, so HEAD may do the same."""
+        """Whether the route also serves HEAD, which is the case for a GET without side effects."""
         return self.method == "GET" and self.needs not in _NO_HEAD
 
     def is_decided_by_leader(self, query: Mapping[str, str]) -> bool:
-        """Return whether a node that does not lead needs the leader for a request with this query."""
+        """Return whether a follower needs the leader to serve a request with this query."""
         return self.leader or ("consistency" in self.query and query.get("consistency") != "stale")
 
 
 class RequestPlan(NamedTuple):
-    """Route, formats and namespace of a request. Found out once for all that `whole.Repeated` stands for."""
+    """What a request head determines: route, formats and namespace. Cached for each `fast_parser.CommonHead`."""
 
     route: Route
-    #: The parameters of the path, decoded, in order.
+    #: The decoded path parameters, in order.
     parameters: list[str]
-    #: The format of the body (empty: unknown) and of the answer: JSON or MSGPACK.
+    #: The formats of the request body (empty: unsupported) and of the response: JSON or MSGPACK.
     content_type: str
     response_type: str
     namespace: str
-    #: The client for which another node sends the request.
+    #: The original client, if another node has forwarded this request.
     forwarded_for: str | None
-    #: A web page sends the request, so its origin is checked.
+    #: True if a browser sent the request for a web page, so its origin must be checked.
     from_web_page: bool
 
 
 def plan_request(request: Request, route: Route, parameters: list[str]) -> RequestPlan:
-    """Raises Problem 422 for a header that the API does not understand."""
+    """Build the plan of a request from its route and headers. Raises Problem 422 for an invalid or misspelt header."""
     headers = request.headers
-    if not isinstance(request, BufferedRequest):  # `whole` leaves unknown headers to aiohttp
+    if not isinstance(request, BufferedRequest):  # the fast path accepts no unknown Raftq- headers
         identifiers.check_headers(headers)
     if headers.get(FORWARD, "proxy") != "proxy":
         raise Problem("invalid", f"{FORWARD} can only be proxy: send that, or leave the header out.")
@@ -151,7 +155,7 @@ class Router:
     def __init__(self, routes: Iterable[Route]) -> None:
         self.all = tuple(routes)
         self._root = _TrieNode()
-        #: The first segments of all paths.
+        #: The first path segments of all routes.
         self.first_segments: Container[str] = self._root.segments
         for route in self.all:
             self._add(route)
@@ -168,7 +172,7 @@ class Router:
         node.methods[route.method] = route
 
     def find(self, method: str, path: str) -> tuple[Route, list[str]]:
-        """Return the route, and the parameters of the path in order. Raises Problem 404 or 405."""
+        """Return the matching route, and the path parameters in order. Raises Problem 404 or 405."""
         node = self._root
         parameters = []
         for segment in path.split("/")[1:]:
@@ -199,7 +203,8 @@ class Router:
                 break
             node, known = child, f"{known}/{segment}"
         continuations = sorted(filter(None, node.segments)) or ["a name"]
-        detail = f"There is nothing at {path}. {known or '/'} continues with: {', '.join(continuations)}. A name has no slash."
+        detail = f"There is nothing at {path}. {known or '/'} continues with: "
+        detail += f"{', '.join(continuations)}. A name has no slash."
         return Problem("not-found", detail)
 
     def _nearest(self, segments: list[str]) -> str | None:

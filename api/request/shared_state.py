@@ -1,4 +1,7 @@
-"""The objects that all requests to a node share. Handlers reach them as `call.shared`. None of them imports `Call`."""
+"""The state that all requests to a node share. Handlers reach it as `ctx.shared`.
+
+None of these objects imports `RequestContext`.
+"""
 
 from __future__ import annotations
 
@@ -23,37 +26,38 @@ from raftq.replication.stage_metrics import Histogram
 
 
 class ApiCounters:
-    """Counts and durations that the API of a node records for `/metrics`."""
+    """The counters and histograms that the API records for `/metrics`."""
 
     def __init__(self) -> None:
         #: Open connections, including those in their TLS handshake.
         self.connections = 0
-        #: Requests that are being answered.
+        #: Number of requests that are being handled.
         self.in_flight = 0
-        #: (method, pattern of the route, status) -> answers. Method and pattern are empty when no route matched.
+        #: (method, route pattern, status) -> number of responses. Method and pattern are empty if no route matched.
         self.responses: Counter[tuple[str, str, int]] = Counter()
-        #: Setting of a limit -> how often the limit refused a request or closed a connection.
+        #: Setting name of a limit -> how often that limit refused a request or closed a connection.
         self.limit_hits: Counter[str] = Counter()
-        #: Operations of streams that were answered with `forbidden`.
+        #: Number of stream operations that were refused as `forbidden`.
         self.forbidden = 0
-        #: Seconds from the head of a request until its command was given to the replica, without the wait for messages.
+        #: Time from the arrival of a request head until its command is proposed, excluding long poll waits.
         self.parse_seconds = Histogram()
 
     def limit_problem(self, limit: str, detail: str, kind: str = "overloaded", **fields: Any) -> Problem:
-        """Count that the limit of this setting was met, and return the problem that says so."""
+        """Count a hit of the limit with this setting name, and return the Problem that reports it."""
         self.limit_hits[limit] += 1
         return Problem(kind, detail, limit=limit, **fields)
 
 
 class SharedState:
-    """`monitoring.shared` adds what only monitoring uses."""
+    """The per-node objects that all requests share. `monitoring/monitoring_state.py` adds those for monitoring."""
 
     def __init__(self, node: Node, add_action: Callable[[Action], None]) -> None:
-        """note: keeps an action of an operator."""
+        """`add_action` stores an operator's action in the activity log."""
         self.node = node
-        #: The cluster's machine version at the last look. It never decreases.
+        #: The cluster's machine version when it was last read. It never decreases.
         self.version = 1
-        #: The term in which this node was elected, until it has applied the entries of earlier leaders. Otherwise 0.
+        #: The term in which this node was elected leader, until it has applied the entries of earlier terms. Otherwise
+        #: 0.
         self.elected_term = 0
         self.counters = ApiCounters()
         self.admission = Admission(node.limits)
@@ -66,5 +70,5 @@ class SharedState:
         self.consumers = ConsumerTracker(lambda: node.replica.wall_ms(), node.folder)
         self.producers = ProducerTracker()
         self.websockets = OpenWebSockets(node, self.throttle)
-        #: Given when the leader has changed, and when the node stops.
+        #: Notified when the leader changes, and when the node stops.
         self.leader_changed = Signal()

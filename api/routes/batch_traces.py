@@ -1,7 +1,8 @@
-"""Adds the trace of the request that creates a batch to the messages that follow the batch.
+"""Propagates the tracing context of the request that creates a batch to the batch's follow-up messages.
 
-The trace is not part of the definition: a job that runs again has another span, and must get the same batch. The state
-machine compares whole commands, so a repeated request is proposed with the trace that the batch has stored.
+The trace is not part of the batch's definition: a job that is retried has another span, and must still get the same
+batch. The state machine compares whole commands, so a repeated request is proposed with the trace that the batch has
+stored.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from raftq.queues import commands, message_format
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.requests import TRACE_FIELDS
 
-#: Older nodes would refuse the repeated request, so traces are ignored until every node has this machine version.
+#: Traces are ignored until every node has this machine version, because older nodes would refuse a repeated request.
 TRACE_VERSION = 11
 
 
@@ -40,7 +41,10 @@ async def stored_trace(ctx: RequestContext, key: str, untraced: Sequence[command
 
 
 def with_trace(ctx: RequestContext, then: Sequence[FollowUpRequest], trace: Mapping[str, Any]) -> list[FollowUpRequest]:
-    """Return the messages with the trace, except those that have their own. Their attributes must be valid."""
+    """Return the follow-up messages with the trace in their attributes, except those that have a trace of their own.
+
+    The attributes must have been validated.
+    """
     coding: Any = msgspec.json if ctx.content_type is JSON else msgspec.msgpack
     traced = []
     for message in then:
@@ -57,5 +61,5 @@ def _trace_of(later: commands.FollowUp) -> dict[str, Any]:
 
 
 def _trace_in(attributes: Mapping[str, Any]) -> dict[str, Any]:
-    """The order is fixed, so that the same trace gives the same bytes."""
+    """Extract the trace fields from the attributes, in a fixed order, so that equal traces encode to equal bytes."""
     return {name: attributes[name] for name in TRACE_FIELDS if attributes.get(name) is not None}

@@ -1,4 +1,4 @@
-"""Create, close, read and list batches."""
+"""Route handlers that create, close, read and list batches: workflows in which many jobs (parts) complete together."""
 
 from __future__ import annotations
 
@@ -29,18 +29,20 @@ from raftq.queues.replies import BatchState
 from raftq.queues.views.view import View
 from raftq.requests import CODEC_MARK
 
-#: Pause between two looks at a batch that a request waits for.
+#: Interval at which a request that waits for a batch polls its state, in case a notification was missed.
 _POLL_SECONDS = 5.0
 
 
 def _key(ctx: RequestContext) -> str:
-    """Return the batch of the path. Raises Problem 422."""
+    """Return the key of the batch named in the path. Raises Problem 422."""
     return identifiers.queue_key(ctx.parameters[0], "batch")
 
 
 async def create(ctx: RequestContext) -> Response:
     """PUT /v1/batches/{batch}: Create a batch, or get the one that was created with the same definition.
-    Its name is free again a day after its end. This needs `produce` on each queue of `then`, too."""
+
+    Its name can be reused a day after it completes. This needs `produce` on each queue of `then`, too.
+    """
     key, payload = _key(ctx), await ctx.decode(request_schemas.BATCH)
     message_options.check_follow_up_count([payload.then])
     await message_options.confirm_version_for(ctx, payload.then)
@@ -65,8 +67,10 @@ async def create(ctx: RequestContext) -> Response:
 async def _create(
     ctx: RequestContext, key: str, payload: request_schemas.BatchRequest, untraced: list[commands.FollowUp]
 ) -> BatchState:
-    """Propose the batch with the trace of the request. If it exists or has no room for that trace, propose it again
-    with the trace that it has stored, or with none."""
+    """Propose the batch with the request's tracing context.
+
+    If the batch already exists or the trace does not fit, propose it again with the stored trace, or without a trace.
+    """
     times = milliseconds(payload.open_seconds), milliseconds(payload.result_seconds)
 
     async def attempt(trace: dict[str, str]) -> BatchState:
@@ -91,9 +95,10 @@ async def _create(
 
 
 async def _encoded_bodies(ctx: RequestContext, key: str, then: list[commands.FollowUp]) -> list[str | None]:
-    """Return the stored bodies that a codec has encoded, in base64, so that the client can compare them with its own.
+    """Return, in base64, the stored follow-up bodies that a client codec has encoded, so the client can compare them.
 
-    The list is empty unless the request has encoded bodies for the same queues. It reveals no plain body."""
+    The list is empty unless the request has encoded bodies for the same queues. It reveals no plain body.
+    """
     requested = list(flatten_follow_ups(then))
     if not any(map(_encoded_body, requested)):
         return []
@@ -109,8 +114,10 @@ def _encoded_body(later: commands.FollowUp) -> str | None:
 
 
 async def close(ctx: RequestContext) -> Response:
-    """POST /v1/batches/{batch}/close: Let the batch end as soon as all of its parts have ended. Until then, more parts
-    can be added."""
+    """POST /v1/batches/{batch}/close: Let the batch complete as soon as all of its parts have completed.
+
+    Until then, more parts can be added.
+    """
     key = _key(ctx)
     await ctx.decode(request_schemas.EMPTY)
     reply, _ = await propose(ctx, commands.CloseBatch(key), replies.BatchState, key)
@@ -134,7 +141,7 @@ def _to_response(batch: BatchState) -> response_schemas.Batch:
 
 
 def _to_detailed_response(view: View, batch: BatchState) -> response_schemas.Batch:
-    """Return the answer with the queues that have its dead letters."""
+    """Return the response for a batch, including the queues that contain its dead letters."""
     response = _to_response(batch)
     response.dead_letter_queues = (
         [identifiers.queue_name(key) for key in view.dead_letter_queues_of_batch(batch.number)] if batch.dead else []
@@ -143,7 +150,7 @@ def _to_detailed_response(view: View, batch: BatchState) -> response_schemas.Bat
 
 
 async def _require_batch(ctx: RequestContext) -> BatchState:
-    """Return the batch of the path. Raises Problem 404."""
+    """Return the state of the batch named in the path. Raises Problem 404."""
     key = _key(ctx)
     batch = (await requested_view(ctx)).batch(key)
     if batch is None:
@@ -152,8 +159,10 @@ async def _require_batch(ctx: RequestContext) -> BatchState:
 
 
 async def read(ctx: RequestContext) -> Response:
-    """GET /v1/batches/{batch}?wait=&consistency=: Read how many parts of a batch have ended. With `wait`, the answer
-    comes when the batch has ended, or after that time."""
+    """GET /v1/batches/{batch}?wait=&consistency=: Read how many parts of a batch have completed.
+
+    With `wait`, the response is sent when the batch completes, or after that time.
+    """
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
     batch = await _require_batch(ctx)
     if wait_seconds and batch.ended_ms is None:
@@ -169,7 +178,8 @@ async def read(ctx: RequestContext) -> Response:
 
 async def results(ctx: RequestContext) -> Response:
     """GET /v1/batches/{batch}/results?limit=&cursor=&consistency=: Read the results of the parts of a batch that is
-    done. They are kept for its `result_seconds`."""
+    done. They are stored for the batch's `result_seconds`.
+    """
     first = int_parameter(ctx, "cursor", 0, minimum=0, maximum=commands.PARTS_MAX)
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     batch = await _require_batch(ctx)
@@ -189,8 +199,10 @@ async def results(ctx: RequestContext) -> Response:
 
 
 async def list_all(ctx: RequestContext) -> Response:
-    """GET /v1/batches?prefix=&undone=&limit=&cursor=&consistency=: List the batches by name. With `undone=true`, only
-    those that run or have failed."""
+    """GET /v1/batches?prefix=&undone=&limit=&cursor=&consistency=: List the batches by name.
+
+    With `undone=true`, list only batches that are running or have failed.
+    """
     prefix, cursor = name_parameter(ctx, "prefix"), name_parameter(ctx, "cursor")
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     replica, undone = ctx.node.replica, bool_parameter(ctx, "undone")

@@ -1,4 +1,4 @@
-"""Routes for the cluster (members, leader, digest, backup) and for this node (health and readiness)."""
+"""Route handlers for the cluster (members, leader, digest, backup) and for this node's health and readiness."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ T = TypeVar("T")
 TEXT = "text/plain; charset=utf-8"
 
 _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]/,=]+):(\d{1,5})")
-#: A node can listen on these addresses, but other nodes cannot connect to them.
+#: Wildcard addresses: a node can listen on them, but other nodes cannot connect to them.
 _WILDCARDS = frozenset(("0.0.0.0", "[::]"))  # noqa: S104 - refused
-#: A backup repeats its read this often, as long as the node applies entries in between.
+#: Maximum attempts at the linearizable read before a backup. It is retried only while the node keeps applying entries.
 _CATCH_UP_ATTEMPTS = 8
 
 _log = structlog.get_logger("raftq.api")
@@ -46,17 +46,17 @@ The HTTP API is at http://HOST/docs, and as OpenAPI at http://HOST/openapi.json.
 
 
 async def welcome(_ctx: RequestContext) -> Response:
-    """GET /: Say what this is."""
+    """GET /: Return a short introduction to raftq in plain text."""
     return Response(_WELCOME, content_type=TEXT)
 
 
 async def describe(ctx: RequestContext) -> Response:
-    """GET /v1/cluster: Describe the cluster as this node sees it. Any node answers."""
+    """GET /v1/cluster: Describe the cluster as this node sees it. Any node responds."""
     status, host = ctx.node.replica.status(), ctx.request.headers.get(hdrs.HOST)
     own = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(peer.api_url, own, host) for peer in status.peers]
     nodes = [
-        # Released clients cannot decode a `stopping` of null.
+        # `stopping` must be a boolean: released clients cannot decode null there.
         shown.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
@@ -98,7 +98,7 @@ async def remove(ctx: RequestContext) -> Response:
 
 
 def _checked_address(text: str) -> str:
-    """Raises Problem 422."""
+    """Validate a peer address of the form `host:port`, and return it. Raises Problem 422."""
     match = _ADDRESS.fullmatch(text)
     if match is None or int(match[2]) > 65535:
         raise problems.invalid("peer_address", f"give host:port, where the other nodes reach it, not {text[:100]!r}")
@@ -108,8 +108,10 @@ def _checked_address(text: str) -> str:
 
 
 async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]]) -> T:
-    """Make the change. Raises ReplicaError, and Problem 503 when the outcome is unknown: there is no request id to
-    retry it with."""
+    """Run a change of membership or leadership.
+
+    Raises ReplicaError, or Problem 503 if the outcome is unknown: such a change has no request id for a safe retry.
+    """
     try:
         return await leader_retries.run_with_retry(ctx, change)
     except OutcomeUnknown as error:
@@ -118,8 +120,10 @@ async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]
 
 
 async def snapshot(ctx: RequestContext) -> Response:
-    """GET /v1/cluster/snapshot: Download a backup. Any node answers, once it has applied all acknowledged changes.
-    A node without a leader sends what it has applied."""
+    """GET /v1/cluster/snapshot: Download a backup.
+
+    Any node responds, once it has applied all acknowledged changes. A node without a leader sends what it has applied.
+    """
     await _catch_up(ctx)
     try:
         async with ctx.node.backup() as backup:
@@ -134,7 +138,7 @@ async def snapshot(ctx: RequestContext) -> Response:
                 while chunk := await backup.read():
                     async with asyncio.timeout(ctx.node.limits.read_seconds):
                         await response.send(chunk)
-            except Exception as error:  # Part of the body was sent, so it is too late for a problem.
+            except Exception as error:  # Part of the body was sent, so it is too late for an error response.
                 _log.warning("a backup was not sent whole", reason=str(error) or type(error).__name__)
             return response
     except BackupRefused as error:
@@ -142,8 +146,10 @@ async def snapshot(ctx: RequestContext) -> Response:
 
 
 async def _catch_up(ctx: RequestContext) -> None:
-    """Wait until this node has applied all acknowledged changes, unless it has no leader. Raises Problem 409 if it has
-    one and stays behind, and like `reads.newest`."""
+    """Wait until this node has applied all acknowledged changes, unless it has no leader.
+
+    Raises Problem 409 if the node has a leader but stays behind, and whatever `reads.linearizable_view` raises.
+    """
     replica = ctx.node.replica
     ctx.leader_wait_seconds = (
         leader_retries.LEADER_WAIT_SECONDS
@@ -153,7 +159,7 @@ async def _catch_up(ctx: RequestContext) -> None:
         try:
             await reads.linearizable_view(ctx)
             return
-        except NotLeader:  # A node that is busy catching up may not hear its leader for a moment.
+        except NotLeader:  # A node that is busy catching up may briefly lose contact with its leader.
             if replica.status().applied_index == applied_index:
                 break
     if replica.accepts_commands():
@@ -167,15 +173,18 @@ async def digest(ctx: RequestContext) -> Response:
 
 
 async def health(ctx: RequestContext) -> Response:
-    """GET /healthz?queues=&prefix=&limit=&cursor=: Check that the process answers. With queues=true, also return the
-    number of messages in each queue, as this node has applied them: a page of at most 500 queues, by name."""
+    """GET /healthz?queues=&prefix=&limit=&cursor=: Check that the process responds.
+
+    With queues=true, also return the number of messages in each queue, as this node has applied them: a page of at most
+    500 queues, by name.
+    """
     if stats.wants_queues(ctx):
         return await stats.queue_counts_page(ctx)
     return Response(b"ok\n", content_type=TEXT)
 
 
 async def readiness(ctx: RequestContext) -> Response:
-    """GET /readyz: Check that this node votes, and can serve writes, itself or through the leader."""
+    """GET /readyz: Check that this node is a voter, and can serve writes, itself or through the leader."""
     node = ctx.node
     if node.stopping:
         raise problems.stopping()
@@ -183,7 +192,8 @@ async def readiness(ctx: RequestContext) -> Response:
     if not status.ready:
         leader = f"the leader {status.leader} is not confirmed" if status.leader else "there is no leader"
         raise Problem("no-leader", f"Not ready: {leader} in term {status.term}. Retry.", retry_after=1)
-    # Until then, the cluster may tolerate no failure, and Kubernetes must not stop another node.
+    # A learner is not ready: until it votes, the cluster may tolerate no failure, and Kubernetes must not stop another
+    # node.
     if not any(peer.voter for peer in status.peers if peer.id == status.node_id):
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
     return Response(b"ready\n", content_type=TEXT)

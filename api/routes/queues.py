@@ -1,4 +1,4 @@
-"""Define, read, change, pause, purge, delete and list queues."""
+"""Route handlers that define, read, change, pause, purge, delete and list queues."""
 
 from __future__ import annotations
 
@@ -36,14 +36,16 @@ from raftq.requests import NAME_CHARACTERS_MAX, BackoffFields
 
 
 async def define(ctx: RequestContext) -> Response:
-    """PUT /v1/queues/{queue}: Define a queue. Settings that are left out get their defaults. A request without a
-    body creates the queue if necessary, and changes no settings. A pause made with the pause route stays, unless
-    `paused` is given."""
+    """PUT /v1/queues/{queue}: Define a queue.
+
+    Omitted settings get their defaults. A request without a body creates the queue if necessary, and changes no
+    settings. A pause made with the pause route stays, unless `paused` is given.
+    """
     queue, if_missing = ctx.queue, bool_parameter(ctx, "if_missing")
     payload = await ctx.decode(request_schemas.QUEUE)
     if_missing = if_missing or not ctx.body
     settings, _ = _settings(ctx, payload)
-    # The settings that change in an existing queue. None: all.
+    # Names of the settings to change if the queue already exists. None means all.
     only: list[str] | None = [] if if_missing else None
     command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, payload))
     options = dict.fromkeys(_OPTIONS.values()) | _options(payload)
@@ -51,8 +53,8 @@ async def define(ctx: RequestContext) -> Response:
     try:
         return await _define(ctx, _with_options(ctx, command, options), resumes=resumes)
     except problems.Problem as problem:
-        if if_missing and problem.kind == "conflict":  # The queue has another number of partitions.
-            with suppress(problems.Problem):  # The queue does not exist: the conflict is with another one.
+        if if_missing and problem.kind == "conflict":  # the queue exists with another number of partitions
+            with suppress(problems.Problem):  # 404: the queue does not exist, so the conflict is with another queue
                 return await read(ctx)
         raise
 
@@ -60,7 +62,7 @@ async def define(ctx: RequestContext) -> Response:
 def _with_options(
     ctx: RequestContext, command: commands.DefineQueue, options: Mapping[str, int | None]
 ) -> commands.DefineQueue:
-    """Return the command that also changes the options. While the cluster is too old for them, no queue has any."""
+    """Return a command that also sets the queue options, unless none is set and the cluster is too old to have any."""
     if options.get("fair"):
         check_version(ctx, OPTIONS_SINCE["fair"], "Fair queues")
     supports_options = ctx.node.replica.stale().version >= commands.DefineQueueWithOptions.since
@@ -73,9 +75,9 @@ def _with_options(
 async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes: bool = False) -> Response:
     """Define the queue, and create its dead-letter queue.
 
-    The first dead letter would create it, too. But a client that reads it earlier expects an empty queue, not 404.
-
-    resumes: also lift an operator's pause, which the definition itself keeps."""
+    The first dead letter would create that queue too, but a client that reads it earlier expects an empty queue, not
+    404. With `resumes`, also lift an operator's pause, which the definition alone would keep.
+    """
     queue = command.queue
     previous = read_before_change(ctx, lambda view: view.queue(queue))
     reply, _ = await propose(ctx, command, replies.QueueDefined, queue)
@@ -85,7 +87,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     dead = command.settings.dead_letter_queue
     dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
-    # The queue is defined, even if the leader is lost now, or this node ends.
+    # The definition is committed, so ignore errors from here on, such as a lost leader or a shutdown of this node.
     with suppress(ReplicaError):
         await ctx.node.replica.read()  # a follower may not have applied the change yet
     with suppress(ReplicaError):
@@ -107,9 +109,12 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
 def settings_activity(
     previous: QueueInfo | None, after: QueueSettings, options: Mapping[str, int], *, created: bool
 ) -> RequestActivity:
-    """Return what a change of settings did. It often does nothing: many programs define their queues at each start.
+    """Build the activity entry for a definition. It often has no action, since many programs define their queues at
+    each start.
 
-    known: the queue before. None if this node did not know it yet; then only a pause counts as a change."""
+    `previous` is the queue before the change. It is None if this node did not know the queue yet, and then only a pause
+    counts as a change.
+    """
     old = QueueSettings() if created else replace(after, paused=False) if previous is None else previous.settings
     old_options = {} if created else options if previous is None else previous.options
     fields_before, fields_after = (
@@ -124,7 +129,7 @@ def settings_activity(
 
 
 def _partitions(queue: str, payload: QueueRequest) -> int | None:
-    """Raises Problem 422."""
+    """Return the requested number of partitions, or None. Raises Problem 422 if their names would be too long."""
     if isinstance(payload.partitions, int) and len(f"{identifiers.queue_name(queue)}.63") > NAME_CHARACTERS_MAX:
         raise problems.invalid("queue", "partitions add up to three characters to the name: choose a shorter one")
     return payload.partitions if isinstance(payload.partitions, int) else None
@@ -156,8 +161,10 @@ def _resume_command(queue: str) -> commands.DefineQueue:
 
 
 def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings, list[str]]:
-    """Return the settings, with defaults for those not given, and the names of those given. Raises Problem 403 and
-    422."""
+    """Return the queue settings, with defaults for omitted fields, and the names of the fields that the request gives.
+
+    Raises Problem 403 or 422.
+    """
     values: dict[str, Any] = {}
     for name in payload.__struct_fields__:
         value = getattr(payload, name)
@@ -165,7 +172,7 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
             field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
     if isinstance(payload.dead_letter_queue, str):
-        # Otherwise a token could send messages to any queue by way of dead letters.
+        # Require `produce` on the dead-letter queue. Otherwise a token could write to any queue through dead letters.
         auth.require(ctx, "produce", payload.dead_letter_queue)
     if values.get("dead_letter_queue") == ctx.queue:
         raise problems.invalid("dead_letter_queue", "name another queue: this one cannot be its own")
@@ -174,7 +181,7 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
 
 
 def _options(payload: QueueRequest) -> dict[str, int | None]:
-    """Return the options that were given."""
+    """Return the queue options that the request gives, in their stored names and units. None clears an option."""
     values = {option: getattr(payload, name) for name, option in _OPTIONS.items()}
     return {
         option: (milliseconds(value) if option.endswith("_ms") else int(value)) if value else None
@@ -198,7 +205,7 @@ def _backoff(payload: BackoffFields) -> Backoff:
     return Backoff(milliseconds(payload.initial_seconds), factor_milli, milliseconds(payload.max_seconds))
 
 
-#: Name of a setting -> field of `QueueSettings`, and conversion. Settings not listed here are the same in both.
+#: Request field -> (field of `QueueSettings`, conversion function). Unlisted fields are copied unchanged.
 _CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "lease_seconds": ("lease_ms", milliseconds),
     "delay_seconds": ("delay_ms", milliseconds),
@@ -207,7 +214,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "dead_letter_queue": ("dead_letter_queue", _dead_letter_queue),
     "backoff": ("backoff", _backoff),
 }
-#: Name of a setting -> option of the queue (`queues.features.options`).
+#: Request field -> name of the queue option that stores it (`queues.features.queue_options`).
 _OPTIONS = {
     "fair": "fair",
     "result_seconds": "result_ms",

@@ -1,4 +1,4 @@
-"""Begin, read and cancel redrives."""
+"""Route handlers that start, read and cancel redrives, which move dead letters back into queues."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def begin(ctx: RequestContext) -> Response:
     )
     view = await up_to_date_view(ctx)
     if view.partitions(queue) is not None:
-        require_unpartitioned_queue(view, queue)  # raises; the state machine would say that there is no such queue
+        require_unpartitioned_queue(view, queue)  # raises 409; the state machine would report a missing queue
     check_target(view, command.target)
     reply, _ = await propose(ctx, command, replies.RedriveProgress, queue)
     return ctx.respond(_to_response(reply), 202)
@@ -63,7 +63,7 @@ async def read(ctx: RequestContext) -> Response:
 
 
 async def cancel(ctx: RequestContext) -> Response:
-    """DELETE /v1/queues/{queue}/redrive: Cancel the redrive. Messages that were moved stay there."""
+    """DELETE /v1/queues/{queue}/redrive: Cancel the redrive. Messages that were already moved are not moved back."""
     queue = ctx.queue
     reply, _ = await propose(ctx, commands.CancelRedrive(queue), replies.RedriveProgress, queue)
     return ctx.respond(_to_response(reply))

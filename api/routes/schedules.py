@@ -1,7 +1,8 @@
-"""Define, read, pause, run, remove and list schedules.
+"""Route handlers that define, read, pause, run, remove and list schedules.
 
-The time of the first tick is computed here. The leader computes those of the others
-(`queues/leader/schedule_ticks.py`)."""
+A tick is one firing of a schedule. The time of the first tick is computed here. The leader computes the times of later
+ticks (`queues/leader/schedule_ticks.py`).
+"""
 
 from __future__ import annotations
 
@@ -41,14 +42,14 @@ from raftq.queues.features.schedules.schedules import (
 from raftq.queues.replies import ScheduleState
 from raftq.queues.views.view import View
 
-#: Schedules whose messages one step converts to msgpack. Each may have 64 KiB.
+#: Maximum number of schedules whose messages one scan step converts to msgpack. Each message may have 64 KiB.
 _CONVERTED_MAX = 4
-#: Settings whose new values the activity shows. A message may be large.
+#: The settings whose changes the activity log shows. The message is omitted, because it may be large.
 _SETTINGS = ("cron", "time_zone", "interval_seconds", "queue", "topic", "missed", "paused", "repeat")
 
 
 def _key(ctx: RequestContext) -> ScheduleKey:
-    """Return the schedule of the path. Raises Problem 422."""
+    """Return the key of the schedule named in the path. Raises Problem 422."""
     return identifiers.queue_key(ctx.parameters[0], "schedule")
 
 
@@ -70,7 +71,8 @@ async def define(ctx: RequestContext) -> Response:
         check_version(ctx, DefineScheduleWithRepeat.since, DefineScheduleWithRepeat.feature_name)
         command = DefineScheduleWithRepeat(key, schedule, next_ms, payload.repeat)
     reply, _ = await propose(ctx, command, replies.ScheduleDefined, schedule.topic or key)
-    if isinstance(reply, replies.ScheduleChanged) and payload.paused is False:  # an operator's pause was kept
+    # the definition kept an operator's pause
+    if isinstance(reply, replies.ScheduleChanged) and payload.paused is False:
         reply, _ = await propose(ctx, ResumeSchedule(key, schedule.times, next_ms), replies.ScheduleChanged, key)
     response = _definition_response(ctx, command, reply)
     if reply.created or previous is None:
@@ -83,7 +85,7 @@ async def define(ctx: RequestContext) -> Response:
 def _definition_response(
     ctx: RequestContext, command: commands.DefineSchedule, reply: replies.ScheduleDefined
 ) -> response_schemas.Schedule:
-    """Return the schedule as it is after a definition."""
+    """Return the response struct for a schedule that was just defined."""
     if isinstance(reply, replies.ScheduleChanged):
         return _to_response(ctx, command.schedule, reply.definition, reply.state, reply.repeat_limit)
     response = _to_response(ctx, command.schedule, command.definition, reply.state)
@@ -99,8 +101,10 @@ async def pause(ctx: RequestContext) -> Response:
 
 
 async def resume(ctx: RequestContext) -> Response:
-    """POST /v1/schedules/{schedule}/resume: Tick again from now on. Ticks during the pause are not made up for. This
-    needs `produce` on the queue or topic, too."""
+    """POST /v1/schedules/{schedule}/resume: Tick again from now on.
+
+    Ticks that fell into the pause are skipped. This needs `produce` on the queue or topic, too.
+    """
     return await _set_paused(ctx, paused=False)
 
 
@@ -120,7 +124,7 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
         command = PauseSchedule(key) if paused else ResumeSchedule(key, schedule.times, next_ms)
         reply, _ = await propose(ctx, command, replies.ScheduleChanged, key)
         response = _to_response(ctx, key, reply.definition, reply.state, reply.repeat_limit)
-    else:  # While older nodes run, a pause is part of the definition.
+    else:  # The cluster's machine version has no pause command yet, so redefine the schedule with `paused` changed.
         fields = key, msgspec.structs.replace(schedule, paused=paused), next_ms
         definition = (
             commands.DefineSchedule(*fields) if runs is None else DefineScheduleWithRepeat(*fields, runs.repeat)
@@ -136,7 +140,7 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
 
 
 def _change_activity(previous: response_schemas.Schedule, updated: response_schemas.Schedule) -> RequestActivity:
-    """Return what a definition of an existing schedule did: often nothing, at each start of a program."""
+    """Build the activity entry for redefining a schedule. It often has no action: programs do this at each start."""
     if updated == previous:
         return RequestActivity("")
     changes = {name: getattr(updated, name) for name in _SETTINGS if getattr(updated, name) != getattr(previous, name)}
@@ -146,9 +150,11 @@ def _change_activity(previous: response_schemas.Schedule, updated: response_sche
 
 
 def _checked_schedule(ctx: RequestContext, payload: ScheduleRequest, previous: Schedule | None) -> Schedule:
-    """Check the request. Raises Problem 403, 413 or 422.
+    """Validate the request and return the schedule to store. Raises Problem 403, 413 or 422.
 
-    known: the schedule as it is. Its times were accepted, maybe by an older version, so they stay valid."""
+    `previous` is the stored schedule. Its cron expression and time zone were accepted once, maybe by an older version,
+    so they stay valid.
+    """
     if (payload.cron is None) == (payload.interval_seconds is None):
         raise problems.invalid("cron", "give either cron or interval_seconds")
     if (payload.queue is None) == (payload.topic is None):
@@ -176,7 +182,7 @@ def _checked_schedule(ctx: RequestContext, payload: ScheduleRequest, previous: S
 
 @contextmanager
 def _as_invalid_field(field: str) -> Iterator[None]:
-    """Raises Problem 422 with this field instead of a ValueError."""
+    """Turn a ValueError in the `with` block into Problem 422 for this field."""
     try:
         yield
     except ValueError as error:
@@ -184,11 +190,11 @@ def _as_invalid_field(field: str) -> Iterator[None]:
 
 
 def _message_part(ctx: RequestContext, message: MessageRequest) -> EnqueuePart:
-    """Return the schedule's message. Raises Problem 409, 413 or 422."""
+    """Validate and pack the schedule's message. Raises Problem 409, 413 or 422."""
     message_options.refuse_options([message], "message.", "batch", "then", "expires_seconds")
     if message.dedup_id is not None:
         raise problems.invalid("message.dedup_id", "leave it out: each tick is a new message")
-    if message.dedup_until is not None:  # the name of the schedule is the id
+    if message.dedup_until is not None:  # the schedule's name serves as the dedup id
         check_version(ctx, EnqueueWithOptions.since, "Schedules with dedup_until")
         message = msgspec.structs.replace(message, dedup_id=ctx.parameters[0])
         message_options.dedup_until_option(ctx, message, "message.")
@@ -249,21 +255,23 @@ async def remove(ctx: RequestContext) -> Response:
 
 
 async def run(ctx: RequestContext) -> Response:
-    """POST /v1/schedules/{schedule}/run: Send the message of a schedule now. Its ticks stay as they are, and it may be
-    paused. This needs `produce` on the queue or topic, too."""
+    """POST /v1/schedules/{schedule}/run: Send the message of a schedule now.
+
+    This does not affect its ticks, and also works while it is paused. This needs `produce` on the queue or topic, too.
+    """
     key = _key(ctx)
     name = identifiers.queue_name(key)
     payload = await ctx.decode(request_schemas.RUN)
     request = request_key(payload.request_id, payload.request_seconds)
     if request is not None:
-        request.id = f"{name}\0{request.id}"  # the queue keeps it, also for other schedules
+        request.id = f"{name}\0{request.id}"  # request ids are stored per queue, which other schedules may share
     record = (await linearizable_view(ctx)).schedule(key)
     if record is None:
         raise problems.unknown("schedule", key)
     schedule = record.definition
     target = schedule.queue or schedule.topic or ""
     auth.require(ctx, "produce", identifiers.queue_name(target))
-    # It is none of the numbered ticks, so it has no `tick`. The name needs no JSON escapes.
+    # A manual run is not a numbered tick, so it gets no `tick` attribute. The name needs no JSON escapes.
     extra_attributes = b'"schedule":"%b","tick_at_ms":%d' % (name.encode(), ctx.node.replica.wall_ms())
     parts = [
         msgspec.structs.replace(

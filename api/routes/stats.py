@@ -1,6 +1,7 @@
-"""Counts of messages, in one queue and in all queues, and how fast the totals grow.
+"""Route handlers for message counts and rates, of one queue and of all queues.
 
-The state machine keeps the sums of all queues, so no request reads every queue."""
+The state machine maintains the sums over all queues, so no request has to read every queue.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +23,9 @@ from raftq.api.request.reads import (
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.views.view import QueueCounters, QueueInfo, View
 
-#: Periods in seconds of the rates, in the order of `Rates`.
+#: The periods in seconds over which rates are measured, in the order of the fields of `Rates`.
 PERIODS = (10, 60)
-#: Last actions of a queue among which its history looks for pauses.
+#: Number of a queue's most recent actions that are searched for pauses, for its history.
 _ACTIONS_MAX = 200
 
 
@@ -87,14 +88,14 @@ def _fields(view: View, key: str | None, values: dict[str, int], oldest_ms: int 
 
 
 def _rate(view: View, key: str | None, seconds: int, now_ms: int) -> shown.Rate:
-    """Return the rates per second over about `seconds`, and the exact period."""
+    """Return the rates per second over roughly the last `seconds`, together with the exact period measured."""
     growth, took_ms = view.growth(key, seconds * 1000, now_ms)
     rates = {name: round(count * 1000 / took_ms, 3) if count else 0.0 for name, count in growth.items()}
     return shown.Rate(seconds=took_ms / 1000, **rates)
 
 
 def age_seconds(since_ms: int | None, now_ms: int) -> float | None:
-    """Return the age in seconds. `now_ms` is cluster time, so all nodes show about the same age."""
+    """Return the seconds since `since_ms`. `now_ms` is cluster time, so all nodes show about the same age."""
     return None if since_ms is None else max(0, now_ms - since_ms) / 1000
 
 

@@ -1,4 +1,4 @@
-"""Create, list, read and revoke tokens."""
+"""Route handlers that create, list, read and revoke API tokens."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ID = re.compile(r"[0-9a-f]{12}", re.ASCII)
 
 
 async def create(ctx: RequestContext) -> Response:
-    """POST /v1/tokens: Create a token. Only this answer has its text: the cluster keeps a digest."""
+    """POST /v1/tokens: Create a token. Only this response contains its secret: the cluster stores just a digest."""
     payload = await ctx.decode(request_schemas.TOKEN)
     name, grants = identifiers.checked_name("name", payload.name), _grants(payload.grants)
     if required_version(grants) == READ_VERSION:
@@ -52,16 +52,16 @@ async def create(ctx: RequestContext) -> Response:
 
 
 def _grants(payload: list[request_schemas.GrantRequest]) -> list[Grant]:
-    """Raises Problem 422."""
+    """Validate the grants of a new token. Raises Problem 422."""
     if not 1 <= len(payload) <= GRANTS_MAX:
         raise problems.invalid("grants", f"give 1 to {GRANTS_MAX}")
     return [Grant(grant.scope, _names(f"grants[{index}].names", grant.names)) for index, grant in enumerate(payload)]
 
 
 def _names(field: str, text: str) -> str:
-    """Raises Problem 422."""
+    """Validate the `names` of a grant: one name, or a prefix that ends in `*`. Raises Problem 422."""
     if text.endswith(ALL):
-        # `.` and `..` are invalid names, but valid beginnings of names.
+        # Append a character before validating: `.` and `..` are invalid names, but valid prefixes.
         identifiers.checked_name(field, f"{text[:-1]}_")
     else:
         identifiers.checked_name(field, text)
@@ -93,7 +93,7 @@ async def read(ctx: RequestContext) -> Response:
 
 
 async def revoke(ctx: RequestContext) -> Response:
-    """DELETE /v1/tokens/{id}: Revoke a token. Its streams end."""
+    """DELETE /v1/tokens/{id}: Revoke a token. Its open streams are closed."""
     token_id = _id(ctx)
     previous = read_before_change(ctx, lambda view: view.token(token_id))
     await propose(ctx, commands.RevokeToken(token_id), replies.TokenRevoked, "")
@@ -102,7 +102,7 @@ async def revoke(ctx: RequestContext) -> Response:
 
 
 def _id(ctx: RequestContext) -> str:
-    """Return the id in the path. Raises Problem 404 when it cannot be an id."""
+    """Return the token id in the path. Raises Problem 404 if it is malformed."""
     token_id = ctx.parameters[0]
     if not _ID.fullmatch(token_id):
         raise problems.unknown_token()

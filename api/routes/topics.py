@@ -1,4 +1,4 @@
-"""Define, read, remove and list topics and their subscriptions, and publish messages to them."""
+"""Route handlers that define, read, remove and list topics and their subscriptions, and that publish messages."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from raftq.queues.views.view import View
 
 
 def _topic(ctx: RequestContext) -> TopicKey:
-    """Return the topic of the path. Raises Problem 422."""
+    """Return the key of the topic named in the path. Raises Problem 422."""
     return identifiers.queue_key(ctx.parameters[0], "topic")
 
 
 def _queue(ctx: RequestContext) -> QueueKey:
-    """Return the queue of a subscription's path. Raises Problem 422."""
+    """Return the key of the queue named in a subscription's path. Raises Problem 422."""
     return identifiers.queue_key(ctx.parameters[1])
 
 
@@ -90,7 +90,7 @@ async def subscribe(ctx: RequestContext) -> Response:
     """PUT /v1/topics/{topic}/subscriptions/{queue}: Subscribe a queue, or change the filter of its subscription.
     A queue that does not exist is created."""
     topic, queue = _topic(ctx), _queue(ctx)
-    # A client needs no right on the queue to publish, but it needs one to subscribe the queue.
+    # Publishing needs no permission on the subscribed queues, so subscribing a queue requires `produce` on it.
     auth.require(ctx, "produce", ctx.parameters[1])
     payload = await ctx.decode(request_schemas.SUBSCRIPTION)
     if payload.filter is UNSET:
@@ -112,7 +112,7 @@ def subscription_activity(queue: QueueKey, action: str) -> RequestActivity:
 
 
 def filter_text(ctx: RequestContext, payload: request_schemas.Filter) -> bytes:
-    """Return the filter as it is stored. Raises Problem 409 and 422."""
+    """Validate a message filter and return its stored form. Raises Problem 409 or 422."""
     try:
         parsed = filters.parse(msgspec.json.encode(payload))
     except (TypeError, ValueError) as error:  # msgpack has types that JSON lacks
@@ -164,7 +164,7 @@ async def subscriptions(ctx: RequestContext) -> Response:
 
 
 def _attributes(ctx: RequestContext) -> bytes | None:
-    """Raises Problem 422."""
+    """Return the query parameter `attributes` as compact JSON, or None if it is absent. Raises Problem 422."""
     text = ctx.query.get("attributes")
     if text is None:
         return None

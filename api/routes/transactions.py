@@ -1,4 +1,4 @@
-"""Transactions: enqueues and settlements in several queues, of which all are done or none."""
+"""The route handler for transactions: enqueues and settlements in several queues that are applied atomically."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from raftq.queues import commands, replies
 from raftq.queues.commands import Operation, QueueKey
 from raftq.requests import SettleOperation
 
-#: Reason of an obstacle -> type of its problem.
+#: The state machine's reason for refusing an operation -> the problem type in the response.
 _PROBLEM_TYPES = {
     "unknown_queue": "unknown-queue",
     "gone": "gone",
@@ -40,19 +40,21 @@ _PROBLEM_TYPES = {
 
 
 class _PlannedOperation(NamedTuple):
-    """One operation of the request."""
+    """One operation of the transaction request, translated into commands."""
 
-    #: More than one if the receipts belong to several queues. Then the transaction will be refused.
+    #: Usually one command. Receipts of several queues give several commands, and then the transaction is refused.
     commands: Sequence[Operation]
-    #: The receipts as they were given. Empty for an enqueue.
+    #: The receipts as the client sent them. Empty for an enqueue.
     receipts: Sequence[str]
-    #: Number of messages of an enqueue.
+    #: Number of messages in an enqueue. 0 for other operations.
     messages: int
 
 
 async def transact(ctx: RequestContext) -> Response:
-    """POST /v1/transactions: Do several operations on queues of one namespace: all or none. A refusal names
-    the operations that could not be done."""
+    """POST /v1/transactions: Do several operations on queues of one namespace: all or none.
+
+    A refusal names the operations that could not be done.
+    """
     payload = await ctx.decode(request_schemas.TRANSACT)
     if not payload.operations:
         raise problems.invalid("operations", "give at least one")
@@ -79,10 +81,11 @@ async def transact(ctx: RequestContext) -> Response:
 
 
 def _request_key(ctx: RequestContext, payload: request_schemas.TransactionRequest) -> commands.RequestKey | None:
-    """Return the request id. Raises Problem 422.
+    """Return the idempotency key of the transaction, or None. Raises Problem 422.
 
-    If tokens are required, the id also depends on the queues and on what is done with each. So a client never gets the
-    first answer to a request that it has no right to send."""
+    If tokens are required, the key also depends on the queues and on the operations on each. So a client never gets the
+    cached reply to a request that it has no permission to send.
+    """
     request = request_key(payload.request_id, payload.request_seconds)
     if request is None or not ctx.node.tokens_required:
         return request
@@ -94,7 +97,7 @@ def _request_key(ctx: RequestContext, payload: request_schemas.TransactionReques
 def _kind_of(
     operation: request_schemas.OperationRequest, field: str = ""
 ) -> tuple[str, EnqueueOperation | SettleOperation]:
-    """Return the name and the contents of the operation. Raises Problem 422 unless there is exactly one."""
+    """Return the operation's type, such as `ack`, and its struct. Raises Problem 422 unless exactly one type is set."""
     found = [(kind, item) for kind in request_schemas.OPERATIONS if (item := getattr(operation, kind)) is not None]
     if len(found) != 1:
         raise problems.invalid(field, f"give one of {', '.join(request_schemas.OPERATIONS)}, not {len(found)}")
@@ -123,7 +126,10 @@ def _check_limits(ctx: RequestContext, operations: list[request_schemas.Operatio
 
 
 def _plan(ctx: RequestContext, field: str, operation: request_schemas.OperationRequest) -> _PlannedOperation:
-    """field: where the operation is in the request, for problems. Raises Problem 403, 413 or 422."""
+    """Validate and authorize one operation, and build its commands. Raises Problem 403, 413 or 422.
+
+    `field` is the operation's path in the request, for error messages.
+    """
     kind, payload = _kind_of(operation, field)
     with _prefix_field(f"{field}.{kind}"):
         queue = identifiers.queue_key(payload.queue)
@@ -150,7 +156,7 @@ def _enqueue(ctx: RequestContext, queue: QueueKey, payload: EnqueueOperation) ->
 
 @contextmanager
 def _prefix_field(where: str) -> Iterator[None]:
-    """Put `where` before the field that a problem names."""
+    """Prefix the field path of any Problem raised in the `with` block with `where`."""
     try:
         yield
     except Problem as problem:
@@ -162,8 +168,10 @@ def _prefix_field(where: str) -> Iterator[None]:
 
 
 def _operation_results(plans: list[_PlannedOperation], reply: replies.Transacted) -> list[OperationResult]:
-    """Return the result of each operation. Raises Problem 409 if the reply was to an earlier request with the same id
-    and other operations."""
+    """Return the result of each operation.
+
+    Raises Problem 409 if this is the cached reply to an earlier request with the same id but other operations.
+    """
     enqueued = iter(reply.enqueued)
     operations: list[OperationResult] = []
     for plan in plans:
@@ -180,7 +188,7 @@ def _operation_results(plans: list[_PlannedOperation], reply: replies.Transacted
 
 
 def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoReturn:
-    """Raise the problem that names each operation that could not be done."""
+    """Raise Problem 409, listing each operation that the state machine refused."""
     proposed = [(position, command) for position, plan in enumerate(plans) for command in plan.commands]
     refused: dict[int, dict[str, Any]] = {}
     for obstacle in reply.failures:
@@ -202,7 +210,7 @@ def _refuse(plans: list[_PlannedOperation], reply: replies.Transacted) -> NoRetu
 def _gone_receipts(
     command: commands.Ack | commands.Nack | commands.Release | commands.Reject, results: list[bytes]
 ) -> list[str]:
-    """Return the receipts that hold no message."""
+    """Return the receipts of the command that no longer refer to a leased message."""
     return [
         f"{command.queue_number}.{referenced.lease_id}.{slot}"
         for referenced, statuses in zip(command.leases, results, strict=True)

@@ -1,7 +1,8 @@
-"""Admission: bounds what a node works on and holds in memory, and shares it among clients.
+"""Admission control: limits the requests and bytes in flight on a node, and shares these limits fairly among clients.
 
-Requests in work, bytes held, and leases that wait each have a `Budget`. A request beyond that is refused with 429.
-While several clients ask, they take turns, and small commands pass between large ones.
+Requests in flight, bytes held in memory, and long polls each have a `Budget`. A request that exceeds a budget is
+refused with 429. While several clients are active, their requests are admitted round robin, and small commands pass
+between large ones.
 """
 
 from __future__ import annotations
@@ -17,32 +18,33 @@ from raftq.queues.commands import Lease
 from raftq.queues.views.lookahead import Lookahead
 from raftq.replication.stage_metrics import Histogram
 
-#: How many times what is left of a budget one client may have.
+#: A client may acquire more of a budget only while it holds less than this multiple of the free remainder.
 SHARE_FACTOR = 7
-#: Bytes of a body that count as much as one more small request.
+#: A request weighs 1, plus 1 for every this many bytes of its body.
 BYTES_PER_WEIGHT = 2048
-#: A request counts for at most this part of all requests in work, however large it is.
+#: The weight of one request is capped at the request budget divided by this, however large its body is.
 MAX_WEIGHT_DIVISOR = 16
-#: While several clients ask, this part of the requests that may be in work is worked on at once; the others wait.
+#: While several clients are active, only the request budget divided by this runs concurrently. Other requests wait.
 CONCURRENCY_DIVISOR = 5
-#: A client that has less than this in work begins at once.
+#: A client whose active requests weigh less than this is admitted without waiting.
 LIGHT_CLIENT_WEIGHT = 8
-#: After this number of requests in a row from one client, nobody else is waited for.
+#: After this many consecutive requests from one client, it counts as the only client, and no request is held back.
 SOLE_CLIENT_REQUESTS = 1_000
-#: Commands beyond this size are entries of their own, and occupy the disk longer than hundreds of small ones.
+#: A command above this size gets its own log entry, and occupies the disk longer than hundreds of small commands.
 LARGE_BYTES = 512 * 1024
 PAUSE_SECONDS_MAX = 1.0
-#: A refusal costs the node half of what a request does. So refusals beyond this rate are answered later, within a
-#: maximum time: a client that repeats its requests at once has to wait.
+#: A refusal costs the node half as much as a request. So 429 responses beyond this rate are delayed, by at most
+#: REFUSAL_SECONDS_MAX, which throttles clients that retry immediately.
 REFUSALS_PER_SECOND = 400
 REFUSAL_SECONDS_MAX = 5.0
 
 
 class Budget:
-    """An amount that clients share. What is taken or added must be given back once.
+    """A limited amount, such as bytes or requests, that clients share. Whatever is acquired must be released once.
 
-    A client gets more of it only while it has less than `SHARE_FACTOR` times what is left (dynamic thresholds: Choudhury and
-    Hahne, 1998). So a client that is alone can have seven eighths of a budget, and the next client still finds room.
+    A client gets more only while it holds less than `SHARE_FACTOR` times the free remainder (dynamic thresholds:
+    Choudhury and Hahne, 1998). So a single client can have seven eighths of a budget, and the next client still finds
+    room.
     """
 
     def __init__(self, total: int) -> None:
@@ -51,7 +53,7 @@ class Budget:
         self._used_by: defaultdict[str, int] = defaultdict(int)
 
     def available(self, client: str) -> int:
-        """Return how much the client may take. An unused budget has room for any amount."""
+        """Return how much the client may acquire now. A completely unused budget grants any amount."""
         left = self._total - self.used
         if not self.used:
             return sys.maxsize
@@ -61,7 +63,7 @@ class Budget:
         return amount <= self.available(client)
 
     def try_acquire(self, client: str, amount: int = 1) -> bool:
-        """Return False, and take nothing, when there is no room."""
+        """Acquire `amount` for the client and return True, or return False if that much is not available."""
         if amount > self.available(client):
             return False
         self.used += amount
@@ -69,7 +71,7 @@ class Budget:
         return True
 
     def force_acquire(self, client: str, amount: int) -> None:
-        """Take without checking for room: the bytes are already in memory."""
+        """Acquire `amount` even beyond the limit, for bytes that are already in memory."""
         self.used += amount
         self._used_by[client] += amount
 
@@ -81,23 +83,27 @@ class Budget:
 
 
 class FairRequestBudget(Budget):
-    """The budget of requests. While several clients ask, a part of them is worked on, and the clients take turns.
+    """The budget of requests in flight, with round-robin scheduling between clients.
 
-    A single client is not held back: many requests together share a log entry and a disk commit, which is cheaper.
+    While several clients are active, only a fraction of the budget runs concurrently. A single client is not held back,
+    because many concurrent requests share a log entry and a disk commit, which is cheaper.
     """
 
     def __init__(self, total: int) -> None:
         super().__init__(total)
         self._max_weight, self._concurrency = max(total // MAX_WEIGHT_DIVISOR, 1), max(total // CONCURRENCY_DIVISOR, 1)
-        #: Size of the requests that wait for their turn or rest, of all clients and of each. The others are worked on.
+        #: Weight of the requests that hold a permit but are queued or suspended, in total and for each client.
         self._idle = 0
         self._idle_by_client: defaultdict[str, int] = defaultdict(int)
-        #: Waiting requests by client. The first client is next.
+        #: Client -> its queued requests. The first client in the dict is served next.
         self._wait_queues: dict[str, deque[tuple[asyncio.Future[None], int]]] = {}
         self._last_client, self._consecutive = "", 0
 
     async def begin(self, client: str, body_bytes: int) -> int:
-        """Return the size of the request once it is its turn, or 0 if it must be refused. Call `end` with the size."""
+        """Acquire a permit, waiting for the client's turn if necessary.
+
+        Return the request's weight, which must be passed to `end`, or 0 if the request must be refused.
+        """
         size = min(1 + body_bytes // BYTES_PER_WEIGHT, self._max_weight)
         if not self.try_acquire(client, size):
             return 0
@@ -121,19 +127,22 @@ class FairRequestBudget(Budget):
             if turn.cancelled():
                 self._mark_active(client, size)
                 self.release(client, size)
-            else:  # its turn had come
+            else:  # the request was admitted just before it was cancelled
                 self.end(client, size)
             raise
 
     def end(self, client: str, size: int) -> None:
-        """Let the node work on other requests."""
+        """Release a request's permit, and admit queued requests."""
         self.release(client, size)
         if self._wait_queues:
             self._dispatch(client)
 
     @contextmanager
     def suspended(self, client: str, size: int) -> Iterator[None]:
-        """Let the node work on other requests within the block, while this one waits."""
+        """Count a request as idle during the `with` block, so that queued requests can be admitted.
+
+        It keeps its permit.
+        """
         self._mark_idle(client, size)
         if self._wait_queues:
             self._dispatch(client)
@@ -156,7 +165,10 @@ class FairRequestBudget(Budget):
         self._idle_by_client[client] += size
 
     def _dispatch(self, client: str) -> None:
-        """Begin with waiting requests. A new one of this client would begin at once, too."""
+        """Admit queued requests: first those of `client` while it is below LIGHT_CLIENT_WEIGHT, then round robin.
+
+        The first rule matches `begin`, which would admit a new request of this client immediately.
+        """
         while client in self._wait_queues and self._active_weight(client) < LIGHT_CLIENT_WEIGHT:
             self._start_next(client)
         while self._wait_queues and (
@@ -175,24 +187,25 @@ class FairRequestBudget(Budget):
 
 
 class LargeCommandGate:
-    """Lets large commands into the log one at a time.
+    """Lets large commands into the Raft log one at a time.
 
-    While other clients send small commands, the node pauses after each large one for as long as that took. Otherwise a
-    small command would wait for every large one that came before it.
+    While other clients send small commands, the gate stays closed after each large command for as long as that command
+    took. Otherwise a small command would wait for all the large commands ahead of it.
     """
 
     def __init__(self) -> None:
         self._busy = False
-        #: Commands that wait for their turn, the oldest first, and whether they still need one.
+        #: Waiting commands, oldest first, each with a callback that says whether it still needs its turn.
         self._wait_queue: deque[tuple[asyncio.Future[bool], Callable[[], bool]]] = deque()
-        #: Number of small commands so far.
+        #: Running count of small commands, used to detect whether any arrived during a large command.
         self.small_commands = 0
 
     @asynccontextmanager
     async def turn(self, needed: Callable[[], bool] = lambda: True) -> AsyncIterator[bool]:
-        """Give True when it is the command's turn, or False once that is not `needed`.
+        """Yield True when it is the command's turn, or False as soon as `needed()` returns False.
 
-        That is asked first, and again after each large command."""
+        `needed` is called on entry, and again after each large command.
+        """
         if not needed() or (self._busy and not await self._wait(needed)):
             yield False
             return
@@ -211,12 +224,12 @@ class LargeCommandGate:
         try:
             return await turn
         except asyncio.CancelledError:
-            if not turn.cancelled() and turn.result():  # its turn had come
+            if not turn.cancelled() and turn.result():  # the command got its turn just before it was cancelled
                 self._dispatch()
             raise
 
     def _dispatch(self) -> None:
-        """Begin with the next command, and let those go that need no turn any more."""
+        """Give the turn to the next command, and dismiss the waiting commands that no longer need one."""
         self._busy = False
         wait_queue, self._wait_queue = self._wait_queue, deque()
         for turn, needed in wait_queue:
@@ -232,20 +245,23 @@ class LargeCommandGate:
 
 
 class LeaseSizeEstimator:
-    """Estimates what a lease will return, before it is proposed.
+    """Estimates the response size of a lease before it is proposed, so that it can be charged to the memory budget.
 
-    It looks at the messages that come next in the queue, after those that other leases of this node are about to take.
-    The estimate can be wrong while leases of other nodes, or commands that make messages ready, are on their way."""
+    It looks at the queue's next messages, skipping those that other leases of this node are about to take. The estimate
+    can be wrong while leases from other nodes, or commands that make messages ready, are in flight.
+    """
 
     def __init__(self) -> None:
-        #: Messages that leases under way are about to take, by queue.
+        #: Queue key -> number of messages that this node's leases in flight are expected to take.
         self._in_flight: dict[str, int] = {}
 
     def begin(self, lease: Lease, lookahead: Lookahead, available_bytes: int) -> tuple[int, int]:
-        """Return how many messages the lease is about to take, and how many bytes its answer will have.
+        """Return how many messages the lease is expected to take, and the expected size of its response.
 
-        These are `room` bytes if only some of the messages fit. They are more if the smallest answer does not fit: one
-        message, or all of those that a repeated lease had. Call `end` when the lease was answered or refused."""
+        The size is `available_bytes` if only some of the messages fit. It is larger if even the smallest response does
+        not fit: one message, or all messages of a retried lease. Call `end` when the lease has completed or was
+        refused.
+        """
         if before := lookahead.replayed_size(lease):
             return 0, before
         others = self._in_flight.get(lease.queue, 0)
@@ -255,7 +271,7 @@ class LeaseSizeEstimator:
         return messages, available_bytes if size > available_bytes >= lookahead.size(others, 1, 1) else size
 
     def end(self, lease: Lease, messages: int) -> None:
-        """messages: as returned by `begin`."""
+        """Forget a lease that is no longer in flight. `messages` is the count that `begin` returned."""
         left = self._in_flight.get(lease.queue, 0) - messages
         if left:
             self._in_flight[lease.queue] = left
@@ -265,21 +281,22 @@ class LeaseSizeEstimator:
 
 class Admission:
     def __init__(self, limits: Limits) -> None:
-        #: Requests in work. A large one counts for several.
+        #: Budget of the requests in flight. A large request counts as several.
         self.requests = FairRequestBudget(limits.requests)
-        #: Bytes of large bodies and WebSocket frames, from their arrival on, and of large answers until they are read.
+        #: Memory budget: large request bodies and WebSocket frames from their arrival, and large responses until they
+        #: are read.
         self.held_bytes = Budget(limits.held_bytes)
-        #: Leases that wait for messages.
+        #: Budget of the requests that wait for messages, for a completion or for a leader.
         self.long_polls = Budget(limits.waits)
         self.large_commands = LargeCommandGate()
         self.lease_sizes = LeaseSizeEstimator()
-        #: How long refusals were held back.
+        #: Histogram of how long 429 responses were delayed.
         self.refusal_delays = Histogram()
-        #: Loop time at which the last refusal is answered.
+        #: Event loop time at which the latest delayed 429 response will be sent.
         self._last_refusal = 0.0
 
     async def delay_refusal(self) -> None:
-        """Wait until a request that was not taken in may be answered."""
+        """Sleep before a 429 response is sent, so that refusals stay within REFUSALS_PER_SECOND."""
         now = asyncio.get_running_loop().time()
         self._last_refusal = min(max(now, self._last_refusal + 1 / REFUSALS_PER_SECOND), now + REFUSAL_SECONDS_MAX)
         self.refusal_delays.observe(self._last_refusal - now)

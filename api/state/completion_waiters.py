@@ -1,4 +1,7 @@
-"""Requests that wait until a message has ended. Each node wakes its own when it applies the entry."""
+"""The requests that wait for a message to complete.
+
+Each node wakes its own when it applies the completing log entry.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +16,11 @@ from raftq.queues.records import MessagePosition
 
 class CompletionWaiters:
     def __init__(self) -> None:
-        #: First place of a message -> the requests that wait for its end.
+        #: Original position of a message -> the futures of the requests that wait for it to complete.
         self._waiting: dict[MessagePosition, set[asyncio.Future[None]]] = {}
 
     def on_completed(self, completed: Iterable[CompletedRange]) -> None:
-        """The applied entry has ended these messages."""
+        """Wake the requests that wait for these messages, which the applied log entry has completed."""
         for (queue, priority, first), count in completed if self._waiting else ():
             for number in range(first, first + count):
                 for future in self._waiting.get((queue, priority, number), ()):
@@ -25,7 +28,10 @@ class CompletionWaiters:
 
     @contextmanager
     def watching(self, position: MessagePosition) -> Iterator[asyncio.Future[None]]:
-        """Give a future that is done once the message has ended. Look at the message only within the block."""
+        """Yield a future that is done when the message completes.
+
+        To miss no wake-up, check the message's state only inside the `with` block.
+        """
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         futures = self._waiting.setdefault(position, set())
         futures.add(future)
@@ -38,7 +44,7 @@ class CompletionWaiters:
                 self._waiting.pop(position, None)
 
     def close(self) -> None:
-        """The node stops: answer all of them."""
+        """Wake all waiting requests, because the node is shutting down."""
         for futures in self._waiting.values():
             for future in futures:
                 wake(future)

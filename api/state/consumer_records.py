@@ -1,4 +1,6 @@
-"""Remembers who leases messages from each queue through this node, and when consumers came."""
+"""Tracks, for monitoring, which workers lease from each queue through this node, and in which periods
+they were active.
+"""
 
 from __future__ import annotations
 
@@ -12,35 +14,35 @@ import msgspec
 from raftq.api.state.monitoring_file import MonitoringFile
 from raftq.queues.views.view import Delivery
 
-#: Consumers remembered of all queues, and queues remembered through a restart.
+#: Maximum number of consumers tracked over all queues, and of queues restored after a restart.
 _TRACKED_MAX = 10_000
-#: A consumer that asked for nothing in this time is not shown.
+#: A consumer that has sent no lease request for this long is no longer listed.
 _IDLE_SECONDS_MAX = 600.0
-#: Without a consumer for this time, the next one begins a new visit.
+#: If a queue has had no lease request for this long, the next request starts a new `ActivePeriod`.
 GAP_SECONDS = 300.0
 _PERIODS_MAX = 8
-#: Queues that are read before the event loop runs other tasks.
+#: Number of queues that are read before yielding to the event loop.
 _QUEUES_PER_STEP = 500
-#: How often the visits are written to disk.
+#: Interval at which the active periods are saved to disk.
 _SAVE_SECONDS = 60.0
 
 
 class Consumer(msgspec.Struct, gc=False):
     worker: str
-    #: Time of its last request.
+    #: Wall time in seconds of the consumer's last lease request.
     asked_at: float = 0.0
-    #: Requests that wait for a message now.
+    #: Number of its long polls that are waiting now.
     waiting: int = 0
-    #: Messages that it has leased.
+    #: Total number of messages that it has leased.
     leased: int = 0
 
 
 class ActivePeriod(msgspec.Struct, array_like=True, gc=False):
-    """A time in which consumers asked for messages of a queue, without a gap."""
+    """A period in which consumers polled a queue, with no gap longer than GAP_SECONDS."""
 
     began: float
     ended: float
-    #: Age of its first message in seconds, when that was leased.
+    #: Age in seconds of the first message that was leased in this period, at the time of that lease.
     waited: float | None = None
 
 
@@ -48,34 +50,34 @@ class _QueueConsumers:
     __slots__ = ("consumers", "periods")
 
     def __init__(self, periods: Iterable[ActivePeriod] = ()) -> None:
-        #: Name of the worker -> consumer, the last one to ask at the end.
+        #: Worker name -> consumer, in LRU order: the most recently active consumer is last.
         self.consumers: OrderedDict[str, Consumer] = OrderedDict()
         self.periods = deque(periods, maxlen=_PERIODS_MAX)
 
 
 class SavedConsumers(msgspec.Struct):
-    """The part that a node still knows after a restart."""
+    """The consumer activity that is saved to disk, so that it survives a restart."""
 
     since: float
-    #: Queue key -> visits of consumers.
+    #: Queue key -> the periods in which its consumers were active.
     visits: dict[str, list[ActivePeriod]]
 
 
 class ConsumerTracker:
-    """wall_ms: returns the cluster's wall time. folder: has the file that keeps the visits."""
+    """Tracks the consumers of all queues. `wall_ms` returns the cluster's wall time; `folder` holds the saved file."""
 
     def __init__(self, wall_ms: Callable[[], int], folder: Path | None) -> None:
         self._wall_ms = wall_ms
         self._file = None if folder is None else MonitoringFile(folder / "consumers.msgpack", SavedConsumers)
         self._save_task: asyncio.Task[None] | None = None
-        #: Time from which on all visits are known. All times are wall time in seconds.
+        #: Time since which all active periods are known. All times here are wall time in seconds.
         self.since = 0.0
-        #: Queue key -> its consumers, the queue that was asked last at the end.
+        #: Queue key -> its consumers, in LRU order: the most recently polled queue is last.
         self._queues: OrderedDict[str, _QueueConsumers] = OrderedDict()
         self._count = 0
 
     def start(self) -> None:
-        """The node begins to take requests."""
+        """Load the saved activity and start saving periodically. Called when the node begins to serve requests."""
         self.since = self._wall_ms() / 1000
         if self._file is not None:
             if (saved := self._file.read()) is not None:
@@ -100,7 +102,7 @@ class ConsumerTracker:
             await self._write(self._file)
 
     def record_request(self, queue: str, worker: str, wall_ms: int) -> Consumer:
-        """Return the consumer that asks at `wall_ms`."""
+        """Record a lease request of this worker at `wall_ms`, and return its consumer record."""
         tracked = self._queues.get(queue)
         if tracked is None:
             tracked = self._queues[queue] = _QueueConsumers()
@@ -123,7 +125,7 @@ class ConsumerTracker:
         return consumer
 
     def _evict(self) -> None:
-        """Forget the queue that was asked least recently, or the first consumer of the only one."""
+        """Evict the least recently polled queue, or, if it is the only queue, its least recently active consumer."""
         queue, oldest = next(iter(self._queues.items()))
         if len(self._queues) == 1:
             oldest.consumers.popitem(last=False)
@@ -133,14 +135,14 @@ class ConsumerTracker:
             self._count -= len(oldest.consumers)
 
     def record_lease(self, queue: str, worker: str, wall_ms: int, messages: list[Delivery | None]) -> None:
-        """A consumer has leased these messages at `wall_ms`."""
+        """Record that the worker has leased these messages at `wall_ms`."""
         self.record_request(queue, worker, wall_ms).leased += len(messages)
         period = self._queues[queue].periods[-1]
         if period.waited is None and messages and (first := messages[0]) is not None:
             period.waited = max(wall_ms - first.enqueued_at_ms, 0) / 1000
 
     def for_queue(self, queue: str) -> list[Consumer]:
-        """Return the consumers of a queue, the last one to ask first."""
+        """Return the recently active consumers of a queue, the most recent first."""
         tracked = self._queues.get(queue)
         if tracked is None:
             return []
@@ -159,7 +161,7 @@ class ConsumerTracker:
         return tracked
 
     def active_periods(self, queue: str) -> list[ActivePeriod]:
-        """Return the last visits of consumers to a queue, the oldest first."""
+        """Return the latest periods in which the queue's consumers were active, the oldest first."""
         tracked = self._queues.get(queue)
         if tracked is None:
             return []
@@ -168,7 +170,10 @@ class ConsumerTracker:
         return list(tracked.periods)
 
     def last_request_times(self, queue: str) -> dict[str, float]:
-        """Return when each worker asked last for messages of a queue."""
+        """Return worker name -> time of its last lease request for the queue.
+
+        For a waiting long poll, that time is now.
+        """
         tracked = self._queues.get(queue)
         now = self._wall_ms() / 1000
         consumers = () if tracked is None else tracked.consumers.values()
@@ -176,9 +181,11 @@ class ConsumerTracker:
 
 
 def usual_wait(periods: Iterable[ActivePeriod], since: float) -> float:
-    """Return for how many seconds messages have waited at most, so far, until consumers came back.
+    """Return the longest time in seconds that messages have so far waited for absent consumers to come back.
 
-    visits: of all nodes, which are known from `since` on. For a worker that runs once an hour, it is an hour."""
+    For a worker that runs once an hour, this is an hour. `periods` are the active periods from all nodes, which are
+    complete from `since` on.
+    """
     longest, present = 0.0, since
     for period in sorted(periods, key=lambda item: item.began):
         if period.began - present > GAP_SECONDS and period.waited is not None:

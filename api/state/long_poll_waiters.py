@@ -1,18 +1,21 @@
-"""Leases that wait for a message of a queue, on the node that the client reached.
+"""Wakes long polls (waiters) when their queue has ready messages, fairly across all nodes of the cluster.
 
-The waiters of a queue stand in one line, which has a part on each node. The leader wakes at most as many of them as
-there are ready messages. It serves the nodes in turn, and each node its waiters in the order in which they came. A
-woken waiter that finds no message waits again, at its old place. Invariant: while a line has ready messages and
-waiters, one waiter is awake, or a message about it is on its way.
+A waiter stays on the node that its client reached. The waiters of a queue form one wait queue, which has a part on each
+node. The leader wakes at most as many waiters as there are ready messages. It serves the nodes round robin, and each
+node wakes its waiters in order of arrival. A woken waiter that finds no message waits again at its old position.
+Invariant: while a wait queue has ready messages and waiters, one waiter is awake, or a peer message about it is in
+flight.
 
-    waiting   to the leader     how many leases of this node wait for a queue, and how many are awake, when that changes
-    wake      from the leader   how many to wake
+The nodes exchange two messages:
 
-These messages, and effects, can be lost when the leader, a connection or the tables change. Then all waiters are woken:
-they read again, and wait again.
+    waiting   to the leader     how many waiters of a queue are waiting and awake on this node, after each change
+    wake      from the leader   how many waiters to wake
 
-Leases of whole groups can take messages that others cannot: they have a line of their own. Waiters for certain group
-keys stand in no line: each is woken when its node applies a message with one of its keys.
+These messages, and the state machine's effects, can be lost when the leader, a connection or the tables change. Then
+all waiters are woken: they read the tables again, and wait again.
+
+Leases of whole groups can take messages that other leases cannot, so they have a separate wait queue. Waiters for
+specific group keys are in no wait queue: each is woken when its node applies a message with one of its keys.
 """
 
 from __future__ import annotations
@@ -31,40 +34,40 @@ from raftq.queues.replies import Effect
 from raftq.replication.replica import NotLeader, Stopping
 
 _tickets = count()
-#: Follows the key of a queue in the name of its line for leases of whole groups. No key ends so.
+#: Suffix of a queue key that names the separate wait queue for leases of whole groups. No real key ends like this.
 _WHOLE_GROUPS = "/whole groups"
-#: Stands for this node among those that the leader serves in turn.
+#: Stands in for this node's id in the leader's round robin over nodes.
 _LOCAL_NODE = ""
 
 
 class Waiter:
-    """One lease, from its first wait until it is answered."""
+    """One long poll, from its first wait until it completes."""
 
     __slots__ = ("abandoned", "awake", "future", "groups", "queue_name", "ticket")
 
     def __init__(self, lease: Lease, version: int) -> None:
-        """version: that of the machine. Nodes of older ones know no lines for whole groups."""
-        #: Name of the line: the key of a queue, maybe with `_WHOLE_GROUPS`.
+        """`version` is the cluster's machine version. Older nodes have no separate wait queue for whole groups."""
+        #: Name of its wait queue: the key of the queue, possibly followed by `_WHOLE_GROUPS`.
         self.queue_name = lease.queue
         if isinstance(lease, LeaseGroups) and version >= AWS_VERSION:
             self.queue_name += _WHOLE_GROUPS
-        #: Wait only for messages with these group keys.
+        #: If not None, wait only for messages with these group keys.
         self.groups = lease.groups
         self.ticket = next(_tickets)
         self.future: asyncio.Future[None] | None = None
-        #: It was woken from the line, and neither waits again nor was answered.
+        #: True from being woken until the waiter waits again or completes.
         self.awake = False
         self.abandoned = False
 
     def abandon(self) -> None:
-        """The client has left: `wait` raises ConnectionResetError."""
+        """Called when the client has disconnected. Makes `Waiters.wait` raise ConnectionResetError."""
         self.abandoned = True
         if self.future is not None and not self.future.done():
             self.future.set_exception(ConnectionResetError("the client closed the connection"))
 
 
 class _LocalWaiters:
-    """The part of a line on this node."""
+    """The waiters of one wait queue that are on this node, in order of arrival."""
 
     __slots__ = ("_waiters", "awake")
 
@@ -77,11 +80,11 @@ class _LocalWaiters:
         return len(self._waiters)
 
     def add(self, waiter: Waiter) -> None:
-        """Add a waiter at the end, or at its old place if it was woken."""
+        """Add a waiter at the tail, or at its old position if it was woken and found no message."""
         self._waiters[waiter] = None
         if waiter.awake:
             self.end_turn(waiter)
-            # Older waiters that were woken, too, may have returned to the beginning of the line before this one.
+            # Older waiters that were also woken may already be back at the head. Keep them ahead of this waiter.
             older = list(takewhile(lambda other: other.ticket < waiter.ticket, self._waiters))
             for moved in (waiter, *reversed(older)):
                 self._waiters.move_to_end(moved, last=False)
@@ -96,13 +99,15 @@ class _LocalWaiters:
         wake(waiter.future)
 
     def end_turn(self, waiter: Waiter) -> None:
-        """A waiter that was woken waits again, or was answered."""
+        """Count a woken waiter as no longer awake, because it waits again or has completed."""
         waiter.awake = False
         self.awake -= 1
 
 
 class _RemoteWaiters:
-    """The part of a line on another node: its numbers as that node has told them, and the wakes since then."""
+    """The leader's view of a follower's waiters for one queue: the reported counts, adjusted for the wake-ups sent
+    since.
+    """
 
     __slots__ = ("awake", "waiting")
 
@@ -115,17 +120,17 @@ class _RemoteWaiters:
 
 
 class _WaitQueue:
-    """All that wait for messages of one queue."""
+    """All long polls that wait for messages of one queue."""
 
     __slots__ = ("by_node", "group_waiters", "local", "reported")
 
     def __init__(self) -> None:
         self.local = _LocalWaiters()
-        #: Node -> its part, the next to be served first. Only the leader knows those of other nodes.
+        #: Node id -> its waiters, in round-robin order. Only the leader has entries for other nodes.
         self.by_node: OrderedDict[str, _LocalWaiters | _RemoteWaiters] = OrderedDict({_LOCAL_NODE: self.local})
-        #: (waiting, awake) of this node as the leader knows them.
+        #: This node's counts (waiting, awake) as the leader currently knows them.
         self.reported = (0, 0)
-        #: Waiters of this node for certain group keys, in the order in which they came.
+        #: This node's waiters for specific group keys, in order of arrival.
         self.group_waiters: dict[Waiter, None] = {}
 
     def is_empty(self) -> bool:
@@ -144,7 +149,7 @@ class _WaitQueue:
         return woken
 
     def reset(self) -> None:
-        """Wake all waiters of this node. Forget what the nodes have told each other."""
+        """Wake all waiters of this node, and discard the counts that the nodes have exchanged."""
         self.by_node = OrderedDict({_LOCAL_NODE: self.local})
         self.reported = (0, 0)
         while self.local.waiting:
@@ -157,7 +162,7 @@ class Waiters:
     def __init__(self, node: Node, throttle: LoopThrottle) -> None:
         self._node, self._throttle = node, throttle
         self._wait_queues: dict[str, _WaitQueue] = {}
-        #: Follower: names of the lines whose present numbers the leader does not know.
+        #: On a follower: names of the wait queues whose current counts have not been reported to the leader yet.
         self._unreported: set[str] = set()
         self._closed = False
 
@@ -167,8 +172,10 @@ class Waiters:
         )
 
     async def wait(self, waiter: Waiter, deadline: float) -> None:
-        """Return when there may be a message for the waiter, or at loop time `until`. Raises Stopping, and
-        ConnectionResetError when the client has left."""
+        """Wait until there may be a message for the waiter, or until event loop time `deadline`.
+
+        Raises Stopping, or ConnectionResetError if the client has disconnected.
+        """
         if self._closed:
             raise Stopping
         if waiter.abandoned:
@@ -186,7 +193,7 @@ class Waiters:
             await waiter.future
         finally:
             timer.cancel()
-            waiter.future = None  # its exception refers to this frame
+            waiter.future = None  # break a reference cycle: the future's exception refers to this frame
             if waiter.groups is not None:
                 del wait_queue.group_waiters[waiter]
             elif not waiter.awake:
@@ -197,7 +204,10 @@ class Waiters:
             raise Stopping
 
     def leave(self, waiter: Waiter) -> None:
-        """The waiter was answered. If it left messages ready, the leader wakes the next."""
+        """Remove a waiter whose request has completed.
+
+        If messages are still ready, the leader wakes the next waiter.
+        """
         if not waiter.awake:
             return
         wait_queue = self._wait_queues[waiter.queue_name]
@@ -207,34 +217,36 @@ class Waiters:
         self._after_change(waiter.queue_name)
 
     def close(self) -> None:
-        """The node stops: all current and later calls of `wait` raise Stopping."""
+        """Make all current and later calls of `wait` raise Stopping, because the node is shutting down."""
         self._closed = True
         self.wake_all()
 
     def wake_all(self) -> None:
-        """The leader has changed, or messages were lost: each waiter asks the replica again."""
+        """Wake every waiter so that it checks the tables again. Used after a leader change or lost peer messages."""
         for name, wait_queue in list(self._wait_queues.items()):
             wait_queue.reset()
-            if wait_queue.is_empty():  # only other nodes had waiters
+            if wait_queue.is_empty():  # the wait queue had waiters only on other nodes
                 del self._wait_queues[name]
             else:
                 self._schedule_report(name)
 
     def on_effects(self, effects: Iterable[Effect]) -> None:
-        """Messages may be ready that were not: wake those that wait for them."""
+        """Wake the waiters of the queues in which an applied log entry may have made messages ready."""
         if not self._wait_queues:
             return
         for effect in effects:
             if effect.queue in self._wait_queues:
                 self._wake(effect.queue, effect.ready)
-            # The queue may be a partition of one whose name others wait for.
+            # The queue may be a partition, whose waiters wait under the name of the partitioned queue.
             name = effect.queue.rpartition(".")[0]
             for wait_queue in (name, effect.queue + _WHOLE_GROUPS, name + _WHOLE_GROUPS):
                 if wait_queue in self._wait_queues:
                     self._wake(wait_queue, self._ready(wait_queue))
 
     def on_peer_message(self, node: str, message: dict[str, Any]) -> None:
-        """Another node has sent a message, or is gone, or some of its messages may be lost."""
+        """Handle a message from another node, or the notice that it has disconnected or that its
+        messages may be lost.
+        """
         match message["type"]:
             case "waiting":
                 for name, (waiting, awake) in message["queues"].items():
@@ -254,16 +266,16 @@ class Waiters:
                     self._distribute(name, self._ready(name))
                     self._after_change(name)
                 if not self._node.leads():
-                    self.wake_all()  # it may be the leader, which has forgotten the waiters of this node
+                    self.wake_all()  # the lost peer may be the leader, which has then forgotten this node's waiters
             case _:
                 self.wake_all()
 
     def _ready(self, name: str, groups: list[str] | None = None) -> int:
-        """Return how many messages a line can lease now, in total or of these group keys."""
+        """Return how many messages the waiters of this wait queue can lease now, in total or with these group keys."""
         queue = name.removesuffix(_WHOLE_GROUPS)
         try:
             return self._node.replica.stale().ready(queue, groups, whole_groups=queue != name)
-        except NotLeader:  # a snapshot is replacing the tables; then all waiters are woken
+        except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
             return 0
 
     def _wake(self, name: str, ready: int) -> None:
@@ -274,13 +286,13 @@ class Waiters:
                 wake(waiter.future)
 
     def _distribute(self, name: str, ready: int) -> None:
-        """Leader: share the ready messages among the waiters of all nodes."""
+        """On the leader: wake waiters on all nodes, as many as there are ready messages."""
         for node, number in self._wait_queues[name].wake(ready).items():
             if node != _LOCAL_NODE:
                 self._node.replica.notify(node, {"type": "wake", "queues": {name: number}})
 
     def _wake_local(self, name: str, number: int) -> None:
-        """Follower: wake this number of waiters, as the leader has decided. Some may have left."""
+        """On a follower: wake `number` waiters as the leader has instructed, or fewer if some have left."""
         if (wait_queue := self._wait_queues.get(name)) is not None:
             waiting, awake = wait_queue.reported
             wait_queue.reported = waiting - number, awake + number
@@ -289,13 +301,15 @@ class Waiters:
         self._schedule_report(name)
 
     def _after_change(self, name: str) -> None:
-        """Tell the leader that the waiters of this node have changed. Forget the line if it is empty."""
+        """After the waiters of a queue have changed, drop the wait queue if it is empty, and schedule a report to the
+        leader.
+        """
         if self._wait_queues[name].is_empty():
             del self._wait_queues[name]
         self._schedule_report(name)
 
     def _schedule_report(self, name: str) -> None:
-        """Follower: tell the leader the numbers of this line at the end of this pass of the event loop."""
+        """On a follower: report this wait queue's counts to the leader at the end of this event loop iteration."""
         if self._node.leads():
             return
         if not self._unreported:

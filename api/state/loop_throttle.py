@@ -1,6 +1,7 @@
-"""Wakes coroutines, and bounds the work of one pass of the event loop when thousands of clients come or leave at once.
+"""Event loop helpers: a throttle for the work in one loop iteration, work in steps, and waking of coroutines.
 
-Between two passes, the loop looks at its sockets and timers, so that a leader can send its heartbeats.
+The throttle matters when thousands of clients connect or disconnect at once. Between two iterations, the loop polls its
+sockets and timers, so a leader can still send its heartbeats.
 """
 
 from __future__ import annotations
@@ -13,15 +14,15 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-#: Work that yields after each step, and returns its result.
+#: Long work written as a generator, which yields after each bounded step and finally returns its result.
 Steps = Generator[None, None, T]
 
-#: Calls in one pass. Each takes half a millisecond at most, such as the handshake of a WebSocket.
+#: Maximum number of throttled calls in one loop iteration. Each, such as a WebSocket handshake, takes at most 0.5 ms.
 CALLS_MAX = 32
 
 
 async def run_in_steps(steps: Steps[T]) -> T:
-    """Return the result, and let the event loop run other tasks between the steps."""
+    """Run the generator to its end and return its result, yielding to the event loop between steps."""
     while True:
         try:
             next(steps)
@@ -32,7 +33,7 @@ async def run_in_steps(steps: Steps[T]) -> T:
 
 
 def run_at_once(steps: Steps[T]) -> T:
-    """Return the result of work that is small."""
+    """Run the generator to its end without yielding to the event loop, and return its result. Only for small work."""
     try:
         while True:
             next(steps)
@@ -48,13 +49,13 @@ def wake(future: asyncio.Future[None] | None) -> None:
 
 
 class Signal:
-    """Wakes everyone that waits for it now."""
+    """A broadcast notification: `notify_all` wakes every coroutine that is waiting at that moment."""
 
     def __init__(self) -> None:
         self._futures: set[asyncio.Future[None]] = set()
 
     def next(self) -> asyncio.Future[None]:
-        """Return a future that the next `give` completes. The caller may cancel it."""
+        """Return a future that the next `notify_all` completes. The caller may cancel it."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
@@ -66,31 +67,32 @@ class Signal:
 
 
 class LoopThrottle:
-    """Calls functions in order, up to CALLS_MAX of them in each pass."""
+    """Runs callbacks in order, at most CALLS_MAX of them in each iteration of the event loop."""
 
     def __init__(self) -> None:
         self._pending: deque[tuple[float, Callable[[], object]]] = deque()
-        #: Calls in this pass. None: `_go_on` is not scheduled.
+        #: Number of calls in this loop iteration. None if `_on_next_iteration` is not scheduled.
         self._calls: float | None = None
 
     def call(self, work: Callable[[], object]) -> None:
-        """Call `work` now, or in a later pass."""
+        """Call `work` now if this loop iteration has capacity left, or else in a later iteration."""
         if self._try_reserve(1):
             work()
         else:
             self._pending.append((1, work))
 
     async def wait_turn(self, calls: float = 1) -> None:
-        """Return in a pass that has room for what the caller does next.
+        """Wait for a loop iteration that has capacity for the caller's next piece of work.
 
-        calls: how many calls that work counts for."""
+        `calls` is the cost of that work, in units of one call.
+        """
         if not self._try_reserve(calls):
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._pending.append((calls, partial(wake, turn)))
             await turn
 
     def _try_reserve(self, calls: float) -> bool:
-        """Return whether this pass has room for more calls. If so, count these."""
+        """Reserve capacity for `calls` in this loop iteration. Return False if none is left."""
         if self._calls is None:
             self._calls = 0
             asyncio.get_running_loop().call_soon(self._on_next_iteration)
@@ -100,7 +102,7 @@ class LoopThrottle:
         return True
 
     def _on_next_iteration(self) -> None:
-        """A new pass has begun."""
+        """Reset the count at the start of a new loop iteration, and run pending callbacks."""
         self._calls = None
         while self._pending and self._try_reserve(self._pending[0][0]):
             _, work = self._pending.popleft()

@@ -1,7 +1,7 @@
-"""Keeps what a node remembers for people in a file of its data folder: the history, and when consumers came.
+"""A checksummed file in the data folder that saves monitoring data, such as statistics and consumer activity.
 
-The file is only for people: a node runs without it, and older versions ignore it. Invariant: no error of the disk, and
-no damaged file, reaches a request or the start of the node.
+The file is optional: a node runs without it, and older versions ignore it. Invariant: neither a disk error nor a
+damaged file ever fails a request or the start of the node.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import msgspec
 import structlog
 from xxhash import xxh3_64_digest
 
-#: Change the number when an older node cannot read the file any more, or the other way round.
+#: The file's first bytes. Increase the number when the format changes incompatibly, in either direction.
 _MAGIC = b"raftq history 1\n"
 _CHECKSUM_BYTES = 8
 
@@ -25,16 +25,16 @@ _log = structlog.get_logger("raftq.api")
 
 
 class MonitoringFile(Generic[T]):
-    """A file with a struct of type `kind`."""
+    """A file that stores one struct of type `kind`."""
 
     def __init__(self, path: Path, kind: type[T]) -> None:
         self._path, self._kind = path, kind
         self._has_failed = False
-        #: A thread writes. One that its task has left may still do so.
+        #: Serializes writes: the thread of a cancelled task may still be writing when the next write begins.
         self._writing = Lock()
 
     def read(self) -> T | None:
-        """Return what the last node on this folder has written, or None."""
+        """Return the saved struct, or None if the file is missing or unreadable."""
         try:
             data = self._path.read_bytes()
         except FileNotFoundError:
@@ -59,9 +59,10 @@ class MonitoringFile(Generic[T]):
         _log.warning("what this file had is forgotten: it is not readable", file=str(self._path), reason=reason)
 
     def write(self, value: T) -> int:
-        """Replace the file, and return its size. Call it in a thread.
+        """Replace the file, and return the size of the encoded value. This blocks, so call it in a thread.
 
-        It is not synced, so that the log never waits for it. After a power cut, it may be damaged."""
+        The file is not synced, so that the Raft log never waits for it. After a power cut, it may be damaged.
+        """
         with self._writing:
             return self._write(value)
 
@@ -75,7 +76,7 @@ class MonitoringFile(Generic[T]):
             temporary.replace(self._path)
             self._has_failed = False
         except OSError as error:
-            if not self._has_failed:  # one line is enough while the disk is full
+            if not self._has_failed:  # log only the first failure, since a full disk fails every write
                 _log.warning("the history is not kept on disk", file=str(self._path), reason=error.strerror)
             self._has_failed = True
         return len(body)

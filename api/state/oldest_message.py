@@ -1,4 +1,4 @@
-"""Finds since when the oldest ready message of all queues has been waiting."""
+"""Finds the enqueue time of the oldest ready message in all queues, for `GET /v1/stats` and the metrics."""
 
 from __future__ import annotations
 
@@ -12,18 +12,21 @@ from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.views.view import QueueCounters, View
 from raftq.replication.replica import NotLeader, Replica
 
-#: Up to this number of queues, each request reads all of them, unless their messages are large.
+#: With at most this many queues, each request reads them all directly, unless their messages are large.
 _DIRECT_READ_QUEUES_MAX = 100
-#: Minimum pause between two searches: in seconds, and in multiples of the last search's duration.
+#: Minimum pause between two background searches: in seconds, and as a multiple of the last search's duration.
 _PAUSE_SECONDS = 1.0
 _PAUSE_FACTOR = 4
-#: How long the result of a search is shown.
+#: How long the result of a background search is served from the cache.
 _CACHE_SECONDS = 300.0
 
 
 class OldestMessageFinder:
-    """With many queues, or large messages that the node has not read yet, a request starts a search in the background.
-    It gets the result of the search before it."""
+    """Finds the oldest ready message, directly or by a background search.
+
+    With many queues, or large messages that the node has not read yet, a request starts a search in the background and
+    gets the cached result of the previous search.
+    """
 
     def __init__(self, scanner: Scanner) -> None:
         self._scanner = scanner
@@ -32,8 +35,11 @@ class OldestMessageFinder:
         self._search: asyncio.Task[None] | None = None
 
     def ready_ms(self, replica: Replica[View]) -> int | None:
-        """Return the wall time at which the message was enqueued. None when no message is ready, or when the first
-        search has not ended. Raises NotLeader as `Replica.stale` does."""
+        """Return the wall time at which the oldest ready message was enqueued.
+
+        Return None if no message is ready, or if the first search has not finished. Raises NotLeader as `Replica.stale`
+        does.
+        """
         view = replica.stale()
         if view.sums()["queues"] <= _DIRECT_READ_QUEUES_MAX:
             page, cursor = view.counters_page(None, limit=_DIRECT_READ_QUEUES_MAX)

@@ -1,4 +1,4 @@
-"""Remembers how many messages each program has enqueued through this node in the last hour."""
+"""Tracks, for monitoring, how many messages each producer has enqueued through this node in the last hour."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from msgspec import Struct
 
 _MINUTE_MS = 60_000
 _MINUTES = 60
-#: Programs that are remembered, counted once for each queue.
+#: Maximum number of tracked producers. A program counts once for each queue that it enqueues to.
 _TRACKED_MAX = 2_000
 
 
@@ -18,17 +18,17 @@ class Producer(Struct, frozen=True, array_like=True, gc=False):
     queue: str
     #: Name of the worker that sent the messages, or else of the client.
     worker: str
-    #: Name of its token.
+    #: Name of the producer's token. None if it has no token.
     token: str | None
 
 
 class ProducerTracker:
     def __init__(self) -> None:
-        #: Producer -> minute -> messages. Both are in the order in which they were counted last.
+        #: Producer -> minute -> number of messages. Both levels are in LRU order.
         self._sent: OrderedDict[Producer, dict[int, int]] = OrderedDict()
 
     def record(self, producer: Producer, messages: int, wall_ms: int) -> None:
-        """A majority has these messages at `wall_ms`."""
+        """Record that an enqueue of this many messages was committed at `wall_ms`."""
         minutes, minute = self._sent.get(producer), wall_ms // _MINUTE_MS
         if minutes is None:
             minutes = self._sent[producer] = {}
@@ -41,7 +41,9 @@ class ProducerTracker:
         minutes[minute] = minutes.get(minute, 0) + messages
 
     def last_hour(self, namespace: str, wall_ms: int) -> Iterator[tuple[Producer, int]]:
-        """Yield how many messages each producer has sent to queues of the namespace."""
+        """Yield each producer of the namespace's queues, with the number of messages that it has sent in
+        the last hour.
+        """
         first = wall_ms // _MINUTE_MS - _MINUTES + 1
         for producer, minutes in self._sent.items():
             count = sum(messages for minute, messages in minutes.items() if minute >= first)

@@ -1,9 +1,11 @@
-"""Walks: reads of many queues, messages or other records, in steps that leave the event loop to the rest of the node.
+"""Scans: reads of many queues, messages or other records, split into steps so that they do not block the event loop.
 
-A step reads at most ROWS records, and then the loop does what else is ready. All walks of a node take their steps in
-one line. While the node applies entries, they pause for three times as long as the steps took: so they take a quarter
-of the loop's time together. Short steps share a pause, since each pause costs a busy machine a wake-up of the process.
-A walk ends when its last client has left. A client that starts too many walks is refused with 429.
+A step reads at most RECORDS_PER_STEP records, and then yields to the loop. The steps of all scans on a node run one at
+a time, in order. While the node is applying log entries, scans are throttled: they pause for three times as long as
+their steps took, so together they use a quarter of the loop's time. Short steps share one pause, since each pause costs
+a busy machine a wake-up of the process.
+
+A scan is cancelled when its last client disconnects. A client that starts too many scans is refused with 429.
 """
 
 from __future__ import annotations
@@ -20,52 +22,53 @@ from raftq.api.state.admission import Budget
 T = TypeVar("T")
 U = TypeVar("U")
 
-#: Records that one step reads.
+#: Maximum number of records that one scan step reads.
 RECORDS_PER_STEP = 25
-#: A step that looks at items in memory ends after this time.
+#: Time limit of a step that processes items which are already in memory.
 _STEP_SECONDS = 0.002
-#: Steps after which a page ends, whatever it holds.
+#: Maximum number of steps for one page. After that, the page is returned even if it is not full.
 _STEPS_MAX = 200
-#: A pause, in times of the steps' own duration; how much pause is owed before it is taken; and its maximum.
+#: Throttling: the pause as a multiple of the steps' CPU time, the accumulated pause from which the scanner actually
+#: sleeps, and the maximum pause.
 _PAUSE_FACTOR = 3
 _PAUSE_SECONDS = 0.006
 _PAUSE_SECONDS_MAX = 0.05
-#: After a step of this length, the walks pause on an idle node, too: a heartbeat may need several passes of the loop.
+#: After a step this long, scans pause even on an idle node, because a heartbeat may need several loop iterations.
 _LONG_STEP_SECONDS = 0.01
-#: The node counts as busy for this time after it applied an entry.
+#: The node counts as busy for this long after it has applied a log entry.
 _BUSY_SECONDS = 0.25
-#: Requests that walk or wait to walk at once.
+#: Maximum number of concurrent requests that are scanning or waiting to scan.
 _REQUESTS_MAX = 64
-#: How long a long walk waits for the one before it.
+#: How long a long scan waits for the previous long scan to finish.
 _WAIT_SECONDS = 10.0
 
-#: (maximum number of records, cursor) -> (the records after the cursor, the next cursor)
+#: Reads one page: (maximum number of records, cursor) -> (the records after the cursor, the next cursor).
 PageReader = Callable[[int, str | None], tuple[list[T], str | None]]
 
 
 class ScanRequest(Protocol):
-    """The request that asks for a walk."""
+    """The members of `RequestContext` that a scan uses."""
 
     @property
     def client(self) -> str:
-        """The client that it counts for."""
+        """The client that the scan is charged to: the id of its token, or its address."""
         ...
 
     @property
     def disconnected(self) -> bool:
-        """The client has closed the connection."""
+        """Whether the client has closed the connection."""
         ...
 
     def release_permit(self) -> object:
-        """Let the node begin with another request."""
+        """Release the request's admission permit, so that another request can start."""
 
     async def cancel_on_disconnect(self, work: asyncio.Future[T]) -> T:
-        """Return the result of `work`, which is cancelled when the client leaves. Raises ConnectionResetError then."""
+        """Await `work` and return its result. If the client disconnects, cancel it and raise ConnectionResetError."""
         ...
 
 
 class _SharedScan:
-    """A walk that several requests wait for."""
+    """A running scan whose result several requests are waiting for."""
 
     def __init__(self, task: asyncio.Task[Any]) -> None:
         self.task = task
@@ -73,7 +76,7 @@ class _SharedScan:
 
 
 class Scanner:
-    """applied_index: returns the index of the last entry that the node applied."""
+    """Runs and throttles all scans of a node. `applied_index` returns the index of the last applied log entry."""
 
     def __init__(self, applied_index: Callable[[], int]) -> None:
         self._applied_index = applied_index
@@ -81,15 +84,18 @@ class Scanner:
         self._busy_until = 0.0
         self._step_lock = asyncio.Lock()
         self._long_scan_lock = asyncio.Lock()
-        #: Monotonic time until which the walks would have to pause.
+        #: Monotonic time until which scans would have to pause to stay within their CPU share.
         self._pause_until = 0.0
         self._was_long = False
         self._shared: dict[object, _SharedScan] = {}
-        #: One unit for each request.
+        #: Budget of concurrent scanning requests. Each request takes one unit.
         self._requests = Budget(_REQUESTS_MAX)
 
     async def step(self, read: Callable[[], T]) -> T:
-        """Call `look` when it is its turn. It reads at most ROWS records, and sees the state of that moment."""
+        """Run `read` as one scan step, after earlier steps and any throttling pause, and return its result.
+
+        `read` must read at most RECORDS_PER_STEP records. It sees the tables as they are when it runs.
+        """
         async with self._step_lock:
             owed = self._pause_until - monotonic()
             pauses = owed >= _PAUSE_SECONDS and (self._was_long or self._is_busy())
@@ -100,7 +106,7 @@ class Scanner:
             finally:
                 cpu_seconds = (
                     thread_time() - cpu_seconds
-                )  # on a busy machine, the step may have waited for a core meanwhile
+                )  # CPU time, since on a busy machine the step may have waited for a core
                 self._was_long = cpu_seconds >= _LONG_STEP_SECONDS
                 owed = max(self._pause_until - began, 0.0) + _PAUSE_FACTOR * cpu_seconds
                 self._pause_until = monotonic() + min(owed, _PAUSE_SECONDS_MAX)
@@ -108,13 +114,15 @@ class Scanner:
     async def map_in_steps(
         self, items: Sequence[T], read: Callable[[Sequence[T]], Iterable[U]], size: int = RECORDS_PER_STEP
     ) -> list[U]:
-        """Return all that `look` returns for the items. It gets `size` of them at once, and a step may call it several
-        times."""
+        """Call `read` on chunks of `size` items, in throttled steps, and return all results.
+
+        A step may cover several chunks.
+        """
         results: list[U] = []
         parts = iter(range(0, len(items), size))
 
         def some() -> bool:
-            """Return False after the last item."""
+            """Process chunks for the duration of one step. Return False after the last item."""
             until = monotonic() + _STEP_SECONDS
             for start in parts:
                 results.extend(read(items[start : start + size]))
@@ -140,8 +148,11 @@ class Scanner:
         read: PageReader[T],
         bytes_max: int | None = None,
     ) -> tuple[list[T], str | None]:
-        """Up to `limit` records after the cursor, and the cursor of the next page. With `bytes_max`, the page ends at
-        that size. Raises Problem 429, and ConnectionResetError when the client has left."""
+        """Read up to `limit` records after the cursor, in steps. Return them and the cursor of the next page.
+
+        With `bytes_max`, the page is cut off at that size. Raises Problem 429, or ConnectionResetError if the client
+        has disconnected.
+        """
         results: list[Any] = []
         with self.permit(client):
             for _ in range(_STEPS_MAX):
@@ -156,8 +167,10 @@ class Scanner:
         return results, cursor
 
     async def share(self, client: ScanRequest, key: object, scan: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """The result of `walk`. Requests with an equal key that arrive before it has ended get the same one. Authorize
-        each request first. Raises ConnectionResetError when the client has left."""
+        """Run `scan` and return its result. Requests with an equal key that arrive while it runs share that result.
+
+        Authorize each request first. Raises ConnectionResetError if the client has disconnected.
+        """
         shared = self._shared.get(key)
         if shared is None:
             shared = self._shared[key] = _SharedScan(asyncio.create_task(scan()))
@@ -172,7 +185,10 @@ class Scanner:
 
     @contextmanager
     def permit(self, client: ScanRequest) -> Iterator[None]:
-        """Taken by a request that walks. Raises Problem 429 for a client that has too many."""
+        """Exchange the request's admission permit for a scan permit.
+
+        Raises Problem 429 if the client has too many scans.
+        """
         client.release_permit()
         name = client.client
         if not self._requests.try_acquire(name):
@@ -184,7 +200,7 @@ class Scanner:
 
     @asynccontextmanager
     async def exclusive(self) -> AsyncIterator[None]:
-        """Held by a long walk: there is one at a time. Raises Problem 429 when the one before it takes too long."""
+        """Lock that allows one long scan at a time. Raises Problem 429 if the previous long scan takes too long."""
         try:
             async with asyncio.timeout(_WAIT_SECONDS):
                 await self._long_scan_lock.acquire()

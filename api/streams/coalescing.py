@@ -1,7 +1,7 @@
-"""Joins neighbouring operations of a stream into one command, and splits the reply into their answers.
+"""Coalesces consecutive operations of a stream into one command, and splits the reply into their responses.
 
-An operation joins the one before it when both have equal fields, apart from their ids, messages and receipts. One with
-a request id stays alone. Each operation gets the answer that it would get alone.
+An operation is coalesced with the previous one if their fields are equal, apart from their ids, messages and receipts.
+An operation with a request id is never coalesced. Each operation gets the same response that it would get alone.
 """
 
 from __future__ import annotations
@@ -28,22 +28,23 @@ _FACTORY_BUILDERS = {kind: settlements.FACTORY_BUILDERS[kind.__struct_config__.t
 
 
 def _key_getter(kind: type[Any], *own: str) -> Callable[[Any], Hashable]:
-    """Return a function for the values that must be equal in a batch: those of all fields but `own`."""
-    per_request = ("id", "request_id", "request_seconds")  # an operation with a request id has no batch
+    """Return a getter for the fields that must be equal for operations to be coalesced: all except those in `own`."""
+    per_request = ("id", "request_id", "request_seconds")  # an operation with a request id is never coalesced
     return attrgetter(*[name for name in kind.__struct_fields__ if name not in (*own, *per_request)])
 
 
 _SETTLEMENT_KEYS = {kind: _key_getter(kind, "receipts", "results") for kind in get_args(Settlement)}
-#: The fields of an ack that has results, with an item for each message.
+#: The list fields of an ack with results, which are concatenated when acks are coalesced.
 _LISTS = ("receipts", "results")
 _enqueue_key = _key_getter(Enqueue, "messages", *(set(MessageRequest.__struct_fields__) - {"delay_seconds"}))
 
 
 def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | None, int, int]:
-    """Return (key, messages or receipts, bytes of the bodies). Neighbours with equal keys can become one batch.
-    Messages that follow others count, too.
+    """Return an operation's (coalescing key, number of messages or receipts, bytes of bodies).
 
-    The key is None for an operation that never becomes a part of a batch: the handler of its HTTP route does it."""
+    Consecutive operations with equal keys can become one command. The count includes follow-up messages. The key is
+    None for an operation that is never coalesced, and that the handler of its HTTP route executes.
+    """
     match operation:
         case Enqueue():
             key: Hashable = (Enqueue, _enqueue_key(operation))
@@ -70,14 +71,15 @@ def key_and_size(operation: Operation | InvalidOperation) -> tuple[Hashable | No
 
 class CoalescedEnqueue:
     def __init__(self, ctx: OperationContext, operations: Sequence[Enqueue]) -> None:
-        """Raises Problem 413 or 422."""
+        """Build one enqueue command from all the operations. Raises Problem 413 or 422."""
         first = operations[0]
         messages: list[Any] = []
         for item in operations:
             messages += [item] if item.messages is None else enqueue.checked_messages(ctx, item)
         if ctx.token is not None:
             batch_access.authorize_locally(ctx, messages)
-        # One bracket for each message, which `message_content.plain` expects of a request.
+        # Imitate a request body with one bracket for each message, which the depth check of
+        # `message_content.pack_plain` expects.
         ctx.body = b"{".join([b"", *(item.body for item in messages)])
         parts = split_into_parts(messages, enqueue.pack_messages(ctx, messages, first), sender_name(ctx))
         request = request_key(first.request_id, first.request_seconds)
@@ -89,7 +91,7 @@ class CoalescedEnqueue:
         self._ctx = ctx
 
     def responses(self, committed: Committed, frame_format: FrameFormat) -> list[bytes]:
-        """Return the answer of each operation."""
+        """Split the reply into the encoded response of each operation."""
         reply: replies.Enqueued = committed.reply
         record_producer(self._ctx, self._ctx.queue, reply, committed.wall_ms)
         enqueued = iter(reply.messages())
@@ -111,7 +113,10 @@ class CoalescedSettlement:
     def __init__(
         self, ctx: OperationContext, operations: Sequence[Settlement], leases: dict[int, list[commands.Slots]]
     ):
-        """`leases` holds the distinct receipts, all for one queue number. Raises Problem 422."""
+        """Build one command from all the operations. Raises Problem 422.
+
+        `leases` holds their distinct receipts, all for one queue number.
+        """
         [(self._number, self._slots)] = leases.items()
         payload = operations[0]
         if isinstance(payload, frames.Ack) and payload.results is not None:
@@ -126,7 +131,7 @@ class CoalescedSettlement:
         self._ctx = ctx
 
     def responses(self, committed: Committed, frame_format: FrameFormat) -> list[bytes]:
-        """Return the answer of each operation."""
+        """Split the reply into the encoded response of each operation."""
         reply: replies.Settled = committed.reply
         receipts = _distinct_receipts(self.operations)
         statuses = settlements.statuses_in_order(receipts, {self._number: (self._slots, reply)})
@@ -145,8 +150,10 @@ CoalescedCommand = CoalescedEnqueue | CoalescedSettlement
 
 
 def coalesce(ctx: OperationContext, operations: Sequence[Any]) -> CoalescedCommand | None:
-    """Join operations with equal keys. Return None when each needs the handler of its HTTP route. Raises Problem when
-    they cannot be done as one: some of them may still succeed alone."""
+    """Coalesce operations with equal keys into one command. Return None if each needs the handler of its HTTP route.
+
+    Raises Problem if they are invalid together, in which case some of them may still succeed alone.
+    """
     if type(operations[0]) is Enqueue:
         return CoalescedEnqueue(ctx, operations)
     receipts = _distinct_receipts(operations)
@@ -154,7 +161,8 @@ def coalesce(ctx: OperationContext, operations: Sequence[Any]) -> CoalescedComma
     if len(leases) > 1 or len(receipts) > ctx.node.limits.lease_messages:
         return None
     coalesced = CoalescedSettlement(ctx, operations, leases)
-    # The handler of the HTTP route finds out whether the cluster's version is too low, or only this node's.
+    # If the command is too new, the HTTP handler finds out whether the cluster's version is too low or this node is
+    # stale.
     return coalesced if coalesced.command.since <= ctx.shared.version else None
 
 

@@ -1,7 +1,7 @@
-"""Lets a follower catch up before its outdated tables refuse an operation of a stream.
+"""Lets a follower catch up with the leader before its stale tables wrongly deny permission for a stream operation.
 
-Enqueues keep their order, so no single operation can wait for the leader. Instead, the stream waits before it takes the
-operations of a frame.
+Enqueues must keep their order, so no single operation can wait for the leader. Instead, the stream waits before it
+dispatches the operations of a frame.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from raftq.replication.replica import NotLeader
 
 
 async def catch_up_if_refused(handshake_ctx: RequestContext, operations: Sequence[Any]) -> None:
-    """opening: the request that opened the stream, with a token."""
+    """Catch up if this follower would refuse any operation. `handshake_ctx` opened the stream, and has a token."""
     if not handshake_ctx.node.leads() and _is_any_refused(handshake_ctx, operations):
         await try_to_catch_up(handshake_ctx)
 
 
 def _is_any_refused(handshake_ctx: RequestContext, operations: Sequence[Any]) -> bool:
-    """Return whether a partition or a batch that this node does not know yet may be why an operation is refused."""
+    """Return whether an operation may be refused only because this node does not know a partition or a batch yet."""
     enqueues = [operation for operation in operations if type(operation) is Enqueue]
     messages = [message for operation in enqueues for message in operation.messages or [operation]]
     consumed = {

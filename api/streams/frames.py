@@ -1,7 +1,7 @@
-"""The frames of `/v1/stream`: operations as they come, answers as they go, in JSON text or msgpack binary.
+"""Decodes the operations and encodes the responses in the WebSocket frames of `/v1/stream`, in JSON or msgpack.
 
-A frame is decoded once, into the structs that the HTTP routes decode. When that fails, each operation is decoded alone:
-the invalid ones are refused by their own ids, and the others are done.
+A frame is decoded in one call, into the same structs that the HTTP routes use. If that fails, each operation is decoded
+separately: the invalid operations are refused under their own ids, and the others are executed.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from raftq.api.state.loop_throttle import Steps
 from raftq.requests import LeaseSeconds, NackRequest, RejectRequest, ReleaseRequest
 
 ID_CHARACTERS_MAX = 128
-#: Chosen by the client, echoed with the answer.
+#: The id of an operation. The client chooses it, and the response echoes it.
 Id = Annotated[int, Meta(ge=-(1 << 53), le=1 << 53)] | Annotated[str, Meta(max_length=ID_CHARACTERS_MAX)]
-#: Maximum credit of a subscription, in messages.
+#: Maximum credit (prefetch count) of a subscription, in messages.
 CREDIT_MAX = 10_000
 Credit = Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
 
@@ -69,7 +69,7 @@ class Extend(
 
 
 class Subscribe(msgspec.Struct, tag_field="op", tag="subscribe", kw_only=True, forbid_unknown_fields=True, gc=False):
-    """The id of this operation is the id of the subscription."""
+    """Starts pushing the messages of a queue. The id of this operation becomes the id of the subscription."""
 
     id: Id
     queue: str
@@ -93,7 +93,7 @@ Operation = Enqueue | Lease | Ack | Nack | Release | Reject | Extend | Subscribe
 
 
 class InvalidOperation(msgspec.Struct, gc=False):
-    """An operation that could not be decoded. `id` is None when it could not be decoded either."""
+    """An operation that could not be decoded. `id` is None if its id could not be decoded either."""
 
     id: int | str | None
     problem: Problem
@@ -103,14 +103,15 @@ class _IdOnly(msgspec.Struct, gc=False):
     id: Id
 
 
-#: Invalid operations of one frame that get a full explanation. Each takes 0.1 ms of the event loop.
+#: Maximum number of invalid operations in a frame that get a detailed error message. Each takes 0.1 ms of the event
+#: loop.
 EXPLAINED_MAX = 100
-#: Number of invalid operations after which a frame is refused: 8 MiB could hold millions.
+#: A frame with more invalid operations than this is refused as a whole, since 8 MiB could hold millions.
 INVALID_MAX = 1024
 
 
 class FrameFormat:
-    """One of the two encodings. Every frame to the client is a list of items."""
+    """Base class of the two frame encodings, JSON and msgpack. Every frame to the client is a list of items."""
 
     content_type: str
     frame_type: WSMsgType
@@ -159,7 +160,7 @@ class FrameFormat:
             operation: Operation = self._single_decoder.decode(data)
         except Problem as too_large:
             return InvalidOperation(self._id_of(data), too_large)
-        except (msgspec.ValidationError, RecursionError) as error:  # `decode` catches invalid msgpack.
+        except (msgspec.ValidationError, RecursionError) as error:  # syntax errors in msgpack propagate to `decode`
             problem = self._problem(error, data) if explain else Problem("invalid", str(error))
             return InvalidOperation(self._id_of(data), problem)
         return operation
@@ -181,11 +182,14 @@ class FrameFormat:
         raise NotImplementedError
 
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
-        """Encode an item. `kind` is answer, problem, push or ended. `body` is encoded already."""
+        """Encode one item of an outgoing frame.
+
+        `kind` is its key: answer, problem, push or ended. `body` is already encoded.
+        """
         raise NotImplementedError
 
     def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:
-        """Encode the answer to the enqueue of one message."""
+        """Fast path: encode the response item for an enqueue of one message."""
         raise NotImplementedError
 
     def problem(self, operation_id: int | str | None, problem: Problem) -> bytes:
@@ -201,7 +205,7 @@ class JsonFormat(FrameFormat):
     _id_decoder = msgspec.json.Decoder(_IdOnly)
 
     def decode(self, data: bytes) -> Steps[Sequence[Operation | InvalidOperation]]:
-        # msgspec does not check that the parts which it keeps raw are UTF-8.
+        # Validate UTF-8 here, because msgspec does not validate the fields that it keeps as `Raw`.
         if not data.isascii():
             try:
                 data.decode()
@@ -243,7 +247,7 @@ class MsgpackFormat(FrameFormat):
         return head + b"".join(items)
 
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
-        # The head of `kind` has room for a text of 31 bytes.
+        # `kind` is encoded as a msgpack fixstr, which holds up to 31 bytes.
         return b"\x82\xa2id%b%c%b%b" % (_encode(operation_id), 0xA0 | len(kind), kind, body)
 
     def enqueued(self, operation_id: int | str, message_id: bytes, duplicate: bool, index: int) -> bytes:

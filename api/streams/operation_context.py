@@ -1,4 +1,4 @@
-"""An operation of a stream, in the form that the handlers of the HTTP routes take."""
+"""Adapts one operation of a stream to a `RequestContext`, so that the HTTP route handlers can execute it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ T = TypeVar("T")
 
 
 class OperationContext(RequestContext):
-    """`given` is the decoded operation. It has all fields of the struct that the HTTP route decodes."""
+    """The context of one stream operation.
+
+    `operation` has all fields of the struct that the HTTP route would decode.
+    """
 
     __slots__ = ("_stream", "operation", "unsubscribed")
 
@@ -28,11 +31,12 @@ class OperationContext(RequestContext):
         self.parameters = [operation.queue]
         self.content_type = self.response_type = stream.format.content_type
         self.token, self.pattern, self.proxied = handshake_ctx.token, handshake_ctx.pattern, True
-        # When the leader changes, the stream ends: an operation that is repeated later could overtake others.
+        # Never retry after a leader change, since a retried operation could overtake later ones. The stream closes
+        # instead.
         self.leader_wait_seconds = None
         self._stream = stream
         self.operation = operation
-        #: The call belongs to a subscription that has ended.
+        #: True if this context belongs to a subscription that has ended.
         self.unsubscribed = False
         self._require(scope)
 

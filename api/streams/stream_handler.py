@@ -1,14 +1,14 @@
-"""GET /v1/stream: many operations in flight on one WebSocket, and messages pushed while a subscription has credit.
+"""The handler of GET /v1/stream: a WebSocket with many operations in flight, and messages pushed to subscriptions.
 
-How an enqueue is done: it is decoded with its frame, joined with its neighbours into one command (`stream_batches.py`)
-and proposed. The future's callback answers it, in one frame with everything else that was answered in the same pass of
-the event loop. It needs no task. All streams together propose a bounded number of batches in a pass. Settlements are
-done in the same way. When a batch is refused, or contains an invalid operation, each operation is proposed alone. A
-task does every other operation, with the handler of its HTTP route.
+An enqueue is decoded with its frame, coalesced with its neighbours into one command (`coalescing.py`) and proposed. The
+callback of the proposal's future sends the response, in one frame with all other responses of the same loop iteration,
+so an enqueue needs no task. All streams together propose a bounded number of commands in each iteration. Settlements
+work the same way. If a coalesced command is refused, or contains an invalid operation, each operation is proposed
+alone. Every other operation runs in a task, with the handler of its HTTP route.
 
-No further operation is begun while IN_FLIGHT_MAX operations, or PROPOSED_BYTES_MAX bytes of commands, have no answer
-that the socket has taken. When the leader changes, or an outcome is unknown, the node answers what is in flight and
-closes with 1012: so no enqueue overtakes an earlier one, which its client may repeat.
+Backpressure: no further operation starts while IN_FLIGHT_MAX operations, or PROPOSED_BYTES_MAX bytes of commands, have
+no response written to the socket. When the leader changes, or an outcome is unknown, the node responds to the
+operations in flight and closes with 1012. So no enqueue overtakes an earlier one that its client may retry.
 """
 
 from __future__ import annotations
@@ -51,12 +51,12 @@ from raftq.replication.replica import Committed, DiskReserve, NotLeader
 
 IN_FLIGHT_MAX = 1024
 PROPOSED_BYTES_MAX = 8 * 1024 * 1024
-#: Maximum number of leases at once, including those that wait for messages or whose answer was not sent. The answer to
-#: one lease can take 8 MiB.
+#: Maximum number of concurrent leases on a stream, including long polls and leases with an unsent response. The
+#: response to one lease can take 8 MiB.
 LEASES_MAX = 16
-#: Size of the bodies after which a batch is full: a command should fit well into an entry.
+#: No more operations are coalesced once their bodies exceed this size, so that the command fits well into a log entry.
 COALESCED_BYTES_MAX = 256 * 1024
-#: Weight in `LoopThrottle` of an operation, and of each of its messages or receipts.
+#: Cost in the `LoopThrottle` of one operation, and of each of its messages or receipts.
 _OPERATION_WEIGHT, _MESSAGE_WEIGHT = 0.1, 0.01
 
 _HANDLERS: dict[type[Any], Handler] = {
@@ -75,7 +75,7 @@ async def stream(ctx: RequestContext) -> Response:
     websocket.check_upgrade(ctx)
     if not ctx.node.replica.accepts_commands():
         raise problems.no_leader()
-    await confirm_version(ctx, commands.VERSION_MAX)  # enqueues keep their order, so they cannot wait for it later
+    await confirm_version(ctx, commands.VERSION_MAX)  # enqueues must keep their order, so none can wait for this later
     socket = await websocket.accept(ctx, ctx.node.limits.batch_bytes)
     await Stream(ctx, socket, FORMATS[protocol]).serve()
     return UpgradedResponse()
@@ -90,15 +90,16 @@ class Stream(StreamWriter):
         self._leases = asyncio.Semaphore(LEASES_MAX)
         self._proposed_bytes = 0
         self._leader = self.node.replica.status().leader
-        #: The leader has changed, or an outcome is unknown: no enqueue or settlement is proposed any more.
+        #: True after a leader change or an unknown outcome. No more enqueues or settlements are proposed then.
         self._restarting = False
-        #: The operations that gather for the next batch; their key; their messages or receipts; bytes of their bodies.
+        #: The operations collected for the next coalesced command, their coalescing key, their number of messages or
+        #: receipts, and the size of their bodies.
         self._pending: list[Any] = []
         self._pending_key: Hashable | None = None
         self._pending_count = self._pending_bytes = 0
 
     async def serve(self) -> None:
-        """Return when the stream has ended."""
+        """Run the stream's reader and writer, and return when the stream has closed."""
         self.open_sockets.add(self)
         reader, writer = self.run(self._read()), self.run(self.write())
         try:
@@ -130,10 +131,10 @@ class Stream(StreamWriter):
         self._restarting = True
         self.end(WSCloseCode.SERVICE_RESTART, reason)
 
-    # Frames
+    # Reading frames
 
     async def _read(self) -> None:
-        """Raises Problem 400 for a frame that cannot be decoded."""
+        """Read frames and dispatch their operations. Raises Problem 400 for a frame that cannot be decoded."""
         while True:
             message = await self.receive()
             if message.type is not self.format.frame_type:
@@ -168,7 +169,8 @@ class Stream(StreamWriter):
                 continue
             if not self._pending:
                 self._pending_key = key
-                # Frames that arrived together are taken before the event loop calls this.
+                # Propose in the next loop iteration, so that operations of frames that arrived together are coalesced
+                # too.
                 self._loop.call_soon(self._propose_pending)
             self._pending.append(operation)
             self._pending_count += count
@@ -179,7 +181,7 @@ class Stream(StreamWriter):
         maximum = limits.batch_messages if type(operation) is Enqueue else limits.lease_messages
         return self._pending_count + count > maximum or self._pending_bytes > COALESCED_BYTES_MAX
 
-    # Operations that are proposed in batches
+    # Operations that are coalesced: enqueues and settlements
 
     def _propose_pending(self) -> None:
         operations, self._pending = self._pending, []
@@ -189,7 +191,7 @@ class Stream(StreamWriter):
             self._propose(operations)
 
     def _propose(self, operations: Sequence[Any]) -> None:
-        if self._restarting:  # an earlier enqueue may have been refused, and its client will repeat it
+        if self._restarting:  # keep the order: an earlier enqueue may have been refused, and will be retried
             return self._refuse(operations, self.to_problem(NotLeader(None)))
         try:
             ctx = self._context(operations[0])
@@ -228,20 +230,22 @@ class Stream(StreamWriter):
 
     def _on_failed(self, operations: Sequence[Any], error: Exception) -> None:
         if isinstance(error, DiskReserve) and isinstance(operations[0], frames.Ack):
-            for operation in operations:  # alone, each succeeds without its result
+            for operation in operations:  # the HTTP handler retries each ack without its large results
                 self._start(operation)
         else:
             self._refuse(operations, self.to_problem(error))
 
     def _propose_each(self, operations: Sequence[Any], problem: Problem) -> None:
-        """A batch was refused with `problem`. Each of its operations may still succeed alone."""
+        """After a coalesced command was refused with `problem`, propose each operation alone, since some
+        may succeed.
+        """
         if len(operations) == 1:
             self._refuse(operations, problem)
         else:
             for operation in operations:
                 self._propose([operation])
 
-    # Operations that have a task
+    # Operations that run in a task of their own
 
     def _start(self, operation: Any) -> None:
         task = asyncio.ensure_future(self._perform(operation))
@@ -255,7 +259,7 @@ class Stream(StreamWriter):
                 item = self.format.item(operation.id, b"answer", await self._execute(operation))
                 size = len(item)
                 self._respond([item], [operation])
-                del item  # once it is sent, it takes no more memory
+                del item  # drop this reference, so that the memory is freed as soon as the item is sent
             except Exception as error:
                 self._refuse([operation], self.to_problem(error))
             if type(operation) is frames.Lease and not self.ending:
@@ -263,8 +267,10 @@ class Stream(StreamWriter):
                     await self.flush(size)
 
     async def _execute(self, operation: Any) -> bytes:
-        """Do the operation, and return the body of its answer. Raises Problem, ReplicaError, and ConnectionResetError
-        when the stream ended while the operation waited for messages."""
+        """Execute the operation, and return the encoded body of its response.
+
+        Raises Problem, ReplicaError, or ConnectionResetError if the stream closed during a long poll.
+        """
         match operation:
             case InvalidOperation():
                 raise operation.problem
@@ -279,13 +285,13 @@ class Stream(StreamWriter):
                 try:
                     return (await ctx.run_handler(_HANDLERS[type(operation)])).body
                 finally:
-                    ctx.release_held_bytes()  # `all_sent` counts the answer from here on
+                    ctx.release_held_bytes()  # from here on, `flush` charges the response to the memory budget
 
     def _context(self, operation: Any) -> OperationContext:
-        """Raises Problem 403."""
+        """Return the context for an operation. Raises Problem 403 if the token lacks permission for its queue."""
         return OperationContext(self, operation, "produce" if type(operation) is Enqueue else "consume")
 
-    # Answers
+    # Responses
 
     def _respond(self, items: list[bytes], operations: Sequence[Any]) -> None:
         self.send(items, responses=len(items))

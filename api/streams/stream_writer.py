@@ -1,4 +1,4 @@
-"""The sending half of a stream: gathers encoded answers and pushes into frames, and knows which calls wait."""
+"""The sending half of a stream: buffers encoded responses and pushes, writes them as frames, and tracks long polls."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftq.api.streams.frames import FrameFormat
 from raftq.api.streams.websocket import WebSocket
 from raftq.replication.replica import NotLeader, ReplicaError, Stopping
 
-#: Maximum size of a frame of answers, unless a single answer is larger.
+#: Maximum size of an outgoing frame, unless a single item is larger.
 FRAME_BYTES_MAX = 1024 * 1024
 
 _log = structlog.get_logger("raftq.api")
@@ -27,21 +27,21 @@ _log = structlog.get_logger("raftq.api")
 
 class StreamWriter(WebSocket):
     def __init__(self, ctx: RequestContext, socket: WebSocketResponse, frame_format: FrameFormat) -> None:
-        """call: the request that opened the stream."""
+        """`ctx` is the HTTP request that opened the stream."""
         super().__init__(ctx, socket)
         self.handshake_ctx, self.node, self.format = ctx, ctx.node, frame_format
-        #: The calls that wait for messages, by the function that ends the wait.
+        #: The stream's waiting long polls: the callback that aborts the wait -> the operation's context.
         self.waiting: dict[Callable[[], object], RequestContext] = {}
-        #: Operations that were read and whose answers the socket has not taken.
+        #: Number of operations that were read and whose responses have not been written to the socket yet.
         self.in_flight = 0
-        #: Completed each time that the socket takes answers.
+        #: Completed whenever responses were written, so that a reader paused by backpressure can continue.
         self.drained: asyncio.Future[None] | None = None
-        #: Encoded answers and pushes for the next frame, and how many of them are answers.
+        #: Encoded responses and pushes for the next frame, and how many of them are responses.
         self._buffer: list[bytes] = []
         self._buffered_responses = 0
-        #: Completed when the socket has taken `_out`.
+        #: Futures that are completed when `_buffer` has been written to the socket.
         self._flush_waiters: list[asyncio.Future[None]] = []
-        #: Completed when there is something to send.
+        #: Completed when there is something to send, to wake the writer task.
         self._data_ready: asyncio.Future[None] | None = None
 
     def end(self, code: int, reason: str) -> None:
@@ -49,13 +49,13 @@ class StreamWriter(WebSocket):
         wake(self._data_ready)
 
     def stop_waiting(self, ctx: RequestContext | None = None) -> None:
-        """End the wait for messages of this call, or of all calls."""
+        """Abort the long poll of this operation, or all long polls of the stream if `ctx` is None."""
         for abandon, waiting_ctx in list(self.waiting.items()):
             if ctx is None or waiting_ctx is ctx:
                 abandon()
 
     def to_problem(self, error: BaseException) -> Problem:
-        """Return the problem that answers an operation which raised `error`."""
+        """Return the Problem to send for an operation that raised `error`."""
         match error:
             case Problem():
                 return error
@@ -66,28 +66,30 @@ class StreamWriter(WebSocket):
             case ReplicaError():
                 return problems.from_replica_error(error)
             case ConnectionError():
-                # The operation waited for messages when the stream began to end.
+                # The operation was a long poll, and was aborted because the stream is closing.
                 return self.to_problem(Stopping() if self.node.stopping else NotLeader(None))
             case _:
                 _log.error("an operation of a stream failed", **problems.log_fields(error))
                 return problems.internal_error(error)
 
     def send(self, items: list[bytes], responses: int = 0) -> None:
-        """Put the items into the next frame. `answers`: how many of them answer an operation."""
+        """Buffer the items for the next frame. `responses` is how many of them are responses to operations."""
         self._buffer += items
         self._buffered_responses += responses
         wake(self._data_ready)
 
     async def deliver(self, item: bytes) -> None:
-        """Send the item, and return when the socket has taken it. Raises ConnectionResetError."""
+        """Send the item, and wait until it has been written to the socket. Raises ConnectionResetError."""
         if self.ending:
             raise ConnectionResetError("the stream ends")
         self.send([item])
         await self.flush(len(item))
 
     async def flush(self, size: int) -> None:
-        """Return when the socket has taken everything sent so far, of which `size` bytes count against the client's
-        memory budget until then. Raises ConnectionResetError."""
+        """Wait until everything buffered so far has been written to the socket. Raises ConnectionResetError.
+
+        Until then, `size` bytes are charged to the client's memory budget.
+        """
         with self._http.holding_bytes(size) if size > SMALL_BYTES else nullcontext():
             await self._wait_for_flush()
 
@@ -97,7 +99,7 @@ class StreamWriter(WebSocket):
         await future
 
     async def write(self) -> None:
-        """Write frames until the stream ends and every operation has its answer."""
+        """Write frames until the stream is closing and every operation has got its response."""
         while True:
             while not self._buffer:
                 if self.ending and not self.in_flight:
@@ -122,7 +124,7 @@ class StreamWriter(WebSocket):
         wake(self.drained)
 
     def discard_unsent(self) -> None:
-        """The connection has ended. Calls of `deliver` and `all_sent` raise ConnectionResetError."""
+        """Make pending calls of `deliver` and `flush` raise ConnectionResetError, because the connection has closed."""
         for future in self._flush_waiters:
             if not future.done():
                 future.set_exception(ConnectionResetError("the stream has ended"))
@@ -130,7 +132,7 @@ class StreamWriter(WebSocket):
 
 
 def _split(items: list[bytes]) -> list[list[bytes]]:
-    """Split into frames of at most FRAME_BYTES_MAX, or of one larger item."""
+    """Split the items into frames of at most FRAME_BYTES_MAX. A larger item gets a frame of its own."""
     if sum(map(len, items)) <= FRAME_BYTES_MAX:
         return [items]
     frames: list[list[bytes]] = [[]]

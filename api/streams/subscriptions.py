@@ -1,8 +1,9 @@
-"""The subscriptions of one stream: the node leases messages and pushes them while the subscription has credit.
+"""Push delivery on a stream: the node leases messages and pushes them while a subscription has credit.
 
-Each pushed message costs one credit. Settling the message on the same stream returns it. The next lease begins when the
-socket has taken the last push, so at most one push waits for a client that does not read. When a lease fails because
-the node is overloaded or has lost the leader, it is repeated after the problem's Retry-After.
+Each pushed message costs one credit, and settling the message on the same stream returns the credit. The next lease
+begins when the last push has been written to the socket, so at most one push is buffered for a client that does not
+read. If a lease fails because the node is overloaded or has lost the leader, it is retried after the problem's
+Retry-After.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Over
 SUBSCRIPTIONS_MAX = 64
 #: Maximum size of the bodies in one push, unless a single message is larger.
 PUSH_BYTES_MAX = 1024 * 1024
-#: How long one lease waits for a message. Then another begins.
+#: Timeout of one long poll of a subscription. After it, the next long poll begins.
 WAIT_SECONDS = 60.0
-#: Maximum number of receipts remembered for each subscription, to return their credit.
+#: Maximum number of pushed receipts tracked for each subscription, to return their credit when they are settled.
 PUSHED_MAX = CREDIT_MAX
 
 
@@ -35,9 +36,9 @@ class Subscription:
 
     def __init__(self, ctx: OperationContext, subscription_id: int | str, credit: int) -> None:
         self.ctx, self.id, self.credit = ctx, subscription_id, credit
-        #: Completed when credit comes.
+        #: Completed when the subscription gets credit.
         self.credit_added: asyncio.Future[None] | None = None
-        #: Completed when the next lease may begin.
+        #: Completed when the pause after a failed lease is over.
         self.backoff_over: asyncio.Future[None] | None = None
         self.task: asyncio.Task[None] | None = None
 
@@ -46,7 +47,7 @@ class Subscription:
         wake(self.credit_added)
 
     def end(self) -> None:
-        """Stop waiting for credit or for the next lease: the subscription or its stream ends."""
+        """Wake the push task from waiting for credit or a retry, because the subscription or its stream is closing."""
         wake(self.credit_added)
         wake(self.backoff_over)
 
@@ -55,7 +56,7 @@ class Subscription:
         await self.credit_added
 
     async def wait(self, seconds: float) -> None:
-        """Return after `seconds`, or when the subscription ends."""
+        """Sleep for `seconds`, or until the subscription ends."""
         if self.ctx.disconnected:
             return
         loop = asyncio.get_running_loop()
@@ -71,11 +72,11 @@ class Subscriptions:
     def __init__(self, stream: StreamWriter) -> None:
         self._stream = stream
         self._all: dict[int | str, Subscription] = {}
-        #: Receipt -> the subscription that pushed it, the oldest first.
+        #: Receipt -> the subscription that pushed its message, the oldest first.
         self._pushed: dict[str, Subscription] = {}
 
     async def subscribe(self, payload: Subscribe) -> dict[str, int]:
-        """Raises Problem and ReplicaError."""
+        """Start a subscription, and return its credit. Raises Problem or ReplicaError."""
         ctx = OperationContext(self._stream, payload, "consume")
         queue = ctx.queue
         if payload.id in self._all:
@@ -92,13 +93,13 @@ class Subscriptions:
         return {"credit": subscription.credit}
 
     def add_credit(self, payload: AddCredit) -> dict[str, int]:
-        """Raises Problem 422."""
+        """Add credit to a subscription, and return its new credit. Raises Problem 422."""
         subscription = self._lookup(payload)
         subscription.add(payload.credit)
         return {"credit": subscription.credit}
 
     async def unsubscribe(self, payload: Unsubscribe) -> dict[str, int]:
-        """When this returns, nothing more is pushed. Raises Problem 422."""
+        """End a subscription. Once this returns, it pushes nothing more. Raises Problem 422."""
         subscription = self._lookup(payload)
         subscription.ctx.unsubscribed = True
         subscription.end()
@@ -114,7 +115,7 @@ class Subscriptions:
         return subscription
 
     def on_settled(self, settlement: Settlement) -> None:
-        """Return the credit of the messages that this settlement answered for."""
+        """Return one credit to its subscription for each pushed message that this operation has settled."""
         if not self._pushed or type(settlement) is Extend:
             return
         for receipt in settlement.receipts:
@@ -123,7 +124,7 @@ class Subscriptions:
                 subscription.add(1)
 
     def end(self) -> None:
-        """The stream ends."""
+        """Wake all push tasks, because the stream is closing."""
         for subscription in self._all.values():
             subscription.end()
 
@@ -137,7 +138,8 @@ class Subscriptions:
                     continue
                 try:
                     await self._lease_and_push(subscription)
-                except (NotLeader, Overloaded, OutcomeUnknown) as error:  # if another node leads, the stream ends
+                # retry; if the leader has changed, the stream closes anyway
+                except (NotLeader, Overloaded, OutcomeUnknown) as error:
                     await subscription.wait(problems.from_replica_error(error).retry_after or 1)
                 except Problem as refusal:
                     if refusal.kind != "overloaded":
@@ -154,7 +156,10 @@ class Subscriptions:
                 self._pushed = {receipt: item for receipt, item in self._pushed.items() if item is not subscription}
 
     async def _lease_and_push(self, subscription: Subscription) -> None:
-        """Raises Problem, ReplicaError, and ConnectionError when the subscription has ended."""
+        """Run one long poll, and push its messages.
+
+        Raises Problem, ReplicaError, or ConnectionError if the subscription has ended.
+        """
         ctx = subscription.ctx
         count = min(subscription.credit, ctx.node.limits.lease_messages)
         lease_ms = None if ctx.operation.lease_seconds is None else milliseconds(ctx.operation.lease_seconds)
@@ -162,12 +167,14 @@ class Subscriptions:
         try:
             committed = await leases.acquire(ctx, command, WAIT_SECONDS)
         finally:
-            ctx.release_held_bytes()  # `deliver` counts the push from here on
+            ctx.release_held_bytes()  # from here on, `deliver` charges the push to the memory budget
         if committed is not None and committed.details:
             await self._push(subscription, command, committed)
 
     async def _push(self, subscription: Subscription, command: commands.WorkerLease, committed: Committed) -> None:
-        """Release the messages, and raise ConnectionResetError, when the socket does not take them."""
+        """Push the leased messages. If they cannot be written to the socket, release them and raise
+        ConnectionResetError.
+        """
         ctx, reply, stream = subscription.ctx, committed.reply, self._stream
         receipts = [
             identifiers.receipt(reply, slot) for slot, item in enumerate(committed.details or ()) if item is not None
@@ -177,7 +184,7 @@ class Subscriptions:
         while len(self._pushed) > PUSHED_MAX * len(self._all):
             del self._pushed[next(iter(self._pushed))]
         item = stream.format.item(subscription.id, b"push", (await leases.lease_response(ctx, committed)).body)
-        committed.details = None  # else a client that does not read would keep them in memory twice
+        committed.details = None  # free the messages, or a slow client would keep them in memory twice
         try:
             await stream.deliver(item)
         except ConnectionError:

@@ -1,6 +1,7 @@
-"""WebSockets: their handshake, and `WebSocket`, the base class of all kinds.
+"""The WebSocket handshake, and `WebSocket`, the base class of the operation stream and the event stream.
 
-A handler that accepts a WebSocket returns `UpgradedResponse` when it has ended, since the dispatch has nothing left to send.
+A handler that accepts a WebSocket returns `UpgradedResponse` after it has closed, since the dispatcher has nothing left
+to send.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from raftq.api.interfaces import ClientConnection
 from raftq.api.request.context import RequestContext
 from raftq.api.streams.frames import FORMATS
 
-#: A client that was silent for this time gets a ping, and has half this time to answer.
+#: A client that was silent for this long gets a ping, and has half this time to respond.
 HEARTBEAT_SECONDS = 20.0
-#: At the end of a WebSocket: maximum wait for operations in flight, and then for the client's close frame.
+#: When a WebSocket closes: the timeout for operations in flight, and then again for the client's close frame.
 CLOSE_TIMEOUT_SECONDS = 2.0
 #: Maximum length of the reason in a close frame.
 _REASON_BYTES_MAX = 120
@@ -33,7 +34,7 @@ _log = structlog.get_logger("raftq.api")
 
 
 class UpgradedResponse(Response):
-    """The answer to a request that became a WebSocket: nothing more is sent."""
+    """The placeholder response to a request that was upgraded to a WebSocket. It writes nothing."""
 
     status: int = 101
     close: bool = True
@@ -43,7 +44,7 @@ class UpgradedResponse(Response):
 
 
 def negotiate_protocol(ctx: RequestContext) -> str:
-    """Return the first subprotocol offered that raftq has; JSON when none is offered. Raises Problem 400."""
+    """Return the first offered subprotocol that raftq supports, or JSON if none is offered. Raises Problem 400."""
     offered = ctx.request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
     if offered is None:
         return next(iter(FORMATS))
@@ -56,7 +57,9 @@ def negotiate_protocol(ctx: RequestContext) -> str:
 
 
 def check_upgrade(ctx: RequestContext) -> BaseRequest:
-    """Return the request. Raises Problem 400 unless it opens a WebSocket, and 429 when the node has its maximum."""
+    """Return aiohttp's request. Raises Problem 400 unless it is a WebSocket handshake, and 429 at the
+    WebSocket limit.
+    """
     maximum = ctx.node.limits.streams
     if len(ctx.shared.websockets) >= maximum:
         raise ctx.limit_problem(
@@ -72,7 +75,10 @@ def check_upgrade(ctx: RequestContext) -> BaseRequest:
 
 
 async def accept(ctx: RequestContext, bytes_max: int) -> WebSocketResponse:
-    """Accept the WebSocket. A frame of more than `bytes_max` closes it with 1009. Raises Problem 400 and 429."""
+    """Complete the handshake. A frame larger than `bytes_max` will close the WebSocket with 1009.
+
+    Raises Problem 400 or 429.
+    """
     negotiate_protocol(ctx)
     request = check_upgrade(ctx)
     socket = WebSocketResponse(
@@ -91,14 +97,15 @@ async def accept(ctx: RequestContext, bytes_max: int) -> WebSocketResponse:
 
 
 class WebSocket:
-    """A WebSocket, from its handshake until its end."""
+    """Base class of an open WebSocket: receives frames, runs its tasks, and closes it with a code and a reason."""
 
     def __init__(self, ctx: RequestContext, socket: WebSocketResponse) -> None:
         self.socket = socket
         self.open_sockets, self._counters = ctx.shared.websockets, ctx.shared.counters
-        #: The WebSocket ends when this token is revoked or expires. None: none is required, or the leader checks it.
+        #: The WebSocket closes when this token is revoked or expires. None if no token is required, or the leader
+        #: checks it.
         self.token = ctx.token
-        #: The WebSocket is about to end, and takes in nothing more.
+        #: True once the WebSocket has begun to close. It then accepts no more operations.
         self.ending = False
         self._end: asyncio.Future[tuple[int, str]] = asyncio.get_running_loop().create_future()
         self._http = ctx.connection
@@ -124,10 +131,10 @@ class WebSocket:
         self.end(WSCloseCode.GOING_AWAY, "the node is stopping: connect to another")
 
     def on_leader_change(self, leader: str | None) -> None:
-        """The leader or the term has changed."""
+        """Hook that is called when the leader or the term has changed."""
 
     def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task. An exception in it closes the WebSocket."""
+        """Start a task for this WebSocket. An exception in the task closes the WebSocket."""
         task = asyncio.ensure_future(work)
         task.add_done_callback(self._on_task_done)
         return task
@@ -138,7 +145,7 @@ class WebSocket:
             case None:
                 pass
             case ConnectionError():
-                self.end(WSCloseCode.OK, "")  # The client has left.
+                self.end(WSCloseCode.OK, "")  # the client has disconnected
             case Problem():
                 self.end(WSCloseCode.INVALID_TEXT, error.detail)
             case _:
@@ -146,10 +153,10 @@ class WebSocket:
                 self.end(WSCloseCode.INTERNAL_ERROR, problems.internal_error(error).detail)
 
     async def wait_for_end(self) -> tuple[int, str]:
-        """Wait for `end`, and return its code and reason."""
+        """Wait until `end` is called, and return its close code and reason."""
         return await self._end
 
     async def close(self) -> None:
-        """Send the close frame with the code and reason of `end`."""
+        """Send the close frame, with the code and reason that were passed to `end`."""
         code, reason = await self._end
         await self.socket.close(code=code, message=reason.encode()[:_REASON_BYTES_MAX])

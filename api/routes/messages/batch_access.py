@@ -1,7 +1,8 @@
-"""Decides who may add parts to a batch: a token with `produce` on the batch, or a worker of the batch.
+"""Authorizes adding parts to a batch, which needs `produce` on the batch, or being a worker of the batch.
 
-A worker has `consume` on a queue that holds or has held a part. It can already delay the batch and write its results.
-Every route that accepts `batch` or `then` checks its messages here, if the request has a token.
+A worker of the batch is a token with `consume` on a queue that holds or has held a part. Such a token can already delay
+the batch and write its results. Every route that accepts `batch` or `then` checks its messages here, if the request has
+a token.
 """
 
 from __future__ import annotations
@@ -18,20 +19,28 @@ from raftq.queues.views.view import View
 
 
 async def authorize(ctx: RequestContext, messages: Iterable[MessageRequest]) -> None:
-    """Raises Problem 403, and like `current`: a follower may not know the batch or its parts yet."""
+    """Raises Problem 403 unless the token may add these messages to their batches.
+
+    A follower first catches up, since it may not know the batch or its parts yet. Also raises like `up_to_date_view`.
+    """
     if batches := _without_grant(ctx, messages):
         _require_worker(ctx, await up_to_date_view(ctx), batches)
 
 
 def authorize_locally(ctx: RequestContext, messages: Iterable[MessageRequest]) -> None:
-    """Like `authorize`, by this node's own tables. Only for streams, which catch up before (`stream_grants`)."""
+    """Like `authorize`, but using the local tables.
+
+    Only for streams, which catch up beforehand (`follower_catch_up.py`).
+    """
     if batches := _without_grant(ctx, messages):
         _require_worker(ctx, ctx.node.replica.stale(), batches)
 
 
 def _without_grant(ctx: RequestContext, messages: Iterable[MessageRequest]) -> list[str]:
-    """Return the batches of the messages and of all their `then` on which the token lacks `produce`. Invalid names are
-    left out: the handler refuses them."""
+    """Return the batches, named by the messages or their follow-ups, on which the token lacks `produce`.
+
+    Invalid names are skipped, because the handler refuses them.
+    """
     batches, pending = set[str](), list(messages)
     for message in pending:
         if message.batch is not None:
@@ -54,7 +63,8 @@ def _require_worker(ctx: RequestContext, view: View, batches: list[str]) -> None
     for batch in batches:
         queues = view.part_queues(identifiers.queue_key(batch))
         if queues is None:
-            continue  # created before the upgrade, when every producer could add parts: its workers must keep working
+            # a batch from before the upgrade, when any producer could add parts: its workers must keep working
+            continue
         for queue in queues:
             if queue not in refused and grants.allows(
                 ctx.node, token, "consume", namespace, identifiers.queue_name(queue)

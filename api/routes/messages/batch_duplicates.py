@@ -1,7 +1,7 @@
-"""Lets a program that fills a batch run again after the batch has ended.
+"""Makes adding parts to a batch idempotent even after the batch has completed, so that a producer can be rerun.
 
-The state machine refuses every part for an ended batch, before it looks at dedup ids. If all messages of the refused
-request are duplicates, the request would change nothing, so it succeeds from a read.
+The state machine refuses every part for a completed batch, before it checks dedup ids. If all messages of the refused
+request are duplicates, the request would change nothing, so a read is enough to report success.
 """
 
 from __future__ import annotations
@@ -13,14 +13,15 @@ from raftq.queues.views.view import View
 from raftq.replication.replica import Committed
 from raftq.replication.state_machine import Meta
 
-#: Reason of the refusal.
+#: The reason with which the state machine refuses a part for a completed batch.
 BATCH_ENDED: Final = "batch_ended"
 
 
 def as_duplicates(view: View, command: commands.QueueCommand) -> Committed | None:
-    """Return the outcome of a refused enqueue if all of its messages are duplicates, else None.
+    """Return a successful outcome for a refused enqueue if all of its messages are duplicates, else None.
 
-    view: includes the refused command, so its wall time is current."""
+    `view` must include the refused command, so that its wall time is current.
+    """
     if not isinstance(command, commands.Enqueue):
         return None
     reply: replies.Enqueued | None = view.reply_if_all_duplicates(

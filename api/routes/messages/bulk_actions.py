@@ -1,7 +1,8 @@
-"""Delete, make ready or redrive chosen messages, and end the leases of workers that hang.
+"""Route handlers for operator actions on selected messages: delete, make ready, redrive, and end the leases of hung
+workers.
 
-To end leases, the node finds them in its tables, and proposes to release them, in bounded steps. Invariant: a lease
-that began after the request is never ended, so a worker that takes the messages next keeps them.
+To end leases, the node finds them in its tables and proposes to release them, in bounded steps. Invariant: a lease that
+began after the request is never ended, so the worker that takes the messages next keeps them.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ _STATUS: dict[int, Literal["done", "gone", "leased", "stays"]] = {
     replies.LEASED: "leased",
     replies.NO_TARGET: "stays",
 }
-#: Maximum number of ids in the answer about ended leases.
+#: Maximum number of message ids in the response of `leases/end`.
 IDS_MAX: Final = 1_000
 
-#: Size of the records in which one command finds its messages. A node that has restarted reads them in one step, which
-#: takes 10 ms. A larger request becomes several commands.
+#: Maximum total size of the stored blocks that one command reads to find its messages. A restarted node reads them in
+#: one step, which takes 10 ms. A larger request is split into several commands.
 _READ_BYTES_MAX: Final = 16 * 1024 * 1024
-#: Messages in one command. Moving a message out of a fair queue takes about 0.1 ms.
+#: Maximum number of messages in one command. Moving a message out of a fair queue takes about 0.1 ms.
 _MESSAGES_MAX: Final = 200
 
-#: Whether to end the lease of a message. The first argument is the number of its queue.
+#: Takes a queue number and a leased message, and returns whether to end that lease.
 LeasePredicate = Callable[[int, LeasedMessage], bool]
 
 
@@ -99,15 +100,17 @@ async def _run_bulk_action(
 
 
 def check_target(view: View, target: str | None) -> None:
-    """Raises Problem 422 for a target with partitions. The state machine would say that there is no such queue."""
+    """Raises Problem 422 if the redrive target is partitioned. The state machine would report it as a missing queue."""
     if target is not None and (count := view.partitions(target)) is not None:
         name = identifiers.queue_name(target)
         raise problems.invalid("to", f"{name} has {count} partitions: name one of them, as {name}.0")
 
 
 def _by_partition(view: View, queue: str, positions: Iterable[MessagePosition]) -> dict[str, list[MessagePosition]]:
-    """Return the messages of each partition, or of the queue if it has none. Ids of other queues go to the first
-    partition, which reports them as gone."""
+    """Group message positions by the key of their partition, or of the queue if it is not partitioned.
+
+    Ids of other queues go to the first partition, which reports them as gone.
+    """
     count = view.partitions(queue)
     keys = [queue] if count is None else [f"{queue}.{index}" for index in range(count)]
     by_queue: dict[str, list[MessagePosition]] = {}
@@ -118,7 +121,10 @@ def _by_partition(view: View, queue: str, positions: Iterable[MessagePosition]) 
 
 
 async def _propose_in_chunks(ctx: RequestContext, full_command: commands.ManageMessages) -> bytes:
-    """Propose the command, in several pieces if it has many or large messages. Return each status."""
+    """Propose the command, split into several if it has many or large messages.
+
+    Return one status byte for each message.
+    """
     rest, request, results = full_command.messages, full_command.request, b""
     sizes = await _record_sizes(ctx, full_command.queue, rest)
     while rest:
@@ -127,14 +133,17 @@ async def _propose_in_chunks(ctx: RequestContext, full_command: commands.ManageM
         command = replace(full_command, messages=rest[:count], request=request)
         reply, _ = await propose(ctx, command, replies.Managed, full_command.queue)
         results += reply.results
-        rest = rest[len(reply.results) :]  # the first answer to this request id may have been to more or fewer messages
+        rest = rest[len(reply.results) :]  # a cached reply to this request id may cover more or fewer messages
         if full_command.request is not None:
             request = commands.RequestKey(f"{full_command.request.id}\0{len(results)}", full_command.request.keep_ms)
     return results
 
 
 async def _record_sizes(ctx: RequestContext, queue: str, positions: list[MessagePosition]) -> list[int]:
-    """Return the size of what a node reads to find each message. A queue is small enough to be read at once: all 0."""
+    """Return, for each message, the size of the record that a node must read to find it.
+
+    All sizes are 0 if the whole queue is small enough to be read in one step.
+    """
     view = ctx.node.replica.stale()
     info = view.queue(queue)
     if info is None or info.bytes <= _READ_BYTES_MAX:
@@ -145,7 +154,7 @@ async def _record_sizes(ctx: RequestContext, queue: str, positions: list[Message
 
 
 def parse_message_ids(ctx: RequestContext, ids: list[str]) -> dict[str, tuple[int, int, int]]:
-    """Return message id -> (queue number, priority, number). Raises Problem 422."""
+    """Return message id -> (queue number, priority, sequence number). Raises Problem 422."""
     maximum = ctx.node.limits.lease_messages
     if not 1 <= len(ids) <= maximum:
         raise problems.invalid("ids", f"give 1 to {maximum:,} message ids")
@@ -169,7 +178,7 @@ async def end(ctx: RequestContext) -> Response:
 
 
 def _lease_predicate(ctx: RequestContext, payload: request_schemas.EndLeasesRequest) -> LeasePredicate:
-    """Raises Problem 422."""
+    """Return the predicate that selects the leases named by the request. Raises Problem 422."""
     if [payload.ids, payload.group, payload.worker].count(None) != 2:
         raise problems.invalid("request", "give exactly one of ids, group and worker")
     if payload.group is not None:
@@ -184,9 +193,10 @@ def _lease_predicate(ctx: RequestContext, payload: request_schemas.EndLeasesRequ
 async def _release_matching(
     ctx: RequestContext, queue: str, last_lease: int, predicate: LeasePredicate, ended: list[str]
 ) -> None:
-    """End the leases up to `last_lease`, and add the ids of their messages to `ended`.
+    """Release the matching messages of leases with ids up to `last_lease`, and append their message ids to `ended`.
 
-    Raises ReplicaError or Problem."""
+    Raises ReplicaError or Problem.
+    """
     replica, cursor = ctx.node.replica, None
 
     def read() -> tuple[int, list[LeasedMessage], str | None]:

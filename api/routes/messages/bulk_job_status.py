@@ -1,4 +1,4 @@
-"""Many messages by their ids: where each is, or how its work has ended. Bodies are left out, so the answer is small."""
+"""The route handler that returns the status or outcome of many messages by id. Bodies are omitted to keep it small."""
 
 from __future__ import annotations
 
@@ -18,14 +18,16 @@ from raftq.queues import commands
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import View
 
-#: Size of all results in an answer, after which it ends.
+#: The response is cut off once the job results in it have this total size.
 _RESULTS_BYTES: Final = 1024 * 1024
 
 
 async def read_many(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}/jobs?ids=&wait=&consistency=: Look at many messages by their ids, separated by commas.
-    With `wait`, the answer comes when all have ended, or after that time. If the results have more than 1 MiB, the last
-    ids are left out: ask for them again."""
+
+    With `wait`, the response is sent when all have completed, or after that time. If the results have more than 1 MiB,
+    the last ids are omitted: request them again.
+    """
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
     ids = ctx.query.get("ids", "").split(",")
     positions = parse_message_ids(ctx, ids)
@@ -35,7 +37,7 @@ async def read_many(ctx: RequestContext) -> Response:
         left = deadline - asyncio.get_running_loop().time()
         if left <= 0:
             break
-        await asyncio.sleep(0)  # they may all have ended
+        await asyncio.sleep(0)  # always yield: if all jobs have completed, nothing else in this loop would
         view = ctx.node.replica.stale()
         if _belongs_to(view, ctx.queue, position) and job_status.is_live(ctx, position):
             poll_seconds = job_status.poll_interval_seconds(view, view.partition(ctx.queue, position[0]))
@@ -57,13 +59,13 @@ async def read_many(ctx: RequestContext) -> Response:
 
 
 def _belongs_to(view: View, queue: str, position: MessagePosition) -> bool:
-    """Return whether the id belongs to a message of the queue, or of one of its partitions."""
+    """Return whether the message id belongs to the queue, or to one of its partitions."""
     info = view.queue(view.partition(queue, position[0]))
     return info is not None and info.number == position[0]
 
 
 def _job_state(ctx: RequestContext, message_id: str, position: MessagePosition) -> tuple[JobState, int]:
-    """Return the answer for a message, and the size of its result."""
+    """Return the response item for one message, and the size of its result."""
     view = ctx.node.replica.stale()
     if not _belongs_to(view, ctx.queue, position):
         return JobState(id=message_id, state="unknown"), 0
@@ -80,7 +82,7 @@ def _job_state(ctx: RequestContext, message_id: str, position: MessagePosition) 
         job.nack_reason = end.nack_reason
         return job, 0
     if end is not None and end.position is not None and (moved := view.queue(end.position[0])) is not None:
-        position = moved.number, *end.position[1:]  # it was redriven
+        position = moved.number, *end.position[1:]  # the message was redriven: follow it
     state = view.state_of(position)
     if state is None:
         return JobState(id=message_id, state="unknown"), 0

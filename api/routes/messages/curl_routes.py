@@ -1,6 +1,7 @@
-"""Queues for curl: a request or an answer is the raw body of one message.
+"""The simplified `/q/...` routes for curl, in which the HTTP body is the raw body of one message.
 
-A follower passes these requests on to the leader, since curl does not follow redirects by default."""
+A follower forwards these requests to the leader, since curl does not follow redirects by default.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +44,7 @@ async def put(ctx: RequestContext) -> Response:
     kind = message_format.BINARY
     if media == JSON:
         body, kind = await run_in_steps(value_conversion.json_text(body)), message_format.JSON
-        message_content.check_size(body, "body", ctx.node.limits)  # in UTF-8 it may be larger than it came
+        message_content.check_size(body, "body", ctx.node.limits)  # converting to UTF-8 may have enlarged the body
     parts = split_into_parts([MessageRequest()], [message_format.pack_message(body, kind=kind)], sender_name(ctx))
     reply, _ = await propose(ctx, commands.Enqueue(queue, parts), replies.Enqueued, queue)
     [(queue_number, priority, number, _)] = reply.messages()
@@ -51,8 +52,11 @@ async def put(ctx: RequestContext) -> Response:
 
 
 async def take_one(ctx: RequestContext) -> Response:
-    """GET /q/{queue}?wait=&lease=: Take one message. With `lease`, the message is leased and a header has its receipt.
-    Without `lease`, it is acked at once: if the answer is lost, the message is lost too."""
+    """GET /q/{queue}?wait=&lease=: Take one message.
+
+    With `lease`, the message is leased and a header has its receipt. Without `lease`, it is acked at once: if the
+    response is lost, the message is lost too.
+    """
     if ctx.request.method == "GET":
         _refuse_cross_site_get(ctx)
     await ctx.check_no_body(_QUERY)
@@ -76,9 +80,10 @@ async def take_one(ctx: RequestContext) -> Response:
 
 
 def _refuse_cross_site_get(ctx: RequestContext) -> None:
-    """Raises Problem 403 for a GET that another site's page or a prefetch made a browser send.
+    """Raises Problem 403 for a GET that a browser sent for another site's page, or as a prefetch.
 
-    For images, links and scripts a browser sends GET without `Origin`. Only browsers send the headers checked here."""
+    For images, links and scripts, a browser sends GET without `Origin`. Only browsers send the headers checked here.
+    """
     headers = ctx.request.headers
     if headers.get(FETCH_SITE) in auth.OTHER_SITES or "prefetch" in headers.get("Sec-Purpose", ""):
         detail = "A web page of another site may not take a message with GET: send POST /q/{queue}/take."

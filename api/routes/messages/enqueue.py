@@ -1,4 +1,4 @@
-"""Enqueue messages."""
+"""The route handler that enqueues messages, and the helpers that it shares with topics, transactions and streams."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_part
 from raftq.queues import replies
 from raftq.queues.commands import EnqueuePart
 
-#: Size of the part of a request that is packed before the event loop runs other tasks. It takes 10 ms at worst.
+#: Bytes of a request that are packed before yielding to the event loop. Such a step takes 10 ms at worst.
 _STEP_BYTES = 1024 * 1024
 
 
@@ -50,11 +50,13 @@ async def enqueue(ctx: RequestContext) -> Response:
 
 
 async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[EnqueuePart]:
-    """Return the message, or the messages, of the request. Between the parts of a large request, the event loop runs
-    other tasks. Raises Problem 413 or 422."""
+    """Validate and pack the request's messages into the parts of an enqueue command. Raises Problem 413 or 422.
+
+    A large request is processed in steps that yield to the event loop.
+    """
     messages: list[MessageRequest] = [payload] if payload.messages is None else checked_messages(ctx, payload)
     if len(ctx.body) > _STEP_BYTES:
-        await asyncio.sleep(0)  # decoding the request took a while already
+        await asyncio.sleep(0)  # yield first, since decoding the request has already taken a while
     packed_messages = message_content.pack_plain(messages, ctx.body, ctx.content_type, ctx.node.limits)
     if packed_messages is None:
         if len(ctx.body) > value_conversion.STEP_BYTES:
@@ -69,7 +71,7 @@ async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[Enqu
 
 
 def checked_messages(ctx: RequestContext, payload: PublishRequest) -> list[MessageRequest]:
-    """Return the request's `messages`. Raises Problem 413 or 422."""
+    """Validate and return the `messages` list of a bulk request. Raises Problem 413 or 422."""
     messages = payload.messages or []
     maximum = ctx.node.limits.batch_messages
     if len(messages) > maximum:
@@ -92,7 +94,10 @@ def _misplaced(field: str) -> Problem:
 
 
 def pack_messages(ctx: RequestContext, messages: list[MessageRequest], request: PublishRequest) -> list[bytes]:
-    """Return the messages as they are stored. `call.body` holds the text of all of them. Raises Problem 413 or 422."""
+    """Return the messages in their storage format. Raises Problem 413 or 422.
+
+    `ctx.body` must contain the text of all these messages.
+    """
     packed_messages = message_content.pack_plain(messages, ctx.body, ctx.content_type, ctx.node.limits)
     return _pack_individually(ctx, messages, request) if packed_messages is None else packed_messages
 
@@ -100,7 +105,7 @@ def pack_messages(ctx: RequestContext, messages: list[MessageRequest], request: 
 def _pack_individually(
     ctx: RequestContext, messages: list[MessageRequest], request: PublishRequest, first: int = 0
 ) -> list[bytes]:
-    """first: position of the first of `messages` in the request."""
+    """Pack each message separately, which is the slow path. `first` is the index of `messages[0]` in the request."""
     is_bulk, limits = request.messages is not None, ctx.node.limits
     return [
         message_content.pack(message, ctx.content_type, f"messages[{position}]." if is_bulk else "", limits)
@@ -109,7 +114,7 @@ def _pack_individually(
 
 
 def enqueue_response(ctx: RequestContext, reply: replies.Enqueued, index: int) -> Response:
-    """index: of the log entry."""
+    """Return the 201 response to an enqueue. `index` is the index of its log entry."""
     if ctx.response_type is JSON and reply.spans is not None and len(reply.spans) == 1:
         return Response(
             b'{"messages":[%b],"index":%d}' % (_range_json(reply.queue_number, *reply.spans[0]), index), 201
@@ -118,7 +123,7 @@ def enqueue_response(ctx: RequestContext, reply: replies.Enqueued, index: int) -
 
 
 def enqueue_results(messages: Iterable[tuple[int, int, int, bool]]) -> list[EnqueueResult]:
-    """messages: from `replies.Enqueued.messages`."""
+    """Convert the tuples of `replies.Enqueued.messages` into the items of the response."""
     return [
         EnqueueResult(identifiers.message_id(queue_number, priority, number), duplicate)
         for queue_number, priority, number, duplicate in messages
@@ -126,8 +131,10 @@ def enqueue_results(messages: Iterable[tuple[int, int, int, bool]]) -> list[Enqu
 
 
 def _range_json(queue_number: int, priority: int, first: int, count: int) -> bytes:
-    """Return the JSON of `enqueue_results` for messages with consecutive numbers. It takes 20 us for 100 messages,
-    where encoding structs takes 75 us."""
+    """Fast path: return the JSON of `enqueue_results` for messages with consecutive sequence numbers.
+
+    This takes 20 us for 100 messages, where encoding the structs takes 75 us.
+    """
     before, after = b'{"id":"%d-%d-' % (queue_number, priority), b'","duplicate":false}'
     numbers = [b"%d" % number for number in range(first, first + count)]
     return before + (after + b"," + before).join(numbers) + after

@@ -1,4 +1,6 @@
-"""The parts of an enqueue: blobs of bounded size, each with one priority and one delay."""
+"""Splits the messages of an enqueue into the parts of its command: blobs of bounded size, each with one priority and
+delay.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +16,16 @@ from raftq.queues.commands import EnqueuePart
 from raftq.queues.features import message_history
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
 
-#: Overhead in bytes of each message in a blob, and of the blob.
+#: Overhead in bytes for each message in a blob, and for the blob itself.
 _MESSAGE_BYTES = 4
 _BLOB_BYTES = 4
 
 
 def sender_name(ctx: RequestContext) -> str | None:
-    """Return the name of the token that sends the messages of a request, if the cluster stores it."""
+    """Return the token name to store as the sender of the messages.
+
+    None without a token, or if the cluster is too old.
+    """
     if ctx.token is None:
         return None
     shared = ctx.shared
@@ -32,9 +37,11 @@ def sender_name(ctx: RequestContext) -> str | None:
 def split_into_parts(
     messages: Sequence[MessageRequest], packed: Sequence[bytes], sender: str | None
 ) -> list[EnqueuePart]:
-    """Return the parts. Raises Problem 422 for an invalid dedup id or replace key.
+    """Split the messages into the parts of an enqueue command. Raises Problem 422 for an invalid dedup id or replace
+    key.
 
-    packed: the packed form of each of the `given` messages. sender: see above."""
+    `packed` has the storage format of each of the `messages`. `sender` comes from `sender_name`.
+    """
     if sender is not None:
         packed = message_format.with_sender(packed, sender)
     if len(messages) == 1 or _fits(packed):
@@ -66,10 +73,12 @@ def _fits(packed: Sequence[bytes]) -> bool:
 
 
 def _groups(messages: Sequence[MessageRequest]) -> list[list[int]]:
-    """Group the positions of messages with the same priority and delay.
+    """Group the indexes of messages that have the same priority and delay.
 
-    A change of the delay begins a new group, so that messages of one priority are numbered in the order of the
-    request. If an id occurs twice, a change of the priority does too: it matters which of the messages comes last."""
+    A change of the delay begins a new group, so that messages of one priority are numbered in the order of the request.
+    If a dedup id or replace key occurs twice, a change of the priority also begins a new group, because it then matters
+    which message comes last.
+    """
     groups: list[list[int]] = []
     by_priority: dict[int, list[int]] = {}
     in_order = _has_duplicates([item.dedup_id for item in messages]) or _has_duplicates(
@@ -94,7 +103,10 @@ def _has_duplicates(ids: list[str | None]) -> bool:
 
 
 def _split(group: list[int], packed: Sequence[bytes]) -> list[list[int]]:
-    """Split the positions of a group into blobs of at most BLOB_BYTES_MAX, or of one message."""
+    """Split a group of message indexes into blobs of at most BLOB_BYTES_MAX.
+
+    A larger message gets a blob of its own.
+    """
     blobs: list[list[int]] = [[]]
     size = _BLOB_BYTES
     for position in group:
@@ -108,13 +120,13 @@ def _split(group: list[int], packed: Sequence[bytes]) -> list[list[int]]:
 
 
 def _ids_at(positions: list[int], ids: list[str | None] | None) -> list[str | None] | None:
-    """Return the ids at these positions, or None if there are none."""
+    """Return the ids of the messages at these indexes, or None if none of them has an id."""
     present = [ids[position] for position in positions] if ids else []
     return present if any(present) else None
 
 
 def _ids(messages: Sequence[MessageRequest], name: Literal["dedup_id", "replace_key"]) -> list[str | None] | None:
-    """Return the checked id of each message, or None if no message has one."""
+    """Return the validated dedup id or replace key of each message, or None if no message has one."""
     ids: list[str | None] = []
     for position, message in enumerate(messages):
         value = getattr(message, name)

@@ -1,4 +1,4 @@
-"""One message by its id: where it is, how its work has ended, and its cancellation."""
+"""Route handlers for a single message, found by its id: read its status or outcome, wait for it, and cancel it."""
 
 from __future__ import annotations
 
@@ -21,18 +21,21 @@ from raftq.queues import commands, replies
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage, View
 
-#: Maximum number of searches for the lease that holds a message, and for a message that moves meanwhile.
+#: Maximum search attempts, both for the lease that holds a message and for a message that moves during the search.
 _SEARCHES_MAX: Final = 10
-#: Pause between two looks at a message that a request waits for, because a snapshot may hide its end.
+#: Poll interval while a request waits for a message to complete. A completion within a snapshot sends no notification.
 _POLL_SECONDS: Final = 5.0
-#: The same for a queue that keeps no ends, and so tells none.
+#: Poll interval for a queue without `result_seconds`, which stores no outcomes and so sends no notifications.
 _POLL_WITHOUT_RESULTS_SECONDS: Final = 1.0
-#: Reason of a message that was acked without its result.
+#: The `reason` shown for a message that was acked, but whose result was dropped.
 RESULT_DROPPED_REASON: Final = "the result was not kept: a disk was almost full"
 
 
 async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> PeekedMessage | None:
-    """Return one live message of a plain queue, or None. Only the last two numbers of `place` count."""
+    """Return a live message of an unpartitioned queue or partition, or None.
+
+    The queue number in `position` is ignored.
+    """
     replica = ctx.node.replica
     message, lease_id = replica.stale().search(queue, *position[1:])
     for _ in range(_SEARCHES_MAX):
@@ -49,7 +52,10 @@ async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> Pe
 
 
 def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
-    """Return the key of the plain queue that the id in the path belongs to, and its place. Raises Problem 404."""
+    """Return the key of the queue or partition that holds the message id in the path, and the parsed id.
+
+    Raises Problem 404.
+    """
     position = identifiers.parse_message_id(ctx.parameters[1])
     require_queue(view, ctx.queue)
     key = ctx.queue if position is None else view.partition(ctx.queue, position[0])
@@ -59,19 +65,21 @@ def _locate(ctx: RequestContext, view: View) -> tuple[str, MessagePosition]:
 
 
 async def read_one(ctx: RequestContext) -> Response:
-    """GET /v1/queues/{queue}/messages/{id}?wait=&consistency=: Look at one message in its queue. With `wait`, which
-    may be 0, the answer comes when it has ended, or after that time, and says how it has ended. A queue keeps that for
-    its `result_seconds`; the first id also finds a message that was dead-lettered or redriven."""
+    """GET /v1/queues/{queue}/messages/{id}?wait=&consistency=: Look at one message in its queue.
+
+    With `wait`, which may be 0, the response is sent when the message completes, or after that time, and reports its
+    outcome. A queue stores outcomes for its `result_seconds`; the original id also finds a message that was
+    dead-lettered or redriven.
+    """
     return ctx.respond(await _wait_for_status(ctx))
 
 
 async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
-    """Return the message that the path names. With `wait` in the query, wait until it has ended, and tell how. Raises
-    Problem."""
+    """Return the status of the message in the path. If the query has `wait`, wait for its outcome. Raises Problem."""
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
     view = await requested_view(ctx)
     key, position = _locate(ctx, view)
-    if "wait" not in ctx.query:  # programs of older versions ask so until a message is gone
+    if "wait" not in ctx.query:  # clients of older versions poll without `wait` until they get 404
         live = await find(ctx, key, position)
         if live is None:
             raise problems.unknown_message(": ask with ?wait=0")
@@ -84,22 +92,25 @@ async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
 
 
 def poll_interval_seconds(view: View, key: str) -> float:
-    """Return the pause between two looks at a message of the queue that a request waits for."""
+    """Return the poll interval for a request that waits for a message of this queue to complete."""
     return _POLL_SECONDS if "result_ms" in require_queue(view, key).options else _POLL_WITHOUT_RESULTS_SECONDS
 
 
 def is_live(ctx: RequestContext, position: MessagePosition) -> bool:
-    """Return False once a message has ended, or its queue was purged or deleted. Read no body: many requests wait."""
+    """Return False once the message has completed, or its queue was purged or deleted.
+
+    This reads no message body, because many waiting requests call it.
+    """
     view = ctx.node.replica.stale()
     end = view.outcome(position)
     return end.state == "moved" if end is not None else view.is_live(position)
 
 
 async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> MessageStatus:
-    """Raises Problem 404."""
+    """Return the current status of a message, following it to other queues. Raises Problem 404."""
     message_id = identifiers.message_id(*position)
     for _ in range(_SEARCHES_MAX):
-        if ctx.node.replica.stale().key_of(position[0]) != key:  # purged, or another queue of that name
+        if ctx.node.replica.stale().key_of(position[0]) != key:  # the queue was purged, or deleted and recreated
             break
         live = await find(ctx, key, position)
         if live is not None:
@@ -116,7 +127,9 @@ async def _status(ctx: RequestContext, key: str, position: MessagePosition) -> M
 
 
 async def _find_moved(ctx: RequestContext, end: MessageOutcome) -> tuple[MessagePosition, PeekedMessage] | None:
-    """Return the message where it is now: as a dead letter, or after a redrive."""
+    """Return the position and content of a message that has moved to another queue, as a dead letter or
+    by a redrive.
+    """
     if end.position is None or (queue := ctx.node.replica.stale().queue(end.position[0])) is None:
         return None
     new_position = queue.number, *end.position[1:]
@@ -142,7 +155,7 @@ async def _live_status(
 async def _completed_status(
     ctx: RequestContext, message_id: str, end: MessageOutcome, dead_letter: PeekedMessage | None
 ) -> MessageStatus:
-    """letter: the dead letter, as long as it exists."""
+    """Return the status of an acked or dead message. `dead_letter` is its dead letter, if that still exists."""
     if end.state == "acked":
         is_lost = end.result == commands.NO_ROOM
         result = message_content.response_value(b"" if is_lost else end.result, ctx.response_type)
@@ -158,8 +171,9 @@ async def _completed_status(
 
 
 async def cancel(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/messages/{id}/cancel: Remove a message that waits, also as a dead letter, and tell the
-    worker of a leased one to stop. It is never delivered again. This needs `consume` on the queue where it is."""
+    """POST /v1/queues/{queue}/messages/{id}/cancel: Remove a waiting message, even if it is a dead letter, or tell the
+    worker of a leased message to stop. It is never delivered again. This needs `consume` on the queue where it is.
+    """
     await ctx.decode(request_schemas.EMPTY)
     view = await linearizable_view(ctx)
     key, position = _locate(ctx, view)
@@ -168,7 +182,7 @@ async def cancel(ctx: RequestContext) -> Response:
         raise Problem("conflict", "The work on this message is done already.")
     if end is not None and end.state == "dead" and end.position is None:
         return ctx.respond(CancelResponse("dead"))
-    if end is not None and end.position is not None:  # redriven, or a dead letter that could be
+    if end is not None and end.position is not None:  # it was redriven, or is a dead letter that could be redriven
         key, *new_position = end.position
         auth.require(ctx, "consume", identifiers.queue_name(key))
         position = require_queue(view, key).number, new_position[0], new_position[1]

@@ -1,7 +1,7 @@
-"""Converts large JSON values to msgpack in steps, since converting 8 MB takes 70 to 400 ms.
+"""Converts large JSON values to msgpack in steps, since converting 8 MB at once would block the loop for 70 to 400 ms.
 
-A step converts some children of an array or object at once. A child that is larger than a step is entered, and its own
-children follow. The result is what msgspec makes of the whole value.
+Each step converts a run of children of an array or object. A child that is larger than a step is converted recursively.
+The result is the same as if msgspec had converted the whole value.
 """
 
 from __future__ import annotations
@@ -21,13 +21,14 @@ from raftq.api.routes.messages.value_conversion import DEPTH_MAX
 from raftq.api.state.loop_throttle import Steps, run_in_steps
 from raftq.queues import message_format
 
-#: Size of the text that one step converts. It takes 10 ms at worst.
+#: Bytes of JSON text that one step converts. A step takes 10 ms at worst.
 STEP_BYTES = 128 * 1024
 
-#: Dicts for the keys of a large object, and the number of keys that one may free without a pause.
+#: Number of dicts over which the keys of a large object are sharded, and the number of keys in a dict above which
+#: freeing that dict is followed by a yield.
 _SHARDS, _KEYS_PER_STEP = 64, 1000
 
-#: Part of a text in quotes, without its end.
+#: Pattern for the characters of a JSON string, without the closing quote.
 _CHARACTERS = rb'(?:[^"\\]++|\\.)*+'
 _NESTED = re.compile(rb'["\[\]{}]')
 _OPENING = re.compile(rb"\s*+[\[{]")
@@ -37,7 +38,9 @@ _IN_TEXT = re.compile(_CHARACTERS, re.DOTALL)
 
 @cache
 def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
-    """Return the pattern of a child, and of all children that are followed by a comma."""
+    """Return two patterns: for one child of an array or object, and for a run of children that each end
+    with a comma.
+    """
     text = b'"%b"' % _CHARACTERS
     nested = rb"[\[{](?:[^][{}\"]++|%b)*+[\]}]" % text
     for _ in range(DEPTH_MAX):
@@ -47,15 +50,17 @@ def _patterns() -> tuple[re.Pattern[bytes], re.Pattern[bytes]]:
 
 
 class BodyConverter:
-    """Converts the bodies of an answer. Between them, the event loop runs other tasks."""
+    """Converts the message bodies of one response, and yields to the event loop between them."""
 
     def __init__(self, response_type: str) -> None:
         self._response_type = response_type
-        #: Size of the messages since the last pause.
+        #: Total size of the messages since the last yield.
         self._bytes = 0
 
     async def convert(self, data: bytes) -> dict[str, Any] | None:
-        """Return the body of a packed message for `message_content.content`, which converts small ones itself."""
+        """Return the body fields of a large packed message, or None if `message_content.content_fields` is to convert
+        it.
+        """
         self._bytes += len(data)
         if self._bytes <= STEP_BYTES:
             return None
@@ -65,7 +70,10 @@ class BodyConverter:
 
 
 async def msgpack_body_fields(data: bytes) -> dict[str, Any] | None:
-    """Return the fields `body` and `encoding` of a packed message for an answer in msgpack. None for a binary one."""
+    """Return the fields `body` and `encoding` of a packed message for a msgpack response.
+
+    None if the body is binary.
+    """
     message = message_format.unpack_message(data)
     if message.kind == message_format.BINARY:
         return None
@@ -76,18 +84,18 @@ async def msgpack_body_fields(data: bytes) -> dict[str, Any] | None:
 
 
 class _DuplicateKeyTracker:
-    """The keys of a large object. Of a key that comes several times, the last value counts, as in decoders of JSON."""
+    """Finds duplicate keys in a large JSON object. As in JSON decoders, the last value of a key wins."""
 
     def __init__(self) -> None:
-        #: Key -> its place in the result. One dict of a million keys would take too long to grow.
+        #: Key -> index of its chunk in the output, sharded because resizing one dict of a million keys takes too long.
         self._index_by_key: list[dict[str, int]] = [{} for _ in range(_SHARDS)]
-        #: Place -> number of keys there, and the place behind their values.
+        #: Index of a chunk in the output -> (number of its keys, index after its values).
         self._chunks: dict[int, tuple[int, int]] = {}
-        #: Place -> keys there that come again.
+        #: Index of a chunk in the output -> its keys that occur again later.
         self._overwritten: dict[int, set[str]] = {}
 
     def add(self, keys: Collection[str], index: int, end: int) -> None:
-        """The result has the keys and their values from `place` to `end`."""
+        """Record that `output[index:end]` contains these keys and their values."""
         self._chunks[index] = len(keys), end
         for key in keys:
             shard = self._index_by_key[hash(key) % _SHARDS]
@@ -96,7 +104,7 @@ class _DuplicateKeyTracker:
             shard[key] = index
 
     def drop_overwritten(self, output: list[bytes]) -> Steps[int]:
-        """Remove the earlier values from the result. Return how many there were."""
+        """Remove the overwritten keys and their values from the output, and return their number."""
         while self._index_by_key:
             if len(self._index_by_key.pop()) > _KEYS_PER_STEP:
                 yield
@@ -112,9 +120,10 @@ class _DuplicateKeyTracker:
 
 
 def convert(text: bytes) -> Steps[bytes]:
-    """Return the value in msgpack.
+    """Convert `text`, a valid JSON value, to msgpack.
 
-    text: a valid JSON value. Raises MsgspecError or OverflowError if msgpack cannot hold it."""
+    Raises MsgspecError or OverflowError if msgpack cannot represent the value.
+    """
     opening = _OPENING.match(text)
     if opening is None or len(text) <= STEP_BYTES:
         return encoding.as_msgpack(msgspec.json.decode(text))
@@ -124,7 +133,10 @@ def convert(text: bytes) -> Steps[bytes]:
 
 
 def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
-    """Add an array or object to the result. `at` is the place behind its first bracket. Return that behind its last."""
+    """Append the msgpack of an array or object to `output`.
+
+    `offset` is just after its opening bracket. Return the offset just after its closing bracket.
+    """
     keys = _DuplicateKeyTracker() if text[offset - 1] == ord("{") else None
     header, count = len(output), 0
     output.append(b"")
@@ -155,7 +167,7 @@ def _convert(text: bytes, offset: int, output: list[bytes]) -> Steps[int]:
 
 
 def _header(count: int, *, is_object: bool) -> bytes:
-    """Return how msgpack begins an array or object."""
+    """Return the msgpack header of an array or map with `count` children."""
     small, large = (0x80, 0xDE) if is_object else (0x90, 0xDC)
     if count < 16:
         return bytes([small | count])
@@ -171,20 +183,26 @@ def _without_header(value: Collection[Any]) -> bytes:
 
 
 def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
-    """Return where the match ends within a step. All patterns here also match nothing."""
+    """Return the end offset of the pattern's match within the next STEP_BYTES.
+
+    The patterns also match the empty string.
+    """
     match = pattern.match(text, offset, offset + STEP_BYTES)
     assert match is not None
     return match.end()
 
 
 def _next_split(text: bytes, offset: int) -> Steps[int]:
-    """Return the place of the last comma between children that a step reaches. Without one, return the place of the
-    bracket that ends them, or that opens a child which is larger than a step."""
+    """Return the offset at which the next step ends: the last comma between children within STEP_BYTES.
+
+    If there is no such comma, return the offset of the bracket that closes the container, or that opens a child larger
+    than a step.
+    """
     if (
         _NESTED.search(text, offset, offset + STEP_BYTES) is None
         and (comma := text.rfind(b",", offset, offset + STEP_BYTES)) >= 0
     ):
-        return comma  # numbers: this is faster
+        return comma  # fast path for a run without strings or nesting, such as numbers
     child, children = _patterns()
     end = _match_end(children, text, offset)
     if end > offset:

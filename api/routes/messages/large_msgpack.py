@@ -1,7 +1,6 @@
-"""Converts msgpack values to JSON text in steps, since converting 8 MB takes 60 to 300 ms.
+"""Converts msgpack values to JSON text in steps, since converting 8 MB at once would block the loop for 60 to 300 ms.
 
-A step converts some children of an array or map at once. A child that is larger than a step is entered, and its own
-children follow.
+Each step converts a run of children of an array or map. A child that is larger than a step is converted recursively.
 """
 
 from __future__ import annotations
@@ -15,22 +14,22 @@ import msgspec
 from raftq import encoding
 from raftq.api.state.loop_throttle import Steps
 
-#: Size of the msgpack that one step converts. It takes 10 ms at worst.
+#: Bytes of msgpack that one step converts. A step takes 10 ms at worst.
 STEP_BYTES = 64 * 1024
 
-#: Finds the end of a value without building it.
+#: Decoder that finds the end of a msgpack value without building the value.
 _raw_decoder = msgspec.msgpack.Decoder(msgspec.Raw)
 _TRAILING_BYTES = re.compile(r"trailing characters \(byte (\d+)\)")
-#: First bytes of arrays and maps with a count of 4 bytes.
+#: The msgpack type bytes of array 32 and map 32.
 _ARRAY, _MAP = b"\xdd", b"\xdf"
 
 
 class UnstorableValue(ValueError):
-    """A value that cannot be stored. The text says why."""
+    """A value that cannot be stored as JSON. The message says why."""
 
 
 def to_json(data: bytes) -> Steps[bytes]:
-    """Return the JSON text of one value. Raises Unfit."""
+    """Convert one msgpack value to JSON text. Raises UnstorableValue."""
     try:
         if len(data) <= STEP_BYTES:
             return _convert_at_once(data)
@@ -46,14 +45,14 @@ def to_json(data: bytes) -> Steps[bytes]:
 def _convert_at_once(data: bytes) -> bytes:
     value = msgspec.msgpack.decode(data)
     text = encoding.as_json(value)
-    # msgspec writes NaN and infinity as null.
+    # msgspec silently writes NaN and infinity as null, so look for them if the text contains null.
     if b"null" in text and not _is_finite(value):
         raise UnstorableValue("NaN and infinity have no JSON form: send them as text")
     return text
 
 
 def _is_finite(value: Any) -> bool:
-    """Whether the value holds neither NaN nor infinity."""
+    """Return whether the value contains neither NaN nor infinity, at any depth."""
     rest = [value]
     while rest:
         item = rest.pop()
@@ -68,7 +67,7 @@ def _is_finite(value: Any) -> bool:
 
 
 def _convert(data: bytes, offset: int, output: list[bytes]) -> Steps[int]:
-    """Add the text of the value at this place to `found`, and return where the value ends."""
+    """Append the JSON text of the msgpack value at `offset` to `output`, and return the offset after that value."""
     is_map, left, start = _container_header(data, offset)
     if start == offset:
         end = _value_end(data, offset)
@@ -101,7 +100,10 @@ def _convert(data: bytes, offset: int, output: list[bytes]) -> Steps[int]:
 
 
 def _container_header(data: bytes, offset: int) -> tuple[bool, int, int]:
-    """Return whether the value is a map, the number of its children, and where they begin: `at` for other values."""
+    """Parse the header at `offset`, and return (is a map, number of children, offset of the first child).
+
+    For a value that is neither array nor map, the returned offset is `offset` itself.
+    """
     first = data[offset]
     if 0x80 <= first < 0xA0:
         return first < 0x90, first & 15, offset + 1
@@ -124,7 +126,7 @@ def _convert_scalar(data: bytes, output: list[bytes]) -> Steps[None]:
 
 
 def _children_in_step(data: bytes, offset: int, count: int, *, is_map: bool) -> tuple[int, int]:
-    """Return how many children fit into a step, up to `count`, and where they end."""
+    """Return how many children, up to `count`, fit into one step, and the offset after the last of them."""
     while True:
         end = _values_end(data, offset, 2 * count if is_map else count, STEP_BYTES)
         if end is not None:
@@ -142,7 +144,7 @@ def _value_end(data: bytes, offset: int) -> int:
 
 
 def _values_end(data: bytes, offset: int, count: int, size: int) -> int | None:
-    """Return where the next values end, or None if that is more than `size` bytes away."""
+    """Return the offset after the next `count` values, or None if they take more than `size` bytes."""
     chunk = _ARRAY + count.to_bytes(4, "big") + data[offset : offset + size]
     try:
         _raw_decoder.decode(chunk)

@@ -1,4 +1,4 @@
-"""Lease messages, and wait for them when there are none (a long poll)."""
+"""The route handler that leases messages, including the long poll that waits for messages if none is ready."""
 
 from __future__ import annotations
 
@@ -41,9 +41,9 @@ async def lease(ctx: RequestContext) -> Response:
     committed = await acquire(ctx, command, remaining_wait_seconds(ctx, payload.wait_seconds), lookahead)
     if committed is None or not committed.reply.ranges:
         return await lease_response(ctx, committed)
-    if not lookahead.leasable:  # the lease has waited, and the queue may have changed
+    if not lookahead.leasable:  # the lease was a long poll, so the queue may have changed meanwhile
         if command.request is not None and ctx.node.replica.status().applied_index < committed.index:
-            await try_to_catch_up(ctx)  # such a lease is proposed even if this node does not know the queue yet
+            await try_to_catch_up(ctx)  # a lease with a request id is proposed even for a queue unknown here
         with suppress(NotLeader):  # a snapshot is replacing the tables
             lookahead = ctx.node.replica.stale().lookahead(queue)
     if lookahead.partitions is None:
@@ -52,7 +52,7 @@ async def lease(ctx: RequestContext) -> Response:
 
 
 def _checked_groups(groups: list[str]) -> list[str]:
-    """Raises Problem 422."""
+    """Validate and return the group keys of a lease request. Raises Problem 422."""
     if not 0 < len(groups) <= request_schemas.GROUPS_MAX:
         raise problems.invalid("groups", f"give 1 to {request_schemas.GROUPS_MAX} group keys, or leave it out")
     return [identifiers.checked_id(f"groups[{position}]", group) for position, group in enumerate(groups)]
@@ -61,9 +61,10 @@ def _checked_groups(groups: list[str]) -> list[str]:
 async def acquire(
     ctx: RequestContext, command: commands.WorkerLease, wait_seconds: float, lookahead: Lookahead | None = None
 ) -> Committed | None:
-    """Return the lease, or None if no message was ready within `wait_seconds`. Raises ReplicaError or Problem.
+    """Lease messages, waiting up to `wait_seconds`. Return the committed lease, or None if no message became ready.
 
-    upcoming: what the queue has now, if the caller has looked."""
+    `lookahead` describes the queue's next messages, if the caller has already read it. Raises ReplicaError or Problem.
+    """
     lookahead = lookahead or ctx.node.replica.stale().lookahead(command.queue)
     if command.request is not None or lookahead.ready_for(command):
         try:
@@ -81,10 +82,12 @@ async def acquire(
 
 
 async def _wait(ctx: RequestContext, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
-    """Wait for a message without keeping others from being worked on."""
+    """Run the long poll. The request releases its admission permit, and counts against the budget of long polls
+    instead.
+    """
     waits = ctx.shared.admission.long_polls
     if wait_seconds and not waits.try_acquire(ctx.client):
-        # A client that got an empty answer without waiting would ask again without waiting.
+        # Refuse with 429: after an immediate empty response, the client would poll again in a busy loop.
         maximum = f"{ctx.node.limits.waits:,}"
         detail = f"There is no message now, and your share of the {maximum} leases that may wait is used: retry later."
         raise ctx.limit_problem("waits_max", detail, retry_after=1)
@@ -92,7 +95,7 @@ async def _wait(ctx: RequestContext, command: commands.WorkerLease, wait_seconds
     waiter, ctx.arrived_at = Waiter(command, ctx.node.replica.stale().version), 0.0
     with ctx.on_disconnect(waiter.abandon):
         try:
-            if ctx.disconnected:  # it left before `watch`, which will not call `abandon` any more
+            if ctx.disconnected:  # it disconnected before the callback was registered
                 waiter.abandon()
             return await _poll(ctx, command, waiter, wait_seconds)
         finally:
@@ -102,7 +105,7 @@ async def _wait(ctx: RequestContext, command: commands.WorkerLease, wait_seconds
 
 
 def remaining_wait_seconds(ctx: RequestContext, wait_seconds: float) -> float:
-    """Return `wait_seconds` minus the time that the request has already waited at a node of an older version."""
+    """Return `wait_seconds` minus the time that the request has already waited on an older node that forwarded it."""
     try:
         return max(0.0, wait_seconds - max(0.0, float(ctx.request.headers.get(WAITED, 0))))
     except ValueError:
@@ -112,11 +115,12 @@ def remaining_wait_seconds(ctx: RequestContext, wait_seconds: float) -> float:
 async def _from_other_partitions(
     ctx: RequestContext, command: commands.WorkerLease, first: Committed, partitions: int
 ) -> list[Committed]:
-    """Return `first` and leases from other partitions, up to the messages and bytes that one lease may have.
+    """Return `first` plus leases from other partitions, up to the message and byte limits of the request.
 
-    With a request id, each lease gets a request id derived from it, so that a retry gets the same messages."""
+    If the request has a request id, each lease gets an id derived from it, so that a retry gets the same messages.
+    """
     granted, request = [first], command.request
-    ctx.leader_wait_seconds = None  # no wait for a leader: the messages that are leased are answered at once
+    ctx.leader_wait_seconds = None  # do not wait for a leader: the messages already leased must be returned at once
     for partition in range(1, partitions):
         messages = [message for lease_result in granted for message in lease_result.details or ()]
         messages_left = command.max - len(messages)
@@ -136,7 +140,7 @@ async def _from_other_partitions(
                 break
             more = await _propose_lease(ctx, next_command, lookahead)
         except (ReplicaError, problems.Problem):
-            break  # answer with the messages that are leased already
+            break  # respond with the messages that are already leased
         except ConnectionResetError:
             for lease_result in granted:
                 release_undelivered(ctx, command, lease_result.reply)
@@ -150,20 +154,22 @@ async def _from_other_partitions(
 async def _poll(
     ctx: RequestContext, command: commands.WorkerLease, waiter: Waiter, wait_seconds: float
 ) -> Committed | None:
-    """Wait until a message is ready, and lease it. An empty answer relies on a linearizable read: it takes no log
-    entry, and a node that was deposed cannot give it."""
+    """Wait until a message is ready, and lease it. Return None on timeout.
+
+    An empty response relies on a linearizable read. That needs no log entry, and a deposed leader cannot complete it.
+    """
     queue, replica = command.queue, ctx.node.replica
     now = asyncio.get_running_loop().time
     deadline = now() + wait_seconds
     while True:
         if not ctx.node.leads() and leader_redirect.should_redirect(ctx) and ctx.node.leader_url() is not None:
-            raise NotLeader(None)  # the client goes there
+            raise NotLeader(None)  # the dispatcher redirects the client to the leader
         try:
             view = await linearizable_view(ctx)
         except NotLeader:
             if now() >= deadline:
                 raise
-            if replica.accepts_commands():  # the connection to the leader was lost, and is there again
+            if replica.accepts_commands():  # the connection to the leader was lost and is already restored
                 await asyncio.sleep(0)
             else:
                 await ctx.shared.waiters.wait(waiter, deadline)  # a new leader wakes the waiter
@@ -180,16 +186,19 @@ async def _poll(
         if now() >= deadline:
             if command.request is None or not info.leased:
                 return None
-            # The same request may have waited twice, after a lost connection, and the other one got the messages.
+            # After a lost connection, an earlier attempt with this request id may have got messages: fetch its cached
+            # reply.
             return await _propose_lease(ctx, replace(command, replay_only=True), lookahead)
-        # No await between this check and the wait: a message that became ready meanwhile is not missed.
+        # There is no await between this check and the wait, so no wake-up can be lost.
         if not replica.stale().lookahead(queue).ready_for(command):
             await ctx.shared.waiters.wait(waiter, deadline)
 
 
 async def _propose_lease(ctx: RequestContext, command: commands.WorkerLease, lookahead: Lookahead) -> Committed:
-    """Propose the lease. Raises Problem 429 for a client that does not read its answers, and ConnectionResetError for
-    one that has left."""
+    """Propose the lease, with its expected response size charged to the client's memory budget.
+
+    Raises Problem 429 if the client has too many unread responses, and ConnectionResetError if it has disconnected.
+    """
     if ctx.disconnected:
         raise ConnectionResetError("the client closed the connection")
     sizes, available_bytes, held_bytes = (
@@ -219,13 +228,15 @@ async def _propose_lease(ctx: RequestContext, command: commands.WorkerLease, loo
 def _hold_bytes(
     ctx: RequestContext, command: commands.WorkerLease, size: int, available_bytes: int
 ) -> tuple[commands.WorkerLease, int]:
-    """Count the expected size of the answer against the client's share until it is answered. Return the command, for
-    fewer bytes if there is no room for more, and how many bytes were counted. Raises Problem 429."""
+    """Charge the expected response size to the client's memory budget until the request completes. Raises Problem 429.
+
+    Return the command, with `max_bytes` lowered to fit the budget if necessary, and the number of bytes charged.
+    """
     if size > SMALL_BYTES:
         ctx.hold_bytes(size)
     elif not available_bytes:
         raise ctx.memory_limit_problem()
-    # Other leases may take the messages first, and leave larger ones.
+    # Allow twice the estimate: other leases may take the expected messages first, and leave larger messages.
     maximum = min(max(2 * size, ctx.node.limits.body_bytes), available_bytes)
     if command.max > 1 and command.max_bytes > maximum:
         command = replace(command, max_bytes=maximum)
@@ -233,9 +244,10 @@ def _hold_bytes(
 
 
 def release_undelivered(ctx: RequestContext, command: commands.WorkerLease, reply: replies.Leased) -> None:
-    """Release the messages of a client that has disconnected. If this fails, the lease expires.
+    """Release the messages leased for a client that has disconnected. If this fails, the lease simply expires.
 
-    A lease with a request id is kept: its client will ask for it again."""
+    A lease with a request id is kept, because its client will retry and get the same messages.
+    """
     count = sum(span.count for span in reply.ranges)
     if not count or command.request is not None or command.settle:
         return
@@ -248,7 +260,7 @@ def release_undelivered(ctx: RequestContext, command: commands.WorkerLease, repl
 
 
 async def lease_response(ctx: RequestContext, *granted: Committed | None, has_rate: bool = False) -> Response:
-    """Return the answer with the messages of all leases. None stands for no lease."""
+    """Return the response with the messages of all these leases. An item of None is skipped."""
     leases = [
         (lease_result.reply, lease_result.details)
         for lease_result in granted
@@ -259,7 +271,7 @@ async def lease_response(ctx: RequestContext, *granted: Committed | None, has_ra
         for reply, messages in leases:
             texts += message_responses.leased_json(reply, messages)
         if texts:
-            texts[0] = texts[0][1:]  # without the comma
+            texts[0] = texts[0][1:]  # drop the comma before the first message
         return Response(b"".join([b'{"messages":[', *texts, b'],"rate_limited":true}' if has_rate else b"]}"]))
     leased_messages: list[LeasedMessage] = []
     bodies = large_json.BodyConverter(ctx.response_type)

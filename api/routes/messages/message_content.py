@@ -1,7 +1,7 @@
-"""The content that a sender gives a message: packed from requests as it is stored, and unpacked again for answers.
+"""Packs the content of a message (body, attributes, group) into its storage format, and unpacks it for responses.
 
-A JSON body is stored as the text that came, a binary one as its bytes. A body in msgpack becomes JSON text unless it is
-binary (`given_values.py`).
+A JSON body is stored as the text that was received, and a binary body as its bytes. A msgpack body is converted to JSON
+text unless it is binary (`value_conversion.py`).
 """
 
 from __future__ import annotations
@@ -25,20 +25,21 @@ from raftq.api.routes.messages.value_conversion import DEPTH_MAX
 from raftq.queues import message_format
 
 ATTRIBUTES_MAX = 64
-#: Maximum size of the attributes as compact JSON.
+#: Maximum size of a message's attributes as compact JSON.
 ATTRIBUTES_BYTES_MAX = 8 * 1024
-#: Maximum size as received, with white space and escapes. Larger ones are not decoded: a million keys would block the
-#: event loop.
+#: Maximum size of the attributes as received, with white space and escapes. Larger attributes are refused without
+#: decoding, because a million keys would block the event loop.
 ATTRIBUTES_RAW_BYTES_MAX = 8 * ATTRIBUTES_BYTES_MAX
 
-#: Bytes before the body of a message that has only a JSON body.
+#: Size of the header before the body in a packed message that has only a JSON body.
 _PLAIN_HEAD_BYTES = len(message_format.PLAIN_JSON)
 
 
 def pack(message: MessageRequest, content_type: str, field: str, limits: Limits) -> bytes:
-    """Return the packed message. Raises Problem 413 or 422.
+    """Validate one message and return it in its storage format. Raises Problem 413 or 422.
 
-    field: where the message is in the request, such as `messages[3].`, for the problem."""
+    `field` is the message's path in the request, such as `messages[3].`, for error messages.
+    """
     body, kind = value_conversion.convert_body(message, content_type, field)
     check_size(body, f"{field}body", limits)
     attributes = b"" if message.attributes is UNSET else _attributes(bytes(message.attributes), content_type, field)
@@ -47,21 +48,23 @@ def pack(message: MessageRequest, content_type: str, field: str, limits: Limits)
 
 
 def check_size(body: bytes, field: str, limits: Limits) -> None:
-    """Raises Problem 413."""
+    """Raises Problem 413 if the body exceeds the size limit."""
     if len(body) > limits.body_bytes:
         detail = f"A body has at most {limits.body_bytes:,} bytes, this one has {len(body):,}"
         raise problems.too_large(field, f"{detail}: split it, or raise body_bytes_max on the nodes.")
 
 
-#: First characters of JSON values that hold no other values.
+#: The characters with which a JSON string, number, boolean or null can begin.
 _SCALAR_BEGINS = b'"-0123456789tfn'
 
 
 def pack_plain(
     messages: Sequence[MessageRequest], request: bytes, content_type: str, limits: Limits
 ) -> list[bytes] | None:
-    """Return the packed messages of a JSON request if all are valid and have only a body, as nearly all do. Otherwise
-    return None: `packed` takes them one by one, which takes four times as long."""
+    """Fast path: pack all messages of a JSON request at once, if they are valid and have only a body, as nearly all do.
+
+    Otherwise return None. The caller then uses `pack` for each message, which takes four times as long.
+    """
     if content_type is not JSON:
         return None
     packed = [
@@ -75,16 +78,18 @@ def pack_plain(
         return None
     if not bytes([message[_PLAIN_HEAD_BYTES] for message in packed]).translate(None, _SCALAR_BEGINS):
         return packed
-    # Each message has one bracket of its own. If DEPTH_MAX more are left, no body can be too deep.
+    # Each message object accounts for one bracket. With at most DEPTH_MAX further brackets, no body is nested too
+    # deeply.
     if request.count(b"[") + request.count(b"{") <= len(messages) + DEPTH_MAX:
         return packed
     return None if any(message.count(b"[") + message.count(b"{") > DEPTH_MAX for message in packed) else packed
 
 
 def content_fields(data: bytes, response_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Return the fields of `MessageContent`, and `dead_letter`, in their order.
+    """Unpack a stored message into the fields of `MessageContent` and `dead_letter`, in that order.
 
-    body: from `large_json.Bodies`, if the message is large."""
+    For a large message, `body` has the body fields that `large_json.BodyConverter` has already converted.
+    """
     message = message_format.unpack_message(data)
     attributes = message.attributes or b"{}"
     return {
@@ -108,14 +113,17 @@ def _body_fields(message: message_format.UnpackedMessage, response_type: str) ->
 
 
 def body_as_json_text(body: bytes) -> dict[str, Any]:
-    """Return the fields of a JSON body that msgpack cannot hold, since it has a number of more than 64 bits."""
+    """Return the body as a string of JSON text, for a body with a number of more than 64 bits, which msgpack cannot
+    hold.
+    """
     return {"body": body.decode(), "encoding": "json"}
 
 
 def response_value(text: bytes, response_type: str) -> msgspec.Raw:
-    """Return a value that `value` has read, for the answer.
+    """Encode a stored result or progress value for the response.
 
-    In msgpack, one with a number of more than 64 bits is its JSON text."""
+    In msgpack, a value with a number of more than 64 bits is sent as a string of JSON text.
+    """
     if response_type is JSON:
         return msgspec.Raw(text or b"null")
     try:
@@ -138,7 +146,7 @@ def _dead_letter(dead: message_format.DeadLetter, redriven: int) -> DeadLetter:
 
 
 def _attributes(raw: bytes, content_type: str, field: str) -> bytes:
-    """Return the JSON text of the attributes, or b"" if there are none."""
+    """Validate the attributes and return them as compact JSON, or b"" if there are none."""
     if len(raw) > ATTRIBUTES_RAW_BYTES_MAX:
         raise _attributes_too_large(field)
     attributes = _decode_attributes(raw, content_type, field)

@@ -1,4 +1,4 @@
-"""Options that few messages have, from requests to the commands of the queues."""
+"""Translates the rarely used message options (`batch`, `then`, `expires_seconds`, `dedup_until`) into commands."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.unique_jobs import HoldsId
 from raftq.queues.records import QueueKey
 
-#: Maximum number of messages in all `then` of one request. More would keep the event loop busy for too long.
+#: Maximum number of follow-up messages in all `then` lists of one request. More would block the event loop too long.
 FOLLOW_UPS_MAX = 3_000
 
 _NULL = {JSON: msgspec.Raw(b"null"), MSGPACK: msgspec.Raw(b"\xc0")}
@@ -47,7 +47,8 @@ def enqueue_command(
 ) -> commands.Enqueue:
     """Return the command that enqueues the messages with their options. Raises Problem 403, 413 or 422.
 
-    parts: from `parts_of`, for the same messages."""
+    `parts` is the result of `split_into_parts` for the same messages.
+    """
     options = _options(ctx, messages)
     if not options:
         return commands.Enqueue(queue, parts, request, auto_create)
@@ -61,7 +62,7 @@ def publish_command(
     parts: list[EnqueuePart],
     request: commands.RequestKey | None,
 ) -> commands.Publish:
-    """Return the command that publishes the messages with their options, like `enqueue`."""
+    """Return the command that publishes the messages with their options, like `enqueue_command`."""
     refuse_options(messages, "messages[{}]." if len(messages) > 1 else "", "batch", "then")
     options = _options(ctx, messages)
     if not options:
@@ -70,7 +71,7 @@ def publish_command(
 
 
 def _options(ctx: RequestContext, messages: Sequence[MessageRequest]) -> list[AppliedOption]:
-    # Most requests have no option, and must not pay for it. A generator would take twice as long.
+    # Keep this check cheap, since most requests have no options. A generator would take twice as long as this list.
     has_options = [
         item.batch is not None or item.then or item.dedup_until is not None or item.expires_seconds is not None
         for item in messages
@@ -82,14 +83,14 @@ def _options(ctx: RequestContext, messages: Sequence[MessageRequest]) -> list[Ap
 
 
 def check_follow_up_count(then_lists: Sequence[Sequence[FollowUpRequest] | None]) -> None:
-    """Raises Problem 413 if too many messages follow those of a request, or each other."""
+    """Raises Problem 413 if the request has too many follow-up messages, or they are chained too deeply."""
     if sum(map(count_follow_ups, then_lists)) > FOLLOW_UPS_MAX:
         detail = f"A request has at most {FOLLOW_UPS_MAX:,} messages in all `then`, {CHAIN_MAX} after each other"
         raise problems.too_large("then", f"{detail}: send fewer at once.")
 
 
 def count_follow_ups(then: Sequence[FollowUpRequest] | None, depth: int = 1) -> int:
-    """Return how many messages these are, with all that follows them: too many if they are nested too deeply."""
+    """Count the follow-up messages recursively. Return more than FOLLOW_UPS_MAX if they are nested too deeply."""
     if not then:
         return 0
     return (
@@ -98,7 +99,7 @@ def count_follow_ups(then: Sequence[FollowUpRequest] | None, depth: int = 1) -> 
 
 
 def _option_runs(ctx: RequestContext, messages: Sequence[MessageRequest], build: _OptionBuilder) -> list[AppliedOption]:
-    """Return an option, for each run of messages that have the same."""
+    """Build one option for each run of consecutive messages for which `build` returns an equal option."""
     if len(messages) == 1:
         option = build(ctx, messages[0], "")
         return [] if option is None else [AppliedOption(_raw(option))]
@@ -127,7 +128,10 @@ def _expiry_option(_ctx: RequestContext, message: MessageRequest, _field: str) -
 
 
 def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str) -> HoldsId | None:
-    """`parts_of` marks the id."""
+    """Validate `dedup_until` and return its option, or None.
+
+    `split_into_parts` adds the matching prefix to the dedup id.
+    """
     if message.dedup_until is None:
         return None
     if message.dedup_id is None:
@@ -137,13 +141,16 @@ def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str
     return HoldsId()
 
 
-#: Returns the option of a message, if it has it. Gets what comes before the names of its fields in the request.
+#: Returns one option of a message, or None if it is not set. The string is the message's path, for error messages.
 _OptionBuilder = Callable[[RequestContext, MessageRequest, str], MessageOption | None]
 _OPTION_BUILDERS: tuple[_OptionBuilder, ...] = (_batch_option, _expiry_option, dedup_until_option)
 
 
 def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str) -> None:
-    """Raises Problem 422 if a message has one of these options. field: where the messages are."""
+    """Raises Problem 422 if a message has one of these options.
+
+    `field` is the format of a message's path in the request.
+    """
     for position, message in enumerate(messages):
         for name in options:
             if getattr(message, name) is not None:
@@ -151,7 +158,7 @@ def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str
 
 
 async def confirm_version_for(ctx: RequestContext, messages: Sequence[FollowUpRequest]) -> None:
-    """Call `confirm_version` if one of the messages, or of those that follow them, has `when`. Raises like it."""
+    """Call `confirm_version` if any of these follow-ups, at any depth, has `when`. Raises like `confirm_version`."""
     pending = list(messages)
     for message in pending:
         if message.when is not None:
@@ -161,7 +168,7 @@ async def confirm_version_for(ctx: RequestContext, messages: Sequence[FollowUpRe
 
 
 def target_queues(messages: Sequence[MessageRequest]) -> Iterator[str]:
-    """Yield the queue of each message that follows one of these, at any depth."""
+    """Yield the target queue of each follow-up of these messages, at any depth."""
     pending = [later for item in messages if item.then for later in item.then]
     for message in pending:
         yield message.queue
@@ -169,7 +176,7 @@ def target_queues(messages: Sequence[MessageRequest]) -> Iterator[str]:
 
 
 def build_follow_ups(ctx: RequestContext, messages: Sequence[FollowUpRequest], field: str) -> list[FollowUp]:
-    """Return the messages that follow a batch or a message. Raises Problem 403, 413 or 422."""
+    """Validate and pack the follow-up messages of a batch or a message. Raises Problem 403, 413 or 422."""
     return [_build_follow_up(ctx, message, f"{field}[{position}].") for position, message in enumerate(messages)]
 
 
@@ -191,7 +198,7 @@ def _build_follow_up(ctx: RequestContext, message: FollowUpRequest, field: str) 
     [part] = split_into_parts([message], [packed], sender_name(ctx))
     options = [option for build in _OPTION_BUILDERS if (option := build(ctx, message, field)) is not None]
     if message.when is not None:
-        # Older nodes would stop at an option that they cannot decode.
+        # An older node would exit if the log contained an option that it cannot decode.
         check_version(ctx, SendCondition.since, "Messages with `when`")
         options.append(SendCondition(message.when))
     return FollowUp(queue, part, [_raw(option) for option in options], message.takes_result)

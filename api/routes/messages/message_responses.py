@@ -1,6 +1,6 @@
-"""Messages as answers show them: leased, peeked at, or in a schedule.
+"""Builds the response form of a message: leased, peeked at, or stored in a schedule.
 
-Their content, which the sender gave, comes from `message_content.content` for all of these answers.
+In all three forms, the fields that the producer set come from `message_content.content_fields`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftq.queues.views.view import PeekedMessage as Peeked
 def leased_message(
     reply: Leased, slot: int, message: Delivery, response_type: str, body: dict[str, Any] | None = None
 ) -> LeasedMessage:
-    """body: see `message_content.content`."""
+    """Return a leased message for the response. `body` has the body fields if they were already converted."""
     return LeasedMessage(
         identifiers.message_id(reply.queue_number, message.priority, message.number),
         identifiers.receipt(reply, slot),
@@ -39,7 +39,7 @@ def leased_message(
 def peeked_message(
     queue_number: int, message: Peeked, response_type: str, body: dict[str, Any] | None = None
 ) -> PeekedMessage:
-    """body: see `message_content.content`."""
+    """Return a peeked message for the response. `body` has the body fields if they were already converted."""
     fields = message._asdict()
     message_id = identifiers.message_id(queue_number, message.priority, fields.pop("number"))
     return PeekedMessage(
@@ -48,7 +48,7 @@ def peeked_message(
 
 
 def scheduled_message(part: EnqueuePart, response_type: str) -> ScheduledMessage:
-    """part: the single message of a schedule."""
+    """Return the message of a schedule for the response. `part` contains that single message."""
     [data] = message_format.unpack(part.blob)
     fields = message_content.content_fields(data, response_type)
     del fields["dead_letter"]
@@ -72,7 +72,7 @@ def _stored_fields(message: Delivery, response_type: str, body: dict[str, Any] |
 
 
 def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Return the fields of `message_content.content`, and those that only some messages have."""
+    """Return the fields of `message_content.content_fields`, plus the optional fields that this message has."""
     fields = message_content.content_fields(message.data, response_type, body)
     reason = message_format.extension_of(message.data).last_reason(message.failures, message.nack_reason)
     if reason is not None:
@@ -87,14 +87,17 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
 
 
 def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
-    """Return the JSON of the `leased` messages, without those that the lease no longer holds: a comma before each, and
-    large bodies as pieces of their own, so that they are copied only when all is joined.
+    """Fast path: return the JSON of the leased messages as fragments to join, with a comma before each message.
 
-    Most messages of a lease differ only in number, slot and body. With the rest encoded once, 100 messages take 90 us
-    instead of 600 us."""
+    Messages that the lease no longer holds are skipped. A large body is a fragment of its own, so that it is copied
+    only once, by the final join.
+
+    Most messages of a lease differ only in sequence number, slot and body. With the rest encoded once in a template,
+    100 messages take 90 us instead of 600 us.
+    """
     fragments: list[bytes | memoryview] = []
     last, template, plain, redelivered = None, b"", b"", False
-    head = message_format.PLAIN_JSON  # most messages of a lease have the same sender
+    head = message_format.PLAIN_JSON  # header of the previous message, which most messages of a lease share
     for slot, message in enumerate(messages):
         if message is None:
             continue
@@ -120,19 +123,19 @@ def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[byte
 
 
 def _content_json(message: Delivery) -> bytes:
-    """Return the JSON of `_content` without its braces."""
+    """Return the JSON of `_content_fields` without the enclosing braces."""
     return msgspec.json.encode(_content_fields(message, JSON))[1:-1]
 
 
-#: No message begins so.
+#: Sentinel header that no packed message starts with.
 _NO_HEAD = b"\xff"
-#: Copying a larger message takes longer than joining three pieces.
+#: Above this size, copying a body into the template is slower than joining it as a separate fragment.
 _LARGE_BYTES = 16 * 1024
-#: The content of a message that has only a body, with a place for it.
+#: The JSON content fields of a message that has only a body, with a `%b` placeholder for that body.
 _PLAIN_CONTENT = _content_json(Delivery(0, 0, 0, 0, 0, message_format.PLAIN_JSON + b"%b"))
 _NUMBER: Any = Raw(b"%d")
-#: A comma, and the JSON of a leased message with places for its numbers. Its number, slot and content are filled in
-#: last.
+#: A comma and the JSON of a leased message, with `%` placeholders. The values shared by many messages are filled in
+#: first; sequence number, slot and content follow in a second pass.
 _TEMPLATE = b"," + msgspec.json.encode(
     LeasedMessage(
         "%d-%d-%%d",

@@ -1,4 +1,4 @@
-"""Ack, nack, release, reject and extend: each takes many receipts and returns a result for each."""
+"""Route handlers for ack, nack, release, reject and extend. Each takes many receipts and returns a status for each."""
 
 from __future__ import annotations
 
@@ -37,13 +37,13 @@ from raftq.requests import (
 
 C = TypeVar("C")
 G = TypeVar("G", bound=ReceiptsRequest)
-#: Makes the command that settles leases of a queue, given its number.
+#: Builds the command that settles leases of one queue, from the queue number and the leases.
 CommandFactory = Callable[[int, list[Slots]], C]
 SettleFactory = CommandFactory[commands.Ack | commands.Nack | commands.Release | commands.Reject | commands.Extend]
 
 SettleOutcome = tuple[replies.Settled, Committed]
 
-#: Status of a receipt for `replies.DONE` and `replies.GONE`.
+#: The status text of a receipt, indexed by `replies.DONE` or `replies.GONE`.
 _STATUS: tuple[Literal["done"], Literal["gone"]] = ("done", "gone")
 
 
@@ -73,13 +73,13 @@ def extend(ctx: RequestContext) -> Awaitable[Response]:
     return _settle(ctx, request_schemas.EXTEND, extend_factory)
 
 
-# Each of these functions returns what makes the command, for the routes, streams and transactions.
+# Each function below validates a request and returns its `CommandFactory`. Routes, streams and transactions share them.
 
 
 def ack_factory(
     queue: str, payload: AckRequest | AckOperation, content_type: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Ack]:
-    """Raises Problem 413 or 422."""
+    """Return the factory of the ack command, with the job results if there are any. Raises Problem 413 or 422."""
     if payload.results is None:
         return partial(commands.Ack, queue, request=request)
     if len(payload.results) != len(payload.receipts):
@@ -100,7 +100,7 @@ def ack_factory(
 def nack_factory(
     queue: str, payload: NackRequest | NackOperation, _: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Nack]:
-    """Raises Problem 422."""
+    """Return the factory of the nack command. Raises Problem 422."""
     delay_ms = None if payload.delay_seconds is None else milliseconds(payload.delay_seconds)
     reason = _reason(payload)
     if not reason:
@@ -120,12 +120,12 @@ def release_factory(
 def reject_factory(
     queue: str, payload: RejectRequest | RejectOperation, _: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Reject]:
-    """Raises Problem 422."""
+    """Return the factory of the reject command. Raises Problem 422."""
     return partial(commands.Reject, queue, reason=_reason(payload), request=request)
 
 
 def _reason(payload: NackRequest | NackOperation | RejectRequest | RejectOperation) -> str:
-    """Raises Problem 422."""
+    """Return the reason of a nack or reject, or an empty string. Raises Problem 422 if it is too long."""
     reason = payload.reason or ""
     if len(reason.encode()) > REASON_BYTES_MAX:
         raise problems.invalid("reason", f"give at most {REASON_BYTES_MAX:,} bytes of text")
@@ -135,7 +135,7 @@ def _reason(payload: NackRequest | NackOperation | RejectRequest | RejectOperati
 def extend_factory(
     queue: str, payload: ExtendWithProgressRequest, content_type: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Extend]:
-    """Raises Problem 413 or 422."""
+    """Return the factory of the extend command, with the reported progress. Raises Problem 413 or 422."""
     lease_ms = None if payload.lease_seconds is None else milliseconds(payload.lease_seconds)
     progress = b""
     if payload.progress is not UNSET:
@@ -143,8 +143,8 @@ def extend_factory(
     return partial(commands.ExtendAndReport, queue, lease_ms=lease_ms, request=request, progress=progress)
 
 
-#: Makers of the commands that settle messages, from the queue, the request or operation, and its content type. A key is
-#: the name of the route, and of the operation in streams and transactions.
+#: Name of a route, or of an operation in streams and transactions -> the function that returns its command factory,
+#: given the queue, the request and the content type.
 FACTORY_BUILDERS: dict[str, Callable[[str, Any, str], CommandFactory[Any]]] = {
     "ack": ack_factory,
     "nack": nack_factory,
@@ -179,10 +179,11 @@ async def _settle(
 async def settle(
     ctx: RequestContext, receipts: list[str], factory: SettleFactory, *, retryable: bool = False
 ) -> tuple[Sequence[int], int, list[str]]:
-    """Return `replies.DONE` or `GONE` for each distinct receipt, the new deadline, and the receipts whose messages
-    were cancelled. Raises ReplicaError or Problem.
+    """Settle distinct receipts. Raises ReplicaError or Problem.
 
-    retryable: the request has a request id, under which only one command can be answered again."""
+    Return `replies.DONE` or `GONE` for each receipt, the new lease deadline, and the receipts of cancelled messages.
+    `retryable` means that the request has a request id, under which the reply of only one command can be cached.
+    """
     queues = identifiers.parse_receipts(receipts)
     if len(queues) == 1:
         [(number, leases)] = queues.items()
@@ -195,7 +196,7 @@ async def settle(
         return statuses_in_order(receipts, {number: (leases, reply)}), reply.deadline_ms, cancelled
     if retryable and not await _is_partitioned(ctx):
         raise problems.invalid("receipts", "belong to several queues: with a request_id, give only those of this queue")
-    # The receipts belong to several partitions, or some to another queue: those will be `gone`.
+    # The receipts belong to several partitions, or some belong to another queue and will be reported as `gone`.
     if ctx.leader_wait_seconds is not None:
         ctx.leader_wait_seconds = leader_retries.LEADER_WAIT_SECONDS
     proposals = (_propose(ctx, factory(number, leases)) for number, leases in queues.items())
@@ -211,19 +212,22 @@ async def settle(
 
 
 async def _is_partitioned(ctx: RequestContext) -> bool:
-    """Raises like `reads.newest`. A follower may not know a new queue yet."""
+    """Return whether the queue is partitioned.
+
+    A follower may have to catch up first, and raises like `linearizable_view`.
+    """
     return bool(ctx.node.replica.stale().partitions(ctx.queue) or (await up_to_date_view(ctx)).partitions(ctx.queue))
 
 
 def _propose(ctx: RequestContext, command: Any) -> Awaitable[SettleOutcome]:
-    """Raises like `propose`."""
+    """Propose a settlement command. Raises like `propose`."""
     if isinstance(command, commands.AckWithResults):
         return _propose_results(ctx, command)
     return propose(ctx, command, replies.Settled, command.queue)
 
 
 async def _propose_results(ctx: RequestContext, command: commands.AckWithResults) -> SettleOutcome:
-    """While a disk is almost full, the ack succeeds without its large results, unless a batch needs them."""
+    """Propose an ack with results. If a disk is almost full, drop the large results, unless a batch needs them."""
     try:
         return await propose(ctx, command, replies.Settled, command.queue)
     except DiskReserve:
@@ -233,7 +237,7 @@ async def _propose_results(ctx: RequestContext, command: commands.AckWithResults
 
 
 def _raise_any_error(outcomes: Sequence[SettleOutcome | BaseException]) -> list[SettleOutcome]:
-    """Return the outcomes, or raise the error of one: OutcomeUnknown, if there is one."""
+    """Return the outcomes if all succeeded. Otherwise raise one of the errors, preferring OutcomeUnknown."""
     errors = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
     if errors:
         raise next((outcome for outcome in errors if isinstance(outcome, OutcomeUnknown)), errors[0])
@@ -241,16 +245,17 @@ def _raise_any_error(outcomes: Sequence[SettleOutcome | BaseException]) -> list[
 
 
 def _check_same_receipts(leases: list[Slots], reply: replies.Settled) -> None:
-    """Raises Problem 409 if the reply was to an earlier request with the same id and other receipts."""
+    """Raises Problem 409 if this is the cached reply to an earlier request with the same id but other receipts."""
     if [len(lease.slots) for lease in leases] != [len(statuses) for statuses in reply.results]:
         detail = "This request_id was used before, with other receipts: choose another."
         raise Problem("conflict", detail, applied="no")
 
 
 def statuses_in_order(receipts: list[str], by_queue: dict[int, tuple[list[Slots], replies.Settled]]) -> list[int]:
-    """Return the status of each receipt.
+    """Return the status of each receipt, in the order of `receipts`.
 
-    found: for each queue number the slots that were settled, and the reply."""
+    `by_queue` maps each queue number to the leases that were settled and the reply.
+    """
     results = {
         f"{number}.{lease.lease_id}": iter(statuses)
         for number, (leases, reply) in by_queue.items()
@@ -278,9 +283,10 @@ def settle_response(
     deadline_ms: int,
     cancelled: Sequence[str] = (),
 ) -> Response:
-    """Return the answer. deadline_ms: 0 if no lease was extended."""
+    """Return the response to a settlement or an extend. `deadline_ms` is 0 if no lease was extended."""
     if ctx.response_type is JSON and not deadline_ms and not any(results):
-        # Written as bytes, 100 results take 6 us instead of 50 us. Receipts are digits and dots: nothing to escape.
+        # Fast path: 100 results take 6 us instead of 50 us. Receipts consist of digits and dots, so they need no
+        # escaping.
         done = '","status":"done"},{"receipt":"'.join(receipts)
         return Response(f'{{"results":[{{"receipt":"{done}","status":"done"}}]}}'.encode())
     settled = [SettleResult(receipt, _STATUS[result]) for receipt, result in zip(receipts, results, strict=True)]
@@ -289,7 +295,7 @@ def settle_response(
 
 
 async def settle_one(ctx: RequestContext, receipt: str) -> None:
-    """Ack one receipt, for curl. Raises Problem 410 if it is `gone`."""
+    """Ack one receipt, for the `/q/...` routes. Raises Problem 410 if its lease is gone."""
     queue = ctx.queue
     results, *_ = await settle(ctx, [receipt], partial(commands.Ack, queue))
     if results[0] == replies.GONE:

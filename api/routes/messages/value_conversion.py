@@ -1,7 +1,7 @@
-"""Turns the values that clients send, such as bodies and results, into what is stored: JSON text, or bytes.
+"""Converts values that clients send, such as bodies and results, into their stored form: JSON text or bytes.
 
-Nothing is stored that a later reader could not decode: text is valid Unicode, and nesting is bounded. `prepare` does
-this in steps for large requests.
+Nothing is stored that a later reader could not decode: text is valid Unicode, and nesting is bounded. For large
+requests, `convert_in_steps` does the conversion beforehand, without blocking the event loop.
 """
 
 from __future__ import annotations
@@ -24,36 +24,39 @@ from raftq.api.routes.messages.large_msgpack import UnstorableValue
 from raftq.api.state.loop_throttle import Steps, run_at_once, run_in_steps
 from raftq.queues import message_format
 
-#: Maximum depth of nested arrays and objects. JSON readers, such as Python's own, fail at some depth.
+#: Maximum depth of nested arrays and objects. JSON parsers, including Python's, fail beyond some depth.
 DEPTH_MAX = 64
-#: Size of what is checked in one step. It takes 5 ms at worst.
+#: Bytes that are checked before yielding to the event loop. Such a step takes 5 ms at worst.
 STEP_BYTES = 128 * 1024
 
-#: A small value takes as long as so many bytes in addition.
+#: The fixed cost of converting one value, expressed as extra bytes towards STEP_BYTES.
 _VALUE_OVERHEAD_BYTES = 128
-#: First bytes of msgpack's bin 8, 16 and 32.
+#: The msgpack type bytes of bin 8, bin 16 and bin 32.
 _BIN = b"\xc4\xc5\xc6"
 _NON_STRUCTURAL_BYTES = bytes(set(range(256)) - set(b'[]{}"'))
 _BRACES_TO_BRACKETS = bytes.maketrans(b"{}", b"[]")
-#: JSON up to the last place that is in no string, and the rest of a string.
+#: `_OUTSIDE_STRING` matches JSON up to the last offset that is outside any string. `_INSIDE_STRING` matches the rest of
+#: a string, up to its closing quote.
 _OUTSIDE_STRING = re.compile(rb'(?:[^"]++|"(?:[^"\\]++|\\.)*+")*+', re.DOTALL)
 _INSIDE_STRING = re.compile(rb'(?:[^"\\]++|\\.)*+', re.DOTALL)
-#: Checks the syntax without building values.
+#: Decoder that checks JSON syntax without building values.
 _any_json = msgspec.json.Decoder(msgspec.Raw)
 
 
 class _ConvertedValue(bytes):
-    """A value as it is stored."""
+    """A value that was already converted to its stored form, or the error of that conversion."""
 
     kind: int
-    #: Why it cannot be stored. None: it can.
+    #: Why the value cannot be stored. None if it can.
     error: UnstorableValue | None
 
 
 async def convert_in_steps(operations: Iterable[Any], content_type: str) -> None:
-    """Convert the values of a large request in steps, so that `body` and `value` find them done.
+    """Convert the values of a large request in place, yielding to the event loop between steps.
 
-    operations: structs with any of the fields `messages`, `body`, `results` and `progress`."""
+    `convert_body` and `convert_value` then use these results. `operations` are structs with any of the fields
+    `messages`, `body`, `results` and `progress`.
+    """
     size = 0
     for operation in operations:
         messages: list[MessageRequest] = getattr(operation, "messages", None) or (
@@ -75,8 +78,10 @@ async def convert_in_steps(operations: Iterable[Any], content_type: str) -> None
 
 
 async def _maybe_yield(size: int) -> int:
-    """Let the event loop run other tasks if the next value and those since the last pause are too large for one step.
-    Return the size that counts from here on."""
+    """Yield to the event loop if `size`, the bytes since the last yield plus the next value, exceeds one step.
+
+    Return the new running total.
+    """
     if size <= STEP_BYTES:
         return size + _VALUE_OVERHEAD_BYTES
     await asyncio.sleep(0)
@@ -95,7 +100,7 @@ async def _convert(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> Any:
 
 
 def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tuple[bytes, int]:
-    """Return what `prepare` found, or do all steps. Raises Unfit."""
+    """Return the result that `convert_in_steps` has stored, or else convert the value now. Raises UnstorableValue."""
     if not isinstance(raw, _ConvertedValue):
         return run_at_once(steps)
     if raw.error is not None:
@@ -104,8 +109,9 @@ def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tup
 
 
 def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
-    """Return the body as it is stored, and its kind. Raises Problem 422."""
-    if not len(message.body) and not isinstance(message.body, _ConvertedValue):  # a prepared binary body may be empty
+    """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 422."""
+    # an already converted binary body may be empty
+    if not len(message.body) and not isinstance(message.body, _ConvertedValue):
         raise problems.invalid(f"{field}body", "is missing: give any JSON value, also null")
     try:
         return _conversion_result(message.body, _body_steps(message, content_type))
@@ -114,7 +120,7 @@ def convert_body(message: MessageRequest, content_type: str, field: str) -> tupl
 
 
 def convert_value(raw: msgspec.Raw, content_type: str, field: str, bytes_max: int) -> bytes:
-    """Return a value of the request as JSON text, or b"" for null. Raises Problem 413 or 422."""
+    """Return a result or progress value as JSON text, or b"" for null. Raises Problem 413 or 422."""
     try:
         text, _ = _conversion_result(raw, _to_json_steps(bytes(raw), content_type))
         if len(text) > bytes_max:
@@ -126,8 +132,10 @@ def convert_value(raw: msgspec.Raw, content_type: str, field: str, bytes_max: in
 
 
 def json_text(data: bytes) -> Steps[bytes]:
-    """Return the JSON text in UTF-8, without a byte-order mark. Raises Problem 400 unless it is one JSON value, and 422
-    if it is nested too deeply."""
+    """Validate JSON text, and return it in UTF-8 without a byte-order mark.
+
+    Raises Problem 400 unless it is one JSON value, and 422 if it is nested too deeply.
+    """
     text = decode_errors.as_utf8(data) or data
     try:
         yield from _check_json(text)
@@ -163,7 +171,7 @@ def _from_base64(raw: bytes) -> bytes:
 
 
 def _from_text(raw: bytes) -> Steps[bytes]:
-    """Return the JSON text that a JSON string holds."""
+    """Decode a JSON string whose content is itself JSON, and return that content."""
     try:
         text = msgspec.json.decode(raw, type=str).encode()
         yield from _check_json(text)
@@ -173,7 +181,7 @@ def _from_text(raw: bytes) -> Steps[bytes]:
 
 
 def _check_json(text: bytes) -> Steps[None]:
-    """Raises UnicodeError, MsgspecError or RecursionError unless it is JSON in UTF-8."""
+    """Raises UnicodeError, MsgspecError or RecursionError unless `text` is valid JSON in UTF-8."""
     for check in (bytes.decode, _any_json.decode):
         if len(text) > STEP_BYTES:
             yield
@@ -181,7 +189,7 @@ def _check_json(text: bytes) -> Steps[None]:
 
 
 def _checked_depth(text: bytes) -> Steps[bytes]:
-    """Return `text`, which is valid JSON. Raises Unfit if it is nested more than DEPTH_MAX deep."""
+    """Return `text`, which must be valid JSON. Raises UnstorableValue if it is nested more than DEPTH_MAX deep."""
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX and (yield from _is_deep(text)):
         raise UnstorableValue(f"is nested more than {DEPTH_MAX} deep: flatten it, or send it as text")
     return text
@@ -192,7 +200,7 @@ def _is_deep(text: bytes) -> Steps[bool]:
     while offset < len(text):
         if offset:
             yield
-        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:  # a string that is larger than a step
+        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:  # at a string that is longer than one step
             end = _match_end(_INSIDE_STRING, text, offset + 1)
             while text[end] != ord('"'):
                 yield
@@ -202,7 +210,7 @@ def _is_deep(text: bytes) -> Steps[bool]:
         brackets = _brackets(text[offset:end])
         offset, before = end, depth
         depth += 2 * brackets.count(b"[") - len(brackets)
-        # Remove the innermost pairs DEPTH_MAX times: if some are left, the text is too deep.
+        # Remove the innermost bracket pairs DEPTH_MAX times. If brackets remain, the nesting is too deep.
         rest = b"[" * before + brackets + b"]" * depth
         for _ in range(DEPTH_MAX):
             if not rest:
@@ -214,14 +222,17 @@ def _is_deep(text: bytes) -> Steps[bool]:
 
 
 def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
-    """Return where the match ends within a step. The patterns also match nothing."""
+    """Return the end offset of the pattern's match within the next STEP_BYTES.
+
+    The patterns also match the empty string.
+    """
     match = pattern.match(text, offset, offset + STEP_BYTES)
     assert match is not None
     return match.end()
 
 
 def _brackets(text: bytes) -> bytes:
-    """Return the brackets that are in no string, with those of objects as those of arrays."""
+    """Return the brackets of JSON text that are outside strings, with braces replaced by square brackets."""
     if b"\\" in text:
         text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
     brackets = text.translate(_BRACES_TO_BRACKETS, _NON_STRUCTURAL_BYTES).replace(b'""', b"")
