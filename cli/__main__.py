@@ -1,4 +1,4 @@
-"""`python -m raftq.cli` is `raftq`."""
+"""Entry point for `python -m raftq.cli`, which does the same as the `raftq` command."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`raftq backup` and `raftq restore`. As a file, `-` is standard output or standard input."""
+"""The commands `raftq backup` and `raftq restore`. The file name `-` means standard output or standard input."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and n
 def backup(file: Path) -> None:
     """Save a backup of the cluster while it runs.
 
-    The first node of --url that can makes the backup, once it has caught up. To spare the leader, name a
+    The first node of --url that is able to do so makes the backup, once it has caught up. To spare the leader, name a
     follower. FILE is replaced only after the new backup is complete and verified. If FILE is -, the backup goes to
     standard output, and messages to standard error.
     """
@@ -75,8 +75,11 @@ def backup(file: Path) -> None:
 
 
 def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
-    """Return also the id of the cluster. Raises Fatal."""
-    from raftq.node import restore  # imports the storage
+    """Download a backup, verify it, and only then replace `file`.
+
+    Return the cluster id and the backup. Raises Fatal.
+    """
+    from raftq.node import restore  # imported lazily: it loads the storage layer
 
     if file.exists() and not file.is_file():
         line = f"{file} is a device or a pipe, and a backup replaces FILE: name another file, or - for standard output"
@@ -116,7 +119,7 @@ class _CountingWriter(io.BufferedWriter):
 
 
 def _backup_to_stdout() -> BackedUp:
-    """Raises Fatal, and BrokenPipeError if the next program has ended."""
+    """Stream a backup to standard output. Raises Fatal, and BrokenPipeError if the pipe's reader has exited."""
     if sys.stdout.isatty():
         raise Fatal(Exit.USAGE, "standard output is a terminal: add > FILE, or | and a program that takes the backup")
     try:
@@ -134,19 +137,20 @@ def _backup_to_stdout() -> BackedUp:
 
 @contextmanager
 def _staging_file(file: Path) -> Iterator[Path]:
-    """Yield the path of a new backup that will replace `file`, and delete what is left there at the end.
+    """Yield a locked temporary path for the backup that will replace `file`, and delete any leftover at the end.
 
-    Raises Fatal if another `raftq backup` uses it: their backups would mix.
+    Raises Fatal if another `raftq backup` holds the lock, because the two backups would write to the same path.
     """
     staging, lock_file = (file.with_name(f"{file.name}.{suffix}") for suffix in ("unread", "raftq-lock"))
     with lock_file.open("wb") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if not os.path.samestat(os.fstat(lock.fileno()), lock_file.stat()):
-                raise BlockingIOError  # the last backup has deleted this lock, and another one has begun
+                # the previous backup deleted this lock file, and another backup created a new one
+                raise BlockingIOError
         except (BlockingIOError, FileNotFoundError) as error:
             raise Fatal(Exit.FILE_REFUSED, f"another raftq backup writes {file}: wait until it has ended") from error
-        except OSError:  # a network file system without locks
+        except OSError:  # a network file system without locks: continue unlocked
             pass
         try:
             yield staging
@@ -204,7 +208,8 @@ def restore(
         if settings:
             raise click.UsageError(f"--queue restores into a running cluster: leave out {settings[0]}")
         with _rereadable_file(file) as backup_file:
-            from raftq.cli.restore_queue import restore_queue  # imports the storage and the queues
+            # imported lazily: it loads the storage layer and the state machine
+            from raftq.cli.restore_queue import restore_queue
 
             restore_queue(backup_file, queue, target or queue, adds=adds)
         return
@@ -236,7 +241,10 @@ def restore(
 
 @contextmanager
 def _rereadable_file(file: Path) -> Iterator[Path]:
-    """Yield a file that can be read more than once: a copy of standard input or of a pipe. Raises Fatal."""
+    """Yield a path that can be read more than once.
+
+    Standard input or a pipe is first copied to a temporary file. Raises Fatal.
+    """
     if file != _STREAM and not file.is_fifo():
         yield file
         return
@@ -274,8 +282,9 @@ def _restore_node(file: Path, at_ms: int, node_config: Config) -> None:
     )
     click.echo(backup_warning(head))
     click.echo(
-        f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, with the data of {head.cluster_id} at "
-        f"entry {head.index:,}. Restore all members before you start one: {', '.join(node_config.first_members)}"
+        f"{node_config.data} is {node_config.node_id} of the new cluster {node_config.cluster_id}, "
+        f"with the data of {head.cluster_id} at entry {head.index:,}. "
+        f"Restore all members before you start one: {', '.join(node_config.first_members)}"
     )
 
 

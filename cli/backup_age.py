@@ -1,4 +1,4 @@
-"""The warning that every restore and recovery prints: how old the data is, and what that means."""
+"""Builds the warning that every restore and recovery prints: how old the data is, and what that means for users."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def backup_time_ms(head: SnapshotHead) -> int:
-    """Return the wall time of the last change in a backup, or 0 if it has none."""
+    """Return the wall time of the last change in a backup, or 0 if the backup contains no change."""
     return decode_clocks(head.clocks).wall_ms
 
 
@@ -22,7 +22,10 @@ def backup_warning(head: SnapshotHead) -> str:
 
 
 def data_age_warning(source: str, wall_ms: int) -> str:
-    """source: "backup" or "folder". wall_ms: time of the last change there, or 0."""
+    """Return the warning that work after `wall_ms` is missing from the restored data.
+
+    `source` is "backup" or "folder". `wall_ms` is the time of the last change in the source, or 0 if there was none.
+    """
     when = (
         f"{format_utc(wall_ms)}, {format_duration(max(time.time() - wall_ms / 1000, 0))} ago"
         if wall_ms

@@ -1,4 +1,7 @@
-"""`raftq batches`: messages that belong together, and what is sent when all of them are done."""
+"""The `raftq batches` commands.
+
+A batch is a set of messages (its parts) that triggers follow-up messages when all parts are done.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.models import BatchState, PendingPart
 
-#: Time between two looks at a batch while a progress bar is shown.
+#: Interval at which the batch is polled while a progress bar is shown.
 _POLL_SECONDS = 0.5
 _COUNTS = ("parts", "left", "dead_letters", "acked", "cancelled", "lost")
 
@@ -42,7 +45,8 @@ _COUNTS = ("parts", "left", "dead_letters", "acked", "cancelled", "lost")
 def batches() -> None:
     """Send messages when others are done.
 
-    The others are the parts of a batch: raftq enqueue QUEUE BODY --batch BATCH."""
+    A batch sends its follow-up messages when all of its parts are done. To add a part:
+    raftq enqueue QUEUE BODY --batch BATCH."""
 
 
 @batches.command("list")
@@ -65,9 +69,9 @@ def list_all(prefix: str, undone: bool) -> None:
 )
 @queue_options
 def create(batch: str, open_seconds: float | None, **then: Any) -> None:
-    """Create a batch, or continue the one that was created with the same options.
+    """Create a batch, or reuse an existing batch with the same name and options.
 
-    Its parts are the messages of raftq enqueue --batch. Close it when it has all of them."""
+    Its parts are the messages of raftq enqueue --batch. Close the batch after the last part."""
     messages = next_messages(**then)
     state = call_cluster(
         lambda client: client.batch(batch, then=messages, open_seconds=open_seconds).create(),
@@ -81,7 +85,7 @@ def create(batch: str, open_seconds: float | None, **then: Any) -> None:
 @click.option("--wait", type=Duration(0), default=0.0, help="Wait this long until it has ended.  [0]")
 @queue_options
 def show(batch: str, wait: float) -> None:
-    """Show how many parts of a batch have ended, and which it waits for. On a terminal, --wait shows a bar."""
+    """Show the progress of a batch, and the parts that it still waits for. On a terminal, --wait shows a bar."""
 
     async def read(client: AsyncClient) -> tuple[BatchState, PendingParts]:
         state = await _wait_with_progress(client, batch, wait)
@@ -109,7 +113,7 @@ def show(batch: str, wait: float) -> None:
 @batch_argument()
 @queue_options
 def results(batch: str) -> None:
-    """Show what the work on each part has returned, one line for each, in the order of the parts."""
+    """Show the result of each part of a batch, one per line, in the order of the parts."""
     part_results = call_cluster(lambda client: client.batch(batch).results())
     if print_if_json({"results": part_results}):
         return
@@ -121,7 +125,7 @@ def results(batch: str) -> None:
 @batch_argument()
 @queue_options
 def close(batch: str) -> None:
-    """Let a batch end when all of its parts have ended."""
+    """Close a batch, so that it completes when all of its parts are done."""
     state = call_cluster(lambda client: client.batch(batch).close(), hints=ErrorHints(unknown="repeat it"))
     print_result(dict(state), f"{batch} is {state.state}: {state.left:,} of {state.parts:,} parts are left")
 
@@ -141,7 +145,7 @@ async def _wait_with_progress(client: AsyncClient, name: str, wait_seconds: floa
 
 async def _fetch_pending_parts(client: AsyncClient, batch: BatchState) -> PendingParts:
     if batch.left and not batch.has_ended:
-        with suppress(NotFound):  # an older node has no such route
+        with suppress(NotFound):  # older nodes have no route for pending parts
             return await client.batch(batch.name).pending()
     return PendingParts(parts=[])
 

@@ -1,4 +1,4 @@
-"""The argument BODY as people type it: text, JSON with --body-json, or `-` for standard input."""
+"""Parses the BODY argument of commands that send messages: text, JSON with --body-json, or `-` for standard input."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ import msgspec
 from raftq import text_files, units
 from raftq.client.body_encoding import JsonText
 
-#: The largest body that a node can be set to accept.
+#: Maximum size of standard input: the largest body that a node can be configured to accept.
 _INPUT_BYTES_MAX = 32 * 1024 * 1024
-#: An option after a word processor has replaced its hyphens.
+#: Matches an option whose hyphens a word processor has replaced with a typographic dash.
 _OPTION_WITH_TYPOGRAPHIC_DASH = re.compile(r"[\u2010-\u2015\u2212]-?([a-z-]+)(=.*)?", re.DOTALL)
-#: Quotes of a word processor, which a shell does not remove.
+#: Typographic quotes, as inserted by a word processor. A shell does not treat them as quotes.
 _OPENING_QUOTES, _CLOSING_QUOTES = ("“", "„", "«"), ("”", "“", "»")
 
 
 class LiteralArgument(str):
-    """An argument after `--`: always text, also if it is `-` or looks like an option."""
+    """An argument after `--`. It is always literal text, even if it is `-` or looks like an option."""
 
     __slots__ = ()
 
 
 class BodyCommand(click.Command):
-    """A command with BODY. It marks the arguments after `--` as `Plain`."""
+    """A click command that takes BODY. It wraps the arguments after `--` in `LiteralArgument`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         literal_start = args.index("--") + 1 if "--" in args else len(args)
@@ -42,10 +42,12 @@ class BodyCommand(click.Command):
 
 
 def _check_accidental_split(arguments: list[str], bodies: tuple[str, ...]) -> None:
-    """Raises UsageError if one argument became several BODYs: `--delay 5 minutes`, or a text in “curly quotes”."""
+    """Raise UsageError if the shell split one intended argument into several BODYs, as with `--delay 5 minutes` or a
+    text in “curly quotes”.
+    """
     for option, number, unit in zip(arguments, arguments[1:], arguments[2:], strict=False):
         is_split = option == "--delay" and number.isdecimal() and unit.isalpha() and _is_duration(number + unit)
-        if is_split and unit in bodies:  # else it is the queue
+        if is_split and unit in bodies:  # if `unit` is not among the bodies, it is the queue name
             raise click.UsageError(f"{unit} would be a message: write --delay {number}{unit}, or -- before the texts")
     first, last = bodies[0], bodies[-1]
     is_quoted = (
@@ -64,12 +66,12 @@ def _is_duration(text: str) -> bool:
 
 
 def is_stdin(argument: str) -> bool:
-    """Return whether BODY stands for standard input."""
+    """Return whether a BODY argument means "read standard input"."""
     return argument == "-" and not isinstance(argument, LiteralArgument)
 
 
 def parse_body(argument: str, *, is_json: bool) -> Any:
-    """Return the body for BODY. Raises UsageError."""
+    """Convert a BODY argument to a message body: text, bytes or JSON. Raises UsageError."""
     if is_stdin(argument):
         data = _read_stdin()
         return _json_body(data) if is_json else _text_body(data)
@@ -82,7 +84,7 @@ def parse_body(argument: str, *, is_json: bool) -> Any:
 
 
 def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
-    """Raises UsageError for BODY that was meant as an option or as a file, and warns if it may have been."""
+    """Raise UsageError if BODY was clearly meant as an option or as `@file`. Only warn if that is uncertain."""
     dashed = _OPTION_WITH_TYPOGRAPHIC_DASH.fullmatch(argument)
     options = [option for parameter in click.get_current_context().command.params for option in parameter.opts]
     if dashed and f"--{dashed[1]}" in options:
@@ -96,7 +98,7 @@ def _check_mistyped_body(argument: str, *, is_json: bool) -> None:
 
 
 def decode_argument(text: str) -> str | bytes:
-    """Return an argument as text, or as bytes if it is not UTF-8. The locale may be another one."""
+    """Decode a command-line argument as UTF-8, whatever the locale is. Return bytes if it is not valid UTF-8."""
     try:
         text.encode()
         return text
@@ -121,7 +123,7 @@ def _read_stdin() -> bytes:
 
 
 def _text_body(data: bytes) -> str | bytes:
-    """Return text without the line end that `echo` adds, or the bytes unchanged if they are not text."""
+    """Decode `data` as text without the trailing newline that `echo` adds. Return bytes that are not text unchanged."""
     try:
         return re.sub(r"\r?\n\Z", "", text_files.decode(data))
     except ValueError:
@@ -153,5 +155,5 @@ def _json_body(data: bytes) -> JsonText:
 def _is_file(name: str) -> bool:
     try:
         return Path(name).is_file()
-    except (OSError, ValueError):  # too long for a name
+    except (OSError, ValueError):  # for example, too long for a file name
         return False

@@ -1,4 +1,4 @@
-"""--then and --when: the messages that follow a message or a batch."""
+"""The options --then and --when, which define follow-up messages that are sent after a message or a batch completes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Command = Callable[..., Any]
 
 
 def chain_options(after: str, default: When) -> Callable[[Command], Command]:
-    """Add the parameters of `next_messages`. after: what the messages follow, for the help."""
+    """Add the options that `next_messages` takes. `after` names the triggering event in the help text."""
     then = click.option(
         "--then",
         nargs=2,
@@ -33,7 +33,7 @@ def chain_options(after: str, default: When) -> Callable[[Command], Command]:
 
 
 def next_messages(then: Sequence[tuple[str, str]], when: Sequence[When], *, body_json: bool) -> list[NextMessage]:
-    """Raises UsageError."""
+    """Build the follow-up messages from the values of --then and --when. Raises UsageError."""
     if when and not then:
         raise click.UsageError("--when says when --then is sent: add --then QUEUE BODY, or use --delay for a time")
     if len(when) not in (0, 1, len(then)):

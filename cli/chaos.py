@@ -1,4 +1,4 @@
-"""`raftq chaos`: runs clusters of real nodes under faults, and judges the recorded histories."""
+"""The `raftq chaos` commands: run a cluster of real nodes under injected faults, and check the recorded history."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: Option -> what its command does on another machine.
+#: Help texts of the options that give shell commands for injecting faults on remote machines, by option name.
 _FAULT_COMMAND_HELP = {
     "kill": "Command that ends {node} with SIGKILL, such as 'ssh {host} sudo systemctl kill -s KILL raftq'.",
     "stop": "Command that ends {node} with SIGTERM.",
@@ -36,14 +36,14 @@ _OUTCOME_LABELS = {"valid": "ok        ", "undecided": "undecided ", "violated":
 
 
 def _fault_command_options(run: Callable[..., None]) -> Callable[..., None]:
-    """Add the options of _COMMANDS."""
+    """Add one option for each entry of `_FAULT_COMMAND_HELP`."""
     for name, help_text in reversed(_FAULT_COMMAND_HELP.items()):
         run = click.option(f"--{name}", metavar="COMMAND", help=help_text)(run)
     return run
 
 
 def _parse_node(text: str) -> tuple[str, str]:
-    """Return the name and the URL of a node. Raises UsageError."""
+    """Parse a `--node NAME=URL` value into name and URL. Raises UsageError."""
     name, _, url = text.partition("=")
     try:
         return name, node_url(url)
@@ -62,7 +62,7 @@ def chaos() -> None:
 @click.option("--report", type=FILE, help="Write an HTML page that shows the run.")
 @click.option("--porcupine", type=FILE, help="Write the operations for porcupine, a checker of another project.")
 def check(history: Path, report: Path | None, porcupine: Path | None, *, as_json: bool) -> None:
-    """Judge a run by its history.
+    """Check the recorded history of a run for violations.
 
     The exit code is 1 for a violation, and 3 if something cannot be decided.
     """
@@ -114,13 +114,13 @@ def run(
     urls: tuple[str, ...],
     **commands: str | None,
 ) -> None:
-    """Run clients against a cluster under faults, and judge the run.
+    """Run clients against a cluster under faults, and check the run's history.
 
-    The exit codes are those of `raftq chaos check`.
+    The exit codes are the same as for `raftq chaos check`.
     """
     from raftq.chaos.clusters.cluster import Unsupported
     from raftq.chaos.plan import Plan
-    from raftq.chaos.run import run as conduct
+    from raftq.chaos.run import run as run_plan
 
     seed = random.SystemRandom().randrange(1_000_000) if seed is None else seed
     cluster = "remote" if urls else cluster
@@ -141,12 +141,12 @@ def run(
     click.echo(plan.command)
     try:
         folder.mkdir(parents=True)
-        logging.getLogger("raftq.client").setLevel(logging.ERROR)  # clients are expected to wait
-        history = asyncio.run(_cancel_on_sigterm(conduct(plan, folder.absolute(), click.echo)))
-    except asyncio.CancelledError as error:  # by SIGTERM
+        logging.getLogger("raftq.client").setLevel(logging.ERROR)  # hide retry warnings, which are normal under faults
+        history = asyncio.run(_cancel_on_sigterm(run_plan(plan, folder.absolute(), click.echo)))
+    except asyncio.CancelledError as error:  # cancelled by SIGTERM
         raise click.Abort from error
     except (Unsupported, ValueError, FileExistsError) as error:
-        with suppress(OSError):  # not empty: it belongs to another run
+        with suppress(OSError):  # the folder is not empty if it belongs to another run
             folder.rmdir()
         raise click.UsageError(str(error)) from error
     click.echo(f"the history is in {history}")
@@ -166,7 +166,7 @@ def list_all() -> None:
 
 
 async def _cancel_on_sigterm(awaitable: Awaitable[T]) -> T:
-    """Clean up on SIGTERM as on Ctrl-C."""
+    """Await `awaitable`, and cancel it on SIGTERM, so that it cleans up as it does on Ctrl-C."""
     task = asyncio.current_task()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -176,7 +176,10 @@ async def _cancel_on_sigterm(awaitable: Awaitable[T]) -> T:
 def judge_history(
     history: Path, report: Path | None = None, porcupine: Path | None = None, *, as_json: bool = False
 ) -> int:
-    """Print the verdicts and return the exit code. Raises UsageError if the file is not a history."""
+    """Run the checkers on a history file, print their verdicts and return the exit code.
+
+    Raises UsageError if the file is not a history.
+    """
     import msgspec
 
     from raftq.chaos.checkers import analyze

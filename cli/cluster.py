@@ -1,4 +1,7 @@
-"""`raftq cluster` and `raftq activity`. The subcommands that change the cluster are in `members`."""
+"""The commands `raftq cluster` (cluster status) and `raftq activity` (audit log).
+
+The subcommands that change the membership are in `cluster_members`.
+"""
 
 from __future__ import annotations
 
@@ -81,7 +84,7 @@ def cluster(context: click.Context) -> None:
 def can_restart(node: str) -> None:
     """Say whether a node can be restarted now.
 
-    The exit code is 0 if the cluster works on without it, and 37 if not. For scripts:
+    The exit code is 0 if the cluster keeps working without the node, and 37 if not. For scripts:
 
     until raftq cluster can-restart n2; do sleep 5; done
     """
@@ -110,8 +113,8 @@ for _command in (cluster_members.add, cluster_members.remove, cluster_members.re
 def activity(queue: str | None, since: datetime | None, end: datetime | time | None, limit: int) -> None:
     """Show who deleted, purged, paused or changed what.
 
-    It also has new leaders, restarts of nodes, and what `raftq why` would have said then. The newest action is first.
-    Each node keeps its last 1,000.
+    The list also has leader changes, node restarts, and what `raftq why` would have reported at the time. The newest
+    action is first. Each node keeps its last 1,000 actions.
     """
     until = None if end is None else resolve_period_end(end, since, datetime.now(UTC))
     if since is not None and until is not None and until < since:
@@ -119,7 +122,7 @@ def activity(queue: str | None, since: datetime | None, end: datetime | time | N
         raise click.UsageError(f"--until ({times[0]}) is before --since ({times[1]}): swap them, or add the dates")
 
     async def find(client: AsyncClient) -> Activity:
-        with suppress(Refused):  # by a node of an older version
+        with suppress(Refused):  # older nodes refuse the parameters `nodes` and `causes`
             return await client.activity(
                 queue=queue, limit=limit, since=since, until=until, nodes=queue is None, causes=True
             )
@@ -149,7 +152,9 @@ def _action_row(action: Action) -> tuple[str, ...]:
 
 
 def _describe_past_cause(cause: Mapping[str, Any]) -> str:
-    """Return until when a cause held, and its sentence."""
+    """Describe a past `raftq why` finding for the activity table: when it ended, how often it occurred,
+    and its text.
+    """
     ended = "lasts" if cause["ended_at_ms"] is None else f"ended {format_utc(cause['ended_at_ms'])}"
     times = f", {cause['times']:,} times" if "times" in cause else ""
     others = f", with {cause['others']:,} others" if "others" in cause else ""

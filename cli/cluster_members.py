@@ -1,8 +1,8 @@
-"""`raftq cluster add`, `remove`, `replace` and `transfer`.
+"""The commands that change membership and leadership: `raftq cluster add`, `remove`, `replace` and `transfer`.
 
-With --data they also start and stop nodes of a cluster that `raftq up` runs, through its `cluster.json`. `raftq up`
-starts a node that is added there, and drops a leaving one when the cluster has removed it. If the cluster refuses the
-change, or was not asked for it, the file is restored.
+With --data they also start and stop nodes of the local cluster that `raftq up` runs, by editing its `cluster.json`.
+`raftq up` starts a node that is added to the file, and drops a leaving node once the cluster has removed it. If the
+cluster refuses the change, or never received the request, the edit of the file is rolled back.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.local_cluster import new_joining_node
 
 POLL_SECONDS = 0.3
-#: How long to wait for a node that is unreachable or not a member.
+#: Give up when the joining node has been unreachable, or not a member, for this long.
 STALL_TIMEOUT_SECONDS = 60.0
 
 _HINTS = ErrorHints(unknown="check with raftq cluster whether it happened")
@@ -43,7 +43,7 @@ _NO_ADDRESS = "add --peer-address HOST:PORT, or --data of a cluster that raftq u
 
 
 def _member_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --data, --url and --json."""
+    """Add --data and the connection options."""
     data = click.option(
         "--data", type=FOLDER, callback=store_cleaned_option, help="Folder of a cluster that `raftq up` runs."
     )
@@ -102,8 +102,8 @@ def replace(old: str, new: str, peer_address: str | None, wait: bool, data: Path
 def remove(node: str, data: Path | None) -> None:
     """Remove a node from the cluster.
 
-    Its process ends by itself, and the cluster does not accept its folder again. If the node leads, it transfers
-    leadership first.
+    Its process exits by itself, and the cluster does not accept its data folder again. If the node is the leader, it
+    transfers leadership first.
     """
     if data is not None:
         _LocalCluster(data).remove(node)
@@ -137,12 +137,12 @@ def _wait_and_report(node: str, replaces: str | None, index: int | None, wait: b
 
 
 def _print_progress(line: str) -> None:
-    """Print a line of progress. With --json, stdout is only for the result."""
+    """Print a progress line. With --json it goes to stderr, because stdout is reserved for the result."""
     click.echo(line, err=wants_json())
 
 
 class _JoinProgress:
-    """Shows the progress of a learner until it votes and the replaced node is removed."""
+    """Prints the progress of a joining learner until it is a voter and the node that it replaces is removed."""
 
     def __init__(self, node: str, replaces: str | None) -> None:
         self._node, self._replaces = node, replaces
@@ -150,21 +150,24 @@ class _JoinProgress:
         self._reachable_at = time.monotonic()
 
     async def follow(self, client: AsyncClient) -> None:
-        """Return when the change is complete. Raises Fatal(NOT_READY) if the node is unreachable for too long."""
+        """Poll until the membership change is complete.
+
+        Raises Fatal(NOT_READY) if the node is unreachable for too long.
+        """
         while not self._is_complete(await client.cluster(of_leader=True)):
             await asyncio.sleep(POLL_SECONDS)
 
     def _is_complete(self, cluster: Cluster) -> bool:
         members = {member.id: member for member in cluster.nodes}
         member, leader = members.get(self._node), members.get(cluster.leader or "")
-        if member is None or leader is None:  # the asked node is behind, or there is no leader at the moment
+        if member is None or leader is None:  # the responding node is behind, or there is currently no leader
             self._check_stall_timeout()
             return False
         if member.voter and self._replaces not in members:
             self._show(f"{self._node} votes" + (f", and {self._replaces} is removed" if self._replaces else ""))
             return True
         self._show(self._status_line(member, leader))
-        if member.reachable:  # loading a snapshot may take long
+        if member.reachable:  # never time out a reachable node: loading a snapshot may take long
             self._reachable_at = time.monotonic()
         self._check_stall_timeout()
         return False
@@ -174,7 +177,7 @@ class _JoinProgress:
             return f"waiting for {self._node} at {member.peer_address}: start it with raftq node --join"
         if member.voter:
             return f"{self._node} votes; waiting for the removal of {self._replaces}"
-        if leader.match_index is None:  # only the leader itself knows it
+        if leader.match_index is None:  # a follower responded: only the leader knows the match indexes
             return f"{self._node} is catching up"
         return f"{self._node} has {member.match_index or 0:,} of {leader.match_index:,} entries"
 
@@ -193,7 +196,7 @@ class _JoinProgress:
 
 
 class _LocalCluster:
-    """A cluster that `raftq up` runs on this machine, changed together with its `cluster.json`."""
+    """Changes the membership of the local cluster that `raftq up` runs, and keeps its `cluster.json` in step."""
 
     def __init__(self, data: Path) -> None:
         self._file: ClusterFile = require_running_cluster(data)
@@ -210,7 +213,7 @@ class _LocalCluster:
             wait_or_fail(
                 lambda: self._is_running(node, old_pid), f"raftq up to start {node}; its log is {new_node.log}"
             )
-        except BaseException:  # also Ctrl-C
+        except BaseException:  # includes KeyboardInterrupt
             self._restore_file(node, before)
             raise
         try:
@@ -239,7 +242,7 @@ class _LocalCluster:
             print_json({"index": index})
 
     def _check_quorum_without(self, node: str) -> None:
-        """Raises Fatal(REFUSED) if the cluster would lose its quorum while `node` is restarted with an empty folder."""
+        """Raise Fatal(REFUSED) if the cluster would lose its quorum while `node` restarts with an empty data folder."""
         url = self._other_urls(node)
         members = call_cluster(lambda client: client.cluster(of_leader=True), hints=_HINTS, url=url).nodes
         voters = [member for member in members if member.voter]
@@ -252,7 +255,10 @@ class _LocalCluster:
             raise Fatal(Exit.REFUSED, line)
 
     def _add_to_file(self, node: str, replaces: str | None) -> LocalNode:
-        """Add the new node to the file, where `raftq up` finds it. An interrupted command may have added it already."""
+        """Add the new node to `cluster.json`, so that `raftq up` starts it.
+
+        An interrupted run may have added it already.
+        """
         with self._file.change() as state:
             existing = state.find(node)
             if existing is not None and replaces != node:
@@ -270,7 +276,7 @@ class _LocalCluster:
         return new_node
 
     def _is_running(self, node: str, old_pid: int | None) -> bool:
-        """Return whether `raftq up` has started the node, after the process `ended` if that is not None."""
+        """Return whether `raftq up` has started the node and it responds. The process `old_pid` does not count."""
         current = read_node(self._file, node)
         return (
             current.pid not in (None, old_pid)
@@ -278,7 +284,9 @@ class _LocalCluster:
         )
 
     def _add_to_cluster(self, new_node: LocalNode, replaces: str | None) -> int | None:
-        """Return the index of the change, or None if an interrupted command has already made it."""
+        """Add the node as a member. Return the log index of the change, or None if an interrupted run
+        already added it.
+        """
         node, url = new_node.id, self._other_urls(new_node.id)
         if replaces != node:
             members = call_cluster(lambda client: client.cluster(), hints=_HINTS, url=url).nodes
@@ -289,7 +297,9 @@ class _LocalCluster:
         )
 
     def _restore_file(self, node: str, before: LocalClusterState) -> None:
-        """Restore the file, except for processes that `raftq up` has started or ended since then."""
+        """Roll `cluster.json` back to `before`, but keep the current process state, which `raftq up` may have changed
+        since.
+        """
         with self._file.change() as state:
             restored = []
             for entry in state.nodes:

@@ -1,4 +1,6 @@
-"""`raftq secret new`: creates the secret that the nodes of a cluster share."""
+"""The command `raftq secret new`: creates the shared secret with which the nodes of a cluster
+authenticate each other.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ def new(file: Path) -> None:
 
 
 def write_secret_file(file: Path, data: bytes) -> None:
-    """Raises Fatal(FILE_REFUSED)."""
+    """Create a file that only its owner can read. Raises Fatal(FILE_REFUSED) if it exists or cannot be written."""
     try:
         secret_file.write(file, data)
     except FileExistsError as error:

@@ -11,7 +11,7 @@ import click
 class CommandGroup(click.Group):
     def __init__(self, *arguments: Any, examples: Sequence[str] = (), **kwargs: Any) -> None:
         super().__init__(*arguments, **kwargs)
-        #: Command lines. A test parses each of them.
+        #: Example command lines for the help. A test checks that each of them parses.
         self.examples = examples
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002

@@ -1,4 +1,4 @@
-"""Writes the table of commands in docs/cli.md: run `make docs`. A test checks that the table is up to date."""
+"""Generates the table of CLI commands in docs/cli.md, for `make docs`. A test checks that the table is up to date."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ PAGE, MARK = "cli.md", "commands"
 
 
 def commands_table() -> str:
-    """Return the table: each command with its arguments and the first paragraph of its help.
+    """Return the Markdown table: each command with its arguments and the first paragraph of its help.
 
-    A command that has two names appears once, and a group only if it does something by itself.
+    A command with two names is listed once. A command group is listed only if it can run without a subcommand.
     """
     lines = []
     shown: set[click.Command] = set()

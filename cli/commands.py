@@ -1,4 +1,7 @@
-"""The command `raftq` and the table of its subcommands. The module of a subcommand is imported only when it is used."""
+"""The top-level `raftq` command and the registry of its subcommands.
+
+A subcommand's module is imported only when the subcommand is used.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ from raftq.node.exit_codes import Exit
 
 
 class CommandEntry(NamedTuple):
-    #: Module with a click command of the entry's name.
+    #: Module that defines the click command. The command's function has the same name as the key in `COMMANDS`.
     module: str
-    #: Line in `raftq --help`. A test checks that it is the first sentence of the command's own help.
+    #: One-line summary in `raftq --help`. A test checks that it equals the first sentence of the command's own help.
     summary: str
 
 
@@ -66,7 +69,8 @@ COMMANDS = {
     "simulate": CommandEntry("raftq.cli.simulate", "Simulate a cluster under faults, and check what clients saw."),
 }
 
-#: Sections of `raftq --help`, in the order in which a new user needs them. The last one has all other commands.
+#: Sections of `raftq --help`, in the order in which a new user needs them. The last section gets all remaining
+#: commands.
 SECTIONS = {
     "Start here": ("up", "trial", "enqueue", "lease", "ack", "nack", "stats", "why", "top"),
     "Queues": (
@@ -90,7 +94,7 @@ SECTIONS = {
 
 
 def sections() -> dict[str, list[str]]:
-    """Return each section with the names of its commands."""
+    """Return the command names of each section of `raftq --help`, by section title."""
     named = {name for names in SECTIONS.values() for name in names}
     *first, last = SECTIONS
     return {title: list(SECTIONS[title]) for title in first} | {last: [name for name in COMMANDS if name not in named]}
@@ -116,7 +120,9 @@ class LazyGroup(click.Group):
         return super().resolve_command(ctx, args)
 
     def _suggest_command(self, ctx: click.Context, name: str) -> str | None:
-        """Return a command with a similar name, or the subcommand with this name."""
+        """Suggest a replacement for an unknown command: a command with a similar name, or a subcommand
+        with this name.
+        """
         if close := get_close_matches(name.lower(), COMMANDS, 1):
             return close[0]
         groups = ((group, self.get_command(ctx, group)) for group in SECTIONS["Queues"])

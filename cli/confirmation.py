@@ -1,4 +1,4 @@
-"""Confirmation of commands that cannot be undone: a question on a terminal, --yes in a script."""
+"""Confirmation of destructive commands: an interactive prompt on a terminal, or --yes in a script."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def yes_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def confirm(question: str, yes: bool) -> None:
-    """Return if `yes` is set or the user agrees. Raises Fatal otherwise."""
+    """Prompt for confirmation unless `yes` is set. Raises Fatal if the user declines or there is no terminal."""
     if yes:
         return
     if not sys.stdin.isatty():

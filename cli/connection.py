@@ -1,4 +1,6 @@
-"""Connects a command to the cluster, and turns every error into one line and an exit code."""
+"""Connects CLI commands to the cluster: the common options, credentials, JSON output, and the mapping of client errors
+to a one-line message and an exit code.
+"""
 
 from __future__ import annotations
 
@@ -24,19 +26,22 @@ from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.http_probe import Credentials
 from raftq.urls import DEFAULT_URL, node_urls
 
-if TYPE_CHECKING:  # completions do not need the client, and importing aiohttp would make them slow
+if TYPE_CHECKING:  # shell completion does not need the client, and importing aiohttp would make it slow
     from raftq.client.client import AsyncClient
 
 T = TypeVar("T")
 
 LOCAL_CLUSTER = Path("data")
 
-#: There is no flag for the token, since every user of the machine can read a command line.
+#: Environment variable with the token. There is no --token flag, since every local user can read a command line.
 TOKEN_VARIABLE = "RAFTQ_TOKEN"  # noqa: S105 - a name, not a token
 
 
 def connection_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --url, --json, --token-file and --ca. `ask` and `print_result` find them in click's context."""
+    """Add --url, --json, --token-file and --ca.
+
+    Their values go into click's context, where `call_cluster` and `print_result` read them.
+    """
     url = click.option(
         "--url",
         envvar="RAFTQ_URL",
@@ -94,7 +99,9 @@ def _store_option(context: click.Context, parameter: click.Parameter, value: Any
 def store_cleaned_option(
     context: click.Context, parameter: click.Parameter, value: str | Path | None
 ) -> str | Path | None:
-    """Store an option in click's context, where `access` and `ask` find it."""
+    """Option callback: clean up the value with `units.bare`, and store it in click's context for `resolve_credentials`
+    and `call_cluster`.
+    """
     if isinstance(value, str):
         value = units.strip_quotes(value)
     elif value is not None and not value.exists():
@@ -105,7 +112,10 @@ def store_cleaned_option(
 
 
 def _store_token_file(context: click.Context, parameter: click.Parameter, value: Path | None) -> None:
-    """Also warn if every user can read the file. A node refuses such files, but scripts may already use this one."""
+    """Store --token-file, and warn if every user can read the file.
+
+    A node refuses such files, but the CLI only warns, because existing scripts may use one.
+    """
     file = store_cleaned_option(context, parameter, value)
     if not isinstance(file, Path) or not file.exists() or context.resilient_parsing:
         return
@@ -114,10 +124,11 @@ def _store_token_file(context: click.Context, parameter: click.Parameter, value:
 
 
 def resolve_credentials(url: str | None = None) -> Credentials:
-    """Return the token and the CA: from the flags, else from the environment, else from the cluster in ./data. Raises
-    Fatal.
+    """Return the token and the CA file: from the flags, else from the environment, else from the local cluster in
+    ./data. Raises Fatal.
 
-    url: by default --url. The cluster in ./data is used only if this is one of its nodes."""
+    `url` defaults to --url. If there is a URL, the cluster in ./data is used only if the URL names one of its nodes.
+    """
     options = click.get_current_context().meta
     url = url or options.get("raftq.url")
     ca, data = options.get("raftq.ca"), options.get("raftq.data")
@@ -140,13 +151,13 @@ def _read_local_cluster(folder: Path) -> LocalClusterState | None:
 
 
 def _local_cluster_with_url(url: str) -> LocalClusterState | None:
-    """Return the cluster in ./data if `url` names one of its nodes by HTTPS. Ignore any other ./data."""
+    """Return the local cluster in ./data if `url` is the HTTPS URL of one of its nodes, otherwise None."""
     if "https://" not in url:
         return None
     try:
         state = ClusterFile(LOCAL_CLUSTER).read()
         requested_urls = set(node_urls(url))
-    except (Fatal, ValueError):  # `ask` reports a wrong URL
+    except (Fatal, ValueError):  # `call_cluster` reports an invalid URL later
         return None
     return state if state is not None and requested_urls & {node.api_url for node in state.nodes} else None
 
@@ -160,24 +171,26 @@ def _read_token(file: Path | None) -> str | None:
     except OSError as error:
         if str(file).startswith("rq_"):
             line = f"--token-file takes the name of a file. For the token itself, set {TOKEN_VARIABLE}"
-            raise Fatal(Exit.USAGE, line) from None  # without the token
+            raise Fatal(Exit.USAGE, line) from None  # `from None`: the original error contains the token
         raise Fatal(Exit.USAGE, f"cannot read the token in {file}: {error.strerror}") from error
     except ValueError as error:
         raise Fatal(Exit.USAGE, f"{file or TOKEN_VARIABLE}: {error}") from error
 
 
 def resolve_urls(url: str | None = None, *, secure: bool = False) -> list[str]:
-    """Return the URLs of the nodes: `given` or --url, else those of the cluster in ./data, else the default URL. Raises
+    """Return the node URLs: `url` or --url, else the URLs of the local cluster in ./data, else the default URL. Raises
     ValueError for an invalid URL.
 
-    secure: a URL without a scheme means https."""
+    If `secure` is set, a URL without a scheme means https.
+    """
     if url := url or click.get_current_context().meta.get("raftq.url"):
         return node_urls(url, secure=secure)
     state = _read_local_cluster(LOCAL_CLUSTER)
     return [node.api_url for node in state.nodes] if state and state.nodes else [DEFAULT_URL]
 
 
-#: Advice of a node names HTTP requests. These are the commands that do the same.
+#: (pattern, replacement) pairs that rewrite the HTTP requests suggested in a node's error messages to the equivalent
+#: CLI commands.
 _ROUTE_TO_COMMAND = (
     (r"PUT /v1/queues/([\w.-]*\w)", r"raftq queues create \1"),
     (r"PUT /v1/topics/([\w.-]*\w)", r"raftq topics create \1"),
@@ -187,12 +200,14 @@ _ROUTE_TO_COMMAND = (
 )
 
 
-#: Advice for a certificate of an unknown CA.
+#: Hint for the user when a node's certificate is signed by an unknown CA.
 _CA_HINT = "add --ca FILE or set RAFTQ_CA, with the CA certificate of the nodes"
 
 
 class ErrorHints(NamedTuple):
-    """Advice for the user if no node accepted the request, and if the answer was lost."""
+    """Advice appended to error messages: `unavailable` if no node accepted the request, `unknown` if the response was
+    lost.
+    """
 
     unavailable: str = "check that the cluster runs, or add --url"
     unknown: str = "check whether it happened before you repeat it"
@@ -205,10 +220,10 @@ def call_cluster(
     attempt_seconds: float = 5.0,
     url: str | None = None,
 ) -> T:
-    """Run `question` with a client, and return its result. Raises Fatal.
+    """Create a client from the command's options, run `operation` with it, and return the result. Raises Fatal.
 
-    attempt_seconds: how long one node may take before another is asked.
-    url: by default --url."""
+    `attempt_seconds` is the timeout for one node, after which the client tries another. `url` defaults to --url.
+    """
     from raftq.client.json_text_client import JsonTextClient
     from raftq.client.request_retries import Patience
 
@@ -232,9 +247,9 @@ def call_cluster(
 
 @contextlib.contextmanager
 def _warnings_on_stderr() -> Iterator[None]:
-    """Print the client's warnings, for example that it waits for the cluster."""
+    """Print the client's log warnings to stderr, for example that it is waiting for the cluster."""
     handler, log = logging.StreamHandler(), logging.getLogger("raftq.client")
-    clear = "\r\x1b[K" if terminals.can_redraw(sys.stderr) else ""  # removes a progress bar
+    clear = "\r\x1b[K" if terminals.can_redraw(sys.stderr) else ""  # escape sequence that erases a progress bar
     handler.setFormatter(logging.Formatter(f"{clear}raftq: %(message)s"))
     log.addHandler(handler)
     try:
@@ -271,7 +286,10 @@ def _errors_as_fatal(hints: ErrorHints) -> Iterator[None]:
 
 @contextlib.contextmanager
 def after_partial_change() -> Iterator[None]:
-    """The command has changed something: an error in the block does not say that it had no effect."""
+    """Turn Unavailable into OutcomeUnknown.
+
+    Use it once a command has changed something, so that an error does not claim that the command had no effect.
+    """
     try:
         yield
     except Unavailable as error:
@@ -283,13 +301,13 @@ def wants_json() -> bool:
 
 
 def print_result(value: Any, line: str) -> None:
-    """Print `value` with --json, else `line`."""
+    """Print `value` as JSON if --json was given, otherwise print `line`."""
     if not print_if_json(value):
         click.echo(line)
 
 
 def print_if_json(value: Any) -> bool:
-    """Print `value` if there is --json. Return whether there is."""
+    """Print `value` as JSON if --json was given. Return whether it was printed."""
     if wants_json():
         print_json(value)
     return wants_json()

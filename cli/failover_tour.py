@@ -1,7 +1,7 @@
-"""`raftq up --tour`: kills the leader of the new cluster, and shows that its message is not lost.
+"""The failover demo of `raftq up --tour`: enqueues a message, kills the leader, and shows that the message is not lost.
 
-It prints each request as a curl command, sends it, and prints the answer. If a step does not give the expected result,
-the tour ends with the exit code TOUR_FAILED.
+It prints each request as a curl command, sends it, and prints the response. If a step has an unexpected result, the
+tour exits with the code TOUR_FAILED.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Tour:
         self._queue = f"/v1/queues/tour-{secrets.token_hex(3)}"
 
     def run(self) -> None:
-        """Raises Fatal(TOUR_FAILED)."""
+        """Run all steps of the tour. Raises Fatal(TOUR_FAILED)."""
         leader = self._expect_leader()
         others = [node for node in self._cluster.running if node != leader]
         if len(others) < 2:
@@ -96,7 +96,7 @@ class Tour:
         return self._request(method, f"{self._cluster.url(node)}{self._queue}{path}", body, (status,)).json()
 
     def _request(self, method: str, url: str, body: str | None, expected: tuple[int, ...]) -> ProbeResponse:
-        """Send a request, follow redirects, and repeat it while there is no leader (503)."""
+        """Print and send a request, follow redirects, and retry while there is no leader (503)."""
         data = "" if body is None else f" --json '{body}'"
         verb = "" if method == ("GET" if body is None else "POST") else f" -X {method}"
         click.echo(f"$ curl -L{curl_flags(self._credentials)}{verb}{data} {url}")
@@ -116,9 +116,10 @@ class Tour:
 
 
 def curl_flags(credentials: Credentials) -> str:
-    """Return curl's options for CA and token, for bash or zsh.
+    """Return curl's options for the CA file and the token, in bash or zsh syntax.
 
-    The token is read from the environment, since every user of the machine can read a command line."""
+    The token is read from the environment, since every local user can read a command line.
+    """
     ca = "" if credentials.ca_file is None else f" --cacert {shlex.quote(str(credentials.ca_file))}"
     return ca if credentials.token is None else f'{ca} -H @<(echo "Authorization: Bearer $RAFTQ_TOKEN")'
 

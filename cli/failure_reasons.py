@@ -1,4 +1,6 @@
-"""`raftq reasons`: says why messages failed. And changes all messages that failed for one reason."""
+"""The command `raftq reasons`, which counts failed messages by failure reason, and helpers that delete or redrive all
+messages with one reason.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,7 @@ from raftq.cli.table_output import format_utc, print_table
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: Messages of a page, and of a request that changes them.
+#: Maximum number of messages in one page of a search, and in one delete or redrive request.
 _PAGE_MESSAGES = 500
 _UNCHANGED_DESCRIPTIONS = {
     "leased": "leased",
@@ -33,8 +35,8 @@ _UNCHANGED_DESCRIPTIONS = {
 def reasons(queue: str) -> None:
     """Show why messages of a queue failed, with counts.
 
-    Looks at the first 10,000 messages, usually of a dead-letter queue. Reasons that differ only in numbers and ids
-    count as one, with `like` before the first. To redrive or delete all messages of one:
+    Scans the first 10,000 messages, usually of a dead-letter queue. Reasons that differ only in numbers and ids
+    are grouped, and shown as `like` with the first example. To redrive or delete all messages with one reason:
 
     \b
     raftq queues redrive QUEUE --reason TEXT
@@ -61,15 +63,15 @@ def reasons(queue: str) -> None:
 
 
 class ChangeResult(NamedTuple):
-    #: Messages that were changed, and the others.
+    #: Number of messages that were deleted or redriven (`done`), and of those that were not (`unchanged`).
     done: int
     unchanged: int
-    #: From `describe_unchanged`.
+    #: Why messages were left unchanged: the text from `describe_unchanged`.
     explanation: str
 
 
 def describe_unchanged(statuses: Iterable[str]) -> str:
-    """Return how many messages were not changed for each reason, given the status of each message."""
+    """Summarize per-message statuses as text: how many messages were left unchanged for each reason."""
     counts = Counter(statuses)
     return ", ".join(f"{counts[status]:,} {text}" for status, text in _UNCHANGED_DESCRIPTIONS.items() if counts[status])
 
@@ -77,9 +79,11 @@ def describe_unchanged(statuses: Iterable[str]) -> str:
 async def find_by_reason(
     client: AsyncClient, queue: str, reason: str, limit: int | None = None, message_filter: dict[str, Any] | None = None
 ) -> list[list[str]]:
-    """Return the ids of up to `limit` messages that failed for this reason, in the portions in which to change them.
+    """Return the ids of up to `limit` messages that failed with `reason`, in pages that each fit into one request.
 
-    All are found before any is changed: a redriven message that fails again would be found again."""
+    All ids are collected before any message is changed. Otherwise a redriven message that fails again would be found
+    again.
+    """
     id_pages: list[list[str]] = []
     cursor, remaining = None, limit
     while remaining != 0:
@@ -100,7 +104,7 @@ async def delete_or_redrive(
     action: Literal["delete", "redrive"],
     to: str | None = None,
 ) -> ChangeResult:
-    """Delete or redrive the messages that `find` has found, and show the progress."""
+    """Delete or redrive the messages that `find_by_reason` returned, with a progress bar."""
     count, done, statuses = sum(map(len, id_pages)), 0, list[str]()
     with progress_bar(f"{'deleting from' if action == 'delete' else 'redriving'} {queue}", count) as show:
         for ids in id_pages:

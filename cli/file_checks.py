@@ -1,7 +1,7 @@
-"""Checks of a file before `raftq write` sends its first line.
+"""Validates a file before `raftq write` sends its lines as messages.
 
-A file whose lines cannot be the messages that its user expects is refused. A file whose messages may surprise the
-workers causes a warning. --as-is turns both off.
+A file is refused if its lines cannot become the messages that the user expects. A file whose messages may surprise the
+workers only causes a warning. --as-is disables both checks.
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ from raftq.client.errors import FileRefused
 from raftq.client.files.line_format import LineFormat, json_message
 from raftq.client.files.source_file import Chunk, Limits, LongLine, SourceFile
 
-#: `ask` prints its warnings.
+#: `call_cluster` prints this logger's warnings to stderr.
 _log = logging.getLogger("raftq.client.files")
 
-#: Number of bytes at the start of a file that are checked for its encoding and line ends.
+#: Number of bytes at the start of a file that are inspected to detect its encoding and line endings.
 _HEAD_BYTES = 64 * 1024
-#: First bytes of files made by gzip, zip (also .xlsx), zstd, xz, bzip2 and old versions of Excel.
+#: Magic bytes of gzip, zip (also .xlsx), zstd, xz, bzip2 and old Excel files.
 _BINARY_SIGNATURES = (b"\x1f\x8b", b"PK\x03\x04", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh91AY", b"\xd0\xcf\x11\xe0")
 _JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 _CSV_SUFFIXES = (".csv", ".tsv")
 _DELIMITERS = ",;\t|"
 _CONTROL = re.compile(rb"[\x00-\x08\x0e-\x1f]")
-#: A longer line is not a message. A request has at most 32 MiB, which are 43 MiB in base64.
+#: A longer line cannot be a message: a request is at most 32 MiB, which is 43 MiB in base64.
 _MESSAGE_BYTES_MAX = 48 * 1024 * 1024
-#: Only the node knows how long its bodies may be.
+#: Limits that accept any body size, because only the node knows its configured maximum.
 _NO_LIMITS = NodeLimits(body_bytes=_MESSAGE_BYTES_MAX)
-#: They check the syntax without building values.
+#: Decoders that check the JSON syntax without building Python values.
 _json_decoder, _message_decoder = msgspec.json.Decoder(msgspec.Raw), msgspec.json.Decoder(MessageRequest)
 _AS_IS_HINT = "or add --as-is to write its lines unchecked"
 
 
 def format_from_suffix(file: Path) -> LineFormat:
-    """Return what the lines of the file are by its name."""
+    """Guess the format of the file's lines from its suffix: JSON or raw bytes."""
     return "json" if file.suffix.lower() in _JSON_SUFFIXES else "bytes"
 
 
 def check(source: SourceFile, form: LineFormat) -> Iterator[None]:
-    """Yield after each part of the file. Raises FileRefused."""
+    """Check the whole file, and yield after each chunk. Raises FileRefused."""
     with source.path.open("rb") as opened:
         start = opened.read(_HEAD_BYTES)
     if reason := _unreadable_reason(source.path, start):
@@ -73,7 +73,10 @@ def check(source: SourceFile, form: LineFormat) -> Iterator[None]:
 
 
 def _unreadable_reason(file: Path, start: bytes) -> str | None:
-    """Return why the file has no lines of text that a worker could read."""
+    """Return an error message if the file is compressed or UTF-16, and so has no usable lines of text.
+
+    Otherwise return None.
+    """
     if start.startswith(_BINARY_SIGNATURES):
         return (
             f"{file} is a compressed file or a workbook, not lines of text: unpack it or save it as CSV, {_AS_IS_HINT}"
@@ -87,10 +90,10 @@ def _unreadable_reason(file: Path, start: bytes) -> str | None:
 
 
 def _detect_utf16(start: bytes) -> str | None:
-    """Return the name of the encoding if a file with this start is UTF-16, also without a byte-order mark."""
+    """Return the encoding's name if these first bytes of a file are UTF-16, with or without a byte-order mark."""
     if start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "UTF-16"
-    # One byte of each blank, digit, line end and Latin letter is 0, always the first or always the second.
+    # In UTF-16, each space, digit, newline and Latin letter has one zero byte: always the first or always the second.
     zeros = {"UTF-16BE": start[::2].count(0), "UTF-16LE": start[1::2].count(0)}
     encoding = max(zeros, key=zeros.__getitem__)
     is_text = not len(start) % 2 and zeros[encoding] > len(start) // 16 and not min(zeros.values())
@@ -98,7 +101,9 @@ def _detect_utf16(start: bytes) -> str | None:
 
 
 def _encoding_warning(file: Path, start: bytes) -> str | None:
-    """Return a warning if programs may not read the messages as the text that the file shows."""
+    """Return a warning if a byte-order mark, a legacy encoding or CRLF would make the messages differ from the visible
+    text.
+    """
     if start.startswith(codecs.BOM_UTF8):
         return f"{file} begins with a byte-order mark, which becomes part of the first message"
     if is_legacy_text(start):
@@ -110,7 +115,7 @@ def _encoding_warning(file: Path, start: bytes) -> str | None:
 
 
 def _carriage_return_warning(file: Path, start: bytes) -> str | None:
-    """Return a warning if the line ends are those of an old Macintosh."""
+    """Return a warning if the lines end in a bare CR (classic Mac OS), so that the file would become one message."""
     if b"\n" in start or b"\r" not in start.rstrip(b"\r"):
         return None
     convert = f"tr '\\r' '\\n' < {shlex.quote(str(file))}"
@@ -118,7 +123,7 @@ def _carriage_return_warning(file: Path, start: bytes) -> str | None:
 
 
 def is_legacy_text(start: bytes) -> bool:
-    """Return whether the data is probably text, but not in UTF-8. Its last character may be incomplete."""
+    """Return whether `start` is probably text in an encoding other than UTF-8. The last character may be truncated."""
     try:
         codecs.getincrementaldecoder("utf-8")().decode(start)
     except UnicodeDecodeError:
@@ -162,9 +167,11 @@ def _check_json(source: SourceFile, start: bytes, form: LineFormat) -> Iterator[
 
 
 def _lines_to_check(source: SourceFile, chunk: Chunk | LongLine, number: int, form: LineFormat) -> list[bytes]:
-    """Return the lines to check, or a valid one in place of a long one that needs no check. Raises FileRefused.
+    """Return the lines of a chunk to validate. An oversized line that needs no check is replaced by a valid
+    placeholder. Raises FileRefused.
 
-    number: that of the first line."""
+    `number` is the line number of the chunk's first line.
+    """
     if isinstance(chunk, Chunk):
         return chunk.lines
     location = f"line {number} of {source.path} has {chunk.line_bytes:,} bytes"
@@ -177,7 +184,7 @@ def _lines_to_check(source: SourceFile, chunk: Chunk | LongLine, number: int, fo
 
 
 def _json_error(line: bytes) -> str | None:
-    """Return why the line is not a JSON value. A blank line is no mistake."""
+    """Return why the line is not a JSON value, or None if it is valid or blank."""
     try:
         line.decode()
         _json_decoder.decode(line)
@@ -187,7 +194,7 @@ def _json_error(line: bytes) -> str | None:
 
 
 def _message_error(line: bytes) -> str | None:
-    """Return why a node would refuse the line as a message. A blank line is no mistake."""
+    """Return why a node would refuse the line as a message, or None if it is valid or blank."""
     try:
         line.decode()
         message_content.pack(_message_decoder.decode(line), JSON, "", _NO_LIMITS)
@@ -212,21 +219,22 @@ def _advice(file: Path, line: bytes, reason: str, form: LineFormat) -> str:
 
 
 def _jq_command(file: Path, start: bytes = b"[") -> str:
-    """Return the command that writes each item of a list, or any other value, as one line."""
+    """Return the jq command that converts the file to JSON Lines: one line per list item, or per top-level value."""
     values = "'.[]'" if start.lstrip().startswith(b"[") else "."
     return f"jq -c {values} {shlex.quote(str(file))}"
 
 
 def _check_csv(source: SourceFile, start: bytes) -> Iterator[None]:
-    """Refuse cells that contain line ends."""
+    """Raise FileRefused if a CSV cell contains a line break, since its row would become several messages."""
     lines = start.decode("latin-1").split("\n")
-    first = next((line for line in lines if any(map(line.count, _DELIMITERS))), "")  # below a title
+    # the first line with a delimiter, skipping any title
+    first = next((line for line in lines if any(map(line.count, _DELIMITERS))), "")
     rows, lines_done = csv.reader(_text_lines(source), delimiter=max(_DELIMITERS, key=first.count)), 0
     while True:
         try:
             if next(rows, None) is None:
                 return
-        except csv.Error:  # a cell of more than 128 KiB
+        except csv.Error:  # raised for a cell of more than 128 KiB
             pass
         if rows.line_num > lines_done + 1:
             reason = "a cell in quotes contains a line break, so its row would become several messages"

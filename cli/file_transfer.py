@@ -1,4 +1,7 @@
-"""`raftq write` and `raftq read`. See `raftq.client.files` for how they survive crashes."""
+"""The commands `raftq write` and `raftq read`, which move lines between a file and a queue.
+
+`raftq.client.files` explains how they resume after a crash.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,8 @@ T = TypeVar("T")
 
 _RESUME_HINT = "run the same command again, it resumes where it stopped"
 
-#: Limit of one request, retries included. Far below how long the cluster remembers a request (`files.sidecar`).
+#: Upper limit of --timeout, the time for one request with its retries. It is far below the time for which the cluster
+#: remembers a request id, so that retries stay idempotent.
 TIMEOUT_SECONDS_MAX = 36_000
 
 
@@ -141,7 +145,7 @@ def _run_transfer(move: Callable[[AsyncClient], Awaitable[T]], timeout: float, f
 
 
 def _check_source(queue: str, file: Path) -> None:
-    """Raises Fatal if there is no such file, and suggests the command that was probably meant."""
+    """Raise Fatal if `file` does not exist, with a suggestion of the command that the user probably meant."""
     if file.exists():
         return
     if Path(queue).is_file():
@@ -150,7 +154,10 @@ def _check_source(queue: str, file: Path) -> None:
 
 
 async def _stop_on_signal(transfer: Awaitable[T], stop: Callable[[], None]) -> T:
-    """Finish the current step at the first SIGINT or SIGTERM, and end at once at the second. Neither loses a line."""
+    """Await the transfer. The first SIGINT or SIGTERM stops it after the current step, the second exits at once.
+
+    Neither loses a line.
+    """
     loop = asyncio.get_running_loop()
 
     def on_signal() -> None:
@@ -168,7 +175,7 @@ def _size(file: Path) -> int:
 
 
 async def _ready_count(client: AsyncClient, queue: str) -> int:
-    """Return about how many lines the progress bar has to expect."""
+    """Return the number of ready messages, as an estimate of the progress bar's length."""
     if not sys.stderr.isatty():
         return 0
     try:

@@ -1,4 +1,4 @@
-"""`raftq leases`: takes messages from workers that hang."""
+"""The `raftq leases` commands: revoke the leases of hung workers, so that their messages are delivered again."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def leases() -> None:
 def end(queue: str, ids: tuple[str, ...], group: str | None, worker: str | None, yes: bool) -> None:
     """End leases, so that other workers get the messages at once.
 
-    It counts as no failure. The worker may still be running, so the work may be done twice. Its ack returns `gone`.
+    This does not count as a failure. The worker may still be running, so the work may be done twice. Its ack returns `gone`.
     """
     if [bool(ids), group is not None, worker is not None].count(True) != 1:
         raise click.UsageError("add exactly one of --message, --group and --worker")

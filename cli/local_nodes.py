@@ -1,7 +1,7 @@
-"""`raftq kill` and `raftq start`, for nodes of the cluster that `raftq up` runs on this machine.
+"""The commands `raftq kill` and `raftq start`, for nodes of the local cluster that `raftq up` runs.
 
-They communicate with `raftq up` only through its `cluster.json`. `raftq kill` sets `kept_down` there. When
-`raftq start` clears it, `raftq up` starts the node.
+They communicate with `raftq up` only through its `cluster.json`. `raftq kill` sets the node's `kept_down` flag there.
+When `raftq start` clears the flag, `raftq up` starts the node.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def start(node_id: str, data: Path) -> None:
 
 
 def require_running_cluster(data: Path) -> ClusterFile:
-    """Raises Fatal."""
+    """Return the `cluster.json` of the cluster that `raftq up` runs in `data`. Raises Fatal if none is running."""
     file = ClusterFile(data)
     exists = file.read() is not None
     if not exists and (data / "data.mdb").exists():
@@ -87,7 +87,7 @@ def read_node(file: ClusterFile, node_id: str) -> LocalNode:
 
 
 def wait_or_fail(condition: Callable[[], bool], what: str) -> None:
-    """Raises Fatal(NOT_READY) after WAIT_SECONDS."""
+    """Poll until `condition` is true. Raises Fatal(NOT_READY) after WAIT_SECONDS."""
     try:
         wait_until(condition, WAIT_SECONDS, what)
     except TimeoutError as error:

@@ -1,6 +1,7 @@
-"""The console script `raftq`: checks Python and the system, runs the command, and turns every error into one line.
+"""Entry point of the `raftq` console script: checks the Python version and the OS, runs the command, and turns every
+error into a one-line message.
 
-The imports at the top must work with a Python that is too old for raftq, so that `main` can say so.
+The imports at the top must work on a Python that is too old for raftq, so that `main` can report that.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ if TYPE_CHECKING:
     import click
 
 PYTHON_MIN = (3, 11)
-#: Errors of a write to stdout: the disk is full, or the terminal was closed.
+#: Errno values of a failed write to stdout: the disk is full, or the terminal was closed.
 _STDOUT_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EIO)
-#: Options that do not exist on purpose, and what to do instead.
+#: Options that deliberately do not exist, each with a hint about what to use instead.
 _ALTERNATIVES = {"--token": "Set RAFTQ_TOKEN or add --token-file: every user of this machine can read a command line"}
 
 
 def main() -> NoReturn:
-    """Run the command line of this process, and end it with an exit code of `raftq.node.exit_codes`."""
+    """Run the command in `sys.argv`, and exit with a code from `raftq.node.exit_codes`."""
     try:
         check_system()
         enable_ctrl_c()
@@ -40,7 +41,7 @@ def main() -> NoReturn:
 
 
 def check_system() -> None:
-    """Raises Fatal if this Python or this system cannot run raftq."""
+    """Raise Fatal if this Python version or this operating system cannot run raftq."""
     if sys.version_info[:2] < PYTHON_MIN:
         version = ".".join(map(str, sys.version_info[:3]))
         raise Fatal(Exit.PYTHON_TOO_OLD, f"raftq needs Python 3.11 or newer, not {version} ({sys.executable})")
@@ -57,15 +58,15 @@ def enable_ctrl_c() -> None:
 
 
 def enable_sigterm() -> None:
-    """End on SIGTERM until the command handles it. Process 1 of a container ignores it by default."""
+    """Exit on SIGTERM until the command installs its own handler. PID 1 of a container ignores SIGTERM by default."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, lambda number, _frame: os._exit(128 + number))
 
 
 def interrupt_on_signals() -> None:
-    """Let SIGTERM, and the end of the terminal, do the same as Ctrl-C."""
+    """Make SIGTERM and SIGHUP raise KeyboardInterrupt, as Ctrl-C does."""
     signal.signal(signal.SIGTERM, _interrupt)
-    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup ignores it
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # respect nohup, which ignores SIGHUP
         signal.signal(signal.SIGHUP, _interrupt)
 
 
@@ -74,9 +75,9 @@ def _interrupt(_number: int, _frame: FrameType | None) -> NoReturn:
 
 
 def configure_streams() -> None:
-    """Make the standard streams usable with any locale, even if the caller closed them.
+    """Make the standard streams usable in any locale, even if the parent process closed them.
 
-    A pipe or a file gets UTF-8. A terminal gets its own encoding, with escapes for characters that it lacks.
+    A pipe or a file is written in UTF-8. A terminal keeps its own encoding, and characters that it lacks are escaped.
     """
     if sys.stdin is None:
         sys.stdin = open(os.devnull, encoding="utf-8")  # noqa: SIM115, PTH123 - open until the end
@@ -99,7 +100,8 @@ def run(arguments: list[str]) -> int:
     stdout = sys.stdout
     try:
         return raftq.main(arguments, prog_name="raftq", standalone_mode=False) or 0
-    except click.exceptions.NoArgsIsHelpError as error:  # a group without a subcommand: the message is its help
+    # a command group without a subcommand: the error message is the group's help
+    except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message(), err=True)
         return Exit.USAGE
     except click.UsageError as error:
@@ -116,19 +118,20 @@ def run(arguments: list[str]) -> int:
     except (click.Abort, KeyboardInterrupt) as error:
         raise SystemExit(130) from error
     except SystemExit as error:
-        if sys.stdout is not stdout:  # click does this for a broken pipe, as in `raftq stats | head -1`
+        if sys.stdout is not stdout:  # click replaces sys.stdout after a broken pipe, as in `raftq stats | head -1`
             raise SystemExit(141) from error
         raise
     except OSError as error:
         if error.filename is not None or error.errno not in _STDOUT_ERRORS:
             raise
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes stdout when it exits
+        # otherwise Python's flush of stdout at exit would fail again
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         line = f"cannot write the result to stdout: {error.strerror}. The command itself succeeded"
         raise Fatal(Exit.FILE_REFUSED, line) from error
 
 
 def _usage_hint(error: click.UsageError) -> str:
-    """Return advice about an option that does not exist, or an empty text."""
+    """Return a hint to append to a usage error about an unknown option or a missing BODY, or ""."""
     option = getattr(error, "option_name", None)
     if option in _ALTERNATIVES:
         return f" {_ALTERNATIVES[option]}"

@@ -1,4 +1,6 @@
-"""Options that describe messages: those of new messages for `enqueue`, `publish` and schedules, and --filter."""
+"""Shared click options for messages: the fields of new messages (for `enqueue`, `publish` and
+schedules), and --filter.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +52,7 @@ _REQUEST_OPTIONS = (
 
 
 def enqueue_options(command: Command) -> Command:
-    """Add BODY..., the options of `new_messages` and --request-id."""
+    """Add the argument BODY..., the options that `new_messages` takes, and --request-id."""
     return _apply_options(
         command,
         click.argument("body", nargs=-1, required=True, type=click.UNPROCESSED),
@@ -60,7 +62,7 @@ def enqueue_options(command: Command) -> Command:
 
 
 def single_message_options(command: Command) -> Command:
-    """Add BODY and the options of `new_message`."""
+    """Add a single BODY argument and the options that `new_message` takes."""
     return _apply_options(command, click.argument("body", type=click.UNPROCESSED), *_MESSAGE_OPTIONS)
 
 
@@ -71,7 +73,7 @@ def _apply_options(command: Command, *options: Callable[[Command], Command]) -> 
 
 
 def filter_option(command: Command) -> Command:
-    """Add --filter as the parameter `message_filter`."""
+    """Add --filter, which the command receives as the parameter `message_filter`."""
     text = """Only messages whose attributes match, such as '{"color": ["red", {"prefix": "dark-"}]}'.  [all]"""
     return click.option("--filter", "message_filter", multiple=True, callback=_parse_filter, metavar="JSON", help=text)(
         command
@@ -91,7 +93,7 @@ def _parse_filter(
 
 
 def new_messages(body: tuple[str, ...], **fields: Any) -> list[NewMessage]:
-    """Return a message for each BODY. Raises UsageError."""
+    """Build one message for each BODY argument. Raises UsageError."""
     if sum(map(is_stdin, body)) > 1:
         raise click.UsageError("standard input is one message: write - once")
     if len(body) > 1 and (fields["dedup_id"] or fields["replace_key"]):
@@ -102,16 +104,16 @@ def new_messages(body: tuple[str, ...], **fields: Any) -> list[NewMessage]:
 def new_message(
     body: str, *, body_json: bool, attributes: tuple[str, ...], attribute_json: tuple[str, ...], **fields: Any
 ) -> NewMessage:
-    """Raises UsageError."""
+    """Build a message from a BODY argument and the message options. Raises UsageError."""
     parsed = _merge_attributes([*map(_text_attribute, attributes), *map(_json_attribute, attribute_json)])
     return NewMessage(body=parse_body(body, is_json=body_json), attributes=parsed, **fields)
 
 
 def _merge_attributes(pairs: list[tuple[str, Attribute]]) -> dict[str, Attribute]:
-    """Raises UsageError for a key with two values."""
+    """Build the attributes from (key, value) pairs. Raises UsageError if a key has two different values."""
     merged: dict[str, Attribute] = {}
     for key, value in pairs:
-        if key in merged and repr(merged[key]) != repr(value):  # 1 == True
+        if key in merged and repr(merged[key]) != repr(value):  # compare by repr, because 1 == True
             both = f"{key}={merged[key]!r} and {key}={value!r}"
             raise click.UsageError(f"an attribute has one value, but there are {both}: leave one out")
         merged[key] = value
@@ -119,12 +121,18 @@ def _merge_attributes(pairs: list[tuple[str, Attribute]]) -> dict[str, Attribute
 
 
 def request_id_kwargs(request_id: str | None) -> dict[str, Any]:
-    """Return the arguments of the client's method. Without a request id, the client generates one."""
+    """Return the `request_id` keyword argument for a client call.
+
+    If it is omitted, the client generates a request id.
+    """
     return {} if request_id is None else {"request_id": request_id}
 
 
 def find_numeric_text_attribute(messages: Sequence[NewMessage]) -> str | None:
-    """Return the first text attribute that looks like a number, as KEY=VALUE. A filter on numbers does not match it."""
+    """Return the first text attribute that looks like a number, as KEY=VALUE.
+
+    A numeric filter does not match such an attribute.
+    """
     for key, value in messages[0].attributes.items():
         if isinstance(value, str) and isinstance(_decode_scalar(value), int | float):
             return f"{key}={value}"
@@ -147,7 +155,7 @@ def _json_attribute(text: str) -> tuple[str, Attribute]:
 
 
 def _decode_scalar(text: str) -> float | bool | None:
-    """Decode a JSON number or truth value. Return None for anything else."""
+    """Decode a JSON number or boolean. Return None for anything else."""
     try:
         return msgspec.json.decode(text, type=int | float | bool)
     except msgspec.DecodeError:

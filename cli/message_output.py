@@ -1,4 +1,4 @@
-"""Messages as the command line prints them: unchanged for scripts, without control characters on a terminal."""
+"""Formats messages for CLI output: unchanged for scripts, with control characters escaped on a terminal."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ from raftq.client.models import Message
 
 
 def as_json(message: Message) -> dict[str, Any]:
-    """Return the message as the HTTP API shows it, for `encode_json`. Bytes become base64."""
+    """Return the message's fields as the HTTP API shows them, ready for `encode_json`.
+
+    A binary body becomes base64.
+    """
     fields = msgspec.structs.asdict(message)
     fields.pop("encoding", None)
     return fields | {"encoding": "base64"} if isinstance(message.body, bytes) else fields
 
 
 def print_body(prefix: str, body: Any) -> None:
-    """Print `before` and the body. A pipe or a file gets the bytes of the body as they were enqueued."""
+    """Print `prefix` and the body. A pipe or a file receives the body's bytes exactly as they were enqueued."""
     if sys.stdout.isatty():
         click.echo(prefix + one_line(body))
     else:
@@ -28,12 +31,12 @@ def print_body(prefix: str, body: Any) -> None:
 
 
 def one_line(body: Any) -> str:
-    """Return the whole body as printable text in one line."""
+    """Return the whole body as a single line of printable text."""
     return escape_unprintable(_body_text(body))
 
 
 def escape_unprintable(text: str) -> str:
-    """Escape control characters and line ends, so that a message cannot control the terminal."""
+    """Escape control characters and line breaks, so that a message cannot control the terminal."""
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 

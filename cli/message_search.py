@@ -1,4 +1,4 @@
-"""`raftq messages find`: finds messages of all queues by a text."""
+"""The command `raftq messages find`: searches the messages of all queues for a text."""
 
 from __future__ import annotations
 
@@ -43,7 +43,9 @@ def find(text: str) -> None:
 
 
 async def _search(client: AsyncClient, text: str) -> AsyncIterator[list[SearchHit]]:
-    """Yield what a first look finds in each queue, then the rest of large ones."""
+    """Yield pages of hits: first the hits of one partial scan of each queue, then the remaining hits of
+    large queues.
+    """
     cursor: str | None = None
     unfinished: list[tuple[str, str]] = []
     while True:

@@ -1,4 +1,7 @@
-"""`raftq messages`. Its most used commands also work without that word: `raftq enqueue`, `lease`, `ack` and `nack`."""
+"""The `raftq messages` commands.
+
+The most common ones are also top-level commands: `raftq enqueue`, `lease`, `ack` and `nack`.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +86,7 @@ def lease(queue: str, most: int, lease: float | None, wait: float) -> None:
     """
 
     async def find(client: AsyncClient) -> tuple[list[LeasedMessage], Cause | None]:
-        """Return the messages. Without any, return what keeps them from being leased."""
+        """Lease messages. If there are none, also return the cause that prevents leasing, if one is known."""
         leased = await client.lease(queue, max=most, lease_seconds=lease, wait_seconds=wait)
         return leased, None if leased else blocking_cause(await known_causes(client, queue))
 
@@ -103,7 +106,7 @@ def _receipt_arguments(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _json_value_option(name: str, text: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return an option that takes any JSON value."""
+    """Return a click option whose value is parsed as JSON."""
 
     def value(_context: click.Context, _parameter: click.Parameter, raw: str | None) -> Any:
         try:
@@ -183,8 +186,8 @@ def _print_results(results: Sequence[Settled]) -> None:
 def publish(topic: str, request_id: str | None, **options: Any) -> None:
     """Enqueue messages into every queue that is subscribed to a topic.
 
-    Each message goes to the queues whose filter matches it: to all of them or to none. Prints their number for each
-    message. The BODY `-` is standard input.
+    Each message goes to the queues whose filter matches it: to all of them or to none. Prints the number of
+    queues for each message. The BODY `-` is standard input.
     """
     outgoing = new_messages(**options)
     published = call_cluster(lambda client: client.publish(topic, outgoing, **request_id_kwargs(request_id)))
@@ -231,7 +234,7 @@ async def _peek_pages(
 
 
 def _failure_reason(message: Message) -> str | None:
-    """Return why a dead letter was rejected, or else why the message failed last."""
+    """Return the reject reason of a rejected dead letter, otherwise the reason of the message's last failure."""
     dead = message.dead_letter
     if dead is not None and (message.nack_reason is None or dead.reason.startswith("rejected: ")):
         return dead.reason
@@ -239,7 +242,7 @@ def _failure_reason(message: Message) -> str | None:
 
 
 def _columns(first: Sequence[Message]) -> Columns:
-    """Add a column for reasons if a message on the first page has one."""
+    """Choose the table's columns. There is a `reason` column only if a message on the first page has a reason."""
     has_reasons = any(message.dead_letter or message.nack_reason for message in first)
     head = "id", "enqueued", "failures", *(["reason"] if has_reasons else []), "body"
 
@@ -257,9 +260,9 @@ def _columns(first: Sequence[Message]) -> Columns:
 @click.option("--wait", type=Duration(0), default=0.0, help="Wait this long until it has ended.  [0]")
 @queue_options
 def show(queue: str, message_id: tuple[str, ...], wait: float) -> None:
-    """Show one message with all of its fields, how it has ended, and what has happened to it.
+    """Show one message with all of its fields, its outcome, and its history.
 
-    For several messages, it shows a line for each. A queue keeps how its messages ended if it has --result-seconds."""
+    For several messages, it shows a line for each. A queue keeps outcomes only if it has --result-seconds."""
     if len(message_id) > 1:
         _print_jobs(call_cluster(lambda client: client.jobs(queue, message_id, wait_seconds=wait)))
     else:
@@ -283,14 +286,14 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
         try:
             job = await client.job(queue, message_id, wait_seconds=wait)
             history = await _fetch_history(client, message_id)
-        except NotFound:  # it may be in another queue
+        except NotFound:  # the message may have moved to another queue
             history = await client.story(message_id)
             job = await client.job(history.queue, history.now_id)
         if job.has_ended:
             return job, None, history
         try:
             return job, await client.message(queue, message_id), history
-        except NotFound:  # it was redriven, and has another id
+        except NotFound:  # the message was redriven, and now has another id
             return job, job, history
 
     job, message, history = call_cluster(find)
@@ -327,7 +330,7 @@ def _show_message(queue: str, message_id: str, wait: float) -> None:
 
 
 async def _fetch_history(client: AsyncClient, message_id: str) -> MessageStory | None:
-    """Return None if an older node leads, or the message has left meanwhile."""
+    """Return the message's history, or None if the leader is too old to have one or the message is gone by now."""
     try:
         return await client.story(message_id)
     except NotFound:
@@ -340,7 +343,7 @@ def _print_headline(history: MessageStory | None) -> None:
 
 
 def _print_events(history: MessageStory | None) -> None:
-    """Print whole lines, also on a narrow terminal: an error matters to its end."""
+    """Print the events of a message history. Lines are never truncated, since the end of an error text matters too."""
     if history is None:
         return
     click.echo()
@@ -376,7 +379,7 @@ def _print_outcome(job: Job, history: MessageStory | None) -> None:
 @yes_option
 @queue_options
 def cancel(queue: str, message_id: str, yes: bool) -> None:
-    """Remove a message that waits, or tell the worker of a leased one to stop."""
+    """Remove a waiting message, or tell the worker of a leased message to stop."""
     confirm(f"Cancel the message {message_id} of {queue}?", yes)
     is_removed = call_cluster(lambda client: client.cancel_message(queue, message_id))
     if not print_if_json({"id": message_id, "state": "dead" if is_removed else "leased"}):
@@ -407,7 +410,7 @@ def delete(queue: str, message_id: tuple[str, ...], reason: str | None, yes: boo
 
 
 def _delete_failed(queue: str, reason: str, yes: bool) -> None:
-    """Delete all messages that failed for this reason."""
+    """Delete all messages that failed with `reason`, after confirmation."""
     id_pages = call_cluster(lambda client: failure_reasons.find_by_reason(client, queue, reason))
     if count := sum(map(len, id_pages)):
         confirm(
@@ -436,7 +439,7 @@ def ready(queue: str, message_id: tuple[str, ...]) -> None:
 @queue_option("--to", help="Queue that gets the messages.  [default: the queue that each dead letter comes from]")
 @queue_options
 def redrive(queue: str, message_id: tuple[str, ...], to: str | None) -> None:
-    """Move chosen dead letters back. For all of a queue, see raftq queues redrive."""
+    """Move selected dead letters back. To move all of them, see raftq queues redrive."""
     _print_bulk_results(call_cluster(lambda client: client.redrive_messages(queue, message_id, to=to)))
 
 

@@ -1,7 +1,8 @@
-"""Arguments and options that name queues, topics, schedules or batches. The shell completes them with existing names.
+"""Click arguments and options for the names of queues, topics, schedules and batches, with shell completion of existing
+names.
 
-A shell waits for the completion at every press of Tab. So any node may answer, from what it has applied, and errors
-mean that there is nothing to complete.
+The shell blocks on the completion at every press of Tab. So completion uses stale reads, which any node can serve, and
+treats errors as an empty result.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from raftq.node import http_probe
 from raftq.node.exit_codes import Fatal
 
 NAMES_MAX = 100
-#: How long to wait for one node, and the maximum number of nodes asked.
+#: Timeout of a completion request to one node, and the maximum number of nodes to try.
 _TIMEOUT_SECONDS = 0.5
 _NODES_MAX = 3
 
@@ -54,7 +55,7 @@ def _completer(kind: str) -> Callable[[click.Context, click.Parameter, str], lis
         with context.scope(cleanup=False):
             try:
                 return _fetch_names(kind, prefix, context.meta.get("raftq.namespace"))
-            except (Fatal, ValueError):  # an invalid token or file: the command itself will report it
+            except (Fatal, ValueError):  # an invalid token or file: the command reports it when it runs
                 return []
 
     return complete

@@ -1,4 +1,7 @@
-"""`raftq node` runs one node, and `raftq doctor` checks its settings. Each setting in `node/config.py` has a flag."""
+"""The commands `raftq node`, which runs one node, and `raftq doctor`, which checks its settings.
+
+Each setting in `node/config.py` has a flag.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from raftq.node.exit_codes import Exit, Fatal
 
 
 def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --config and a flag for each setting. `config` makes a Config of their values."""
+    """Add --config and a flag for each node setting. `load_config` turns their values into a Config."""
     for row in reversed(config_table.rows()):
         command = _option(row)(command)
     return click.option("--config", "config_file", type=PATH, help="TOML file with settings.  [default: RAFTQ_CONFIG]")(
@@ -28,7 +31,7 @@ def setting_flags(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def load_config(config_file: Path | None, flags: dict[str, str | None]) -> Config:
-    """Raises Fatal(CONFIG)."""
+    """Load the node's settings from the flags, the environment and the config file. Raises Fatal(CONFIG)."""
     overrides = {name: value for name, value in flags.items() if value is not None}
     return config_sources.load(overrides, os.environ, config_file)
 
@@ -39,7 +42,7 @@ def _option(row: config_table.Row) -> Callable[[Callable[..., Any]], Callable[..
         return click.option(flag, row.name, is_flag=True, flag_value="true", default=None, help=text)
     default = "  [required]" if row.required else f"  [{row.default}]" if row.default else ""
     option = partial(click.option, flag, row.name, metavar=_metavar(row), help=f"{text}{default}")
-    # Given once for each member, only the last one would count, and a node could start a cluster of its own.
+    # --members may be repeated. If only the last value counted, a node could start a cluster of its own.
     return option(multiple=True, callback=_join_values) if row.name == "members" else option()
 
 
@@ -53,11 +56,13 @@ def _metavar(row: config_table.Row) -> str:
 
 @contextmanager
 def hide_packages(*packages: str) -> Iterator[None]:
-    """Let imports in the block fail for these packages.
+    """Make imports of these packages fail within the `with` block.
 
-    structlog and pysyncobj import them wherever they are installed, for parts that no node uses: 5 MiB of memory."""
+    structlog and pysyncobj import them if they are installed, for features that no node uses. That costs 5 MiB of
+    memory.
+    """
     hidden = [name for name in packages if name not in sys.modules]
-    sys.modules.update(dict.fromkeys(hidden, cast("Any", None)))  # Python then treats them as missing
+    sys.modules.update(dict.fromkeys(hidden, cast("Any", None)))  # a None entry in sys.modules makes the import fail
     try:
         yield
     finally:
@@ -75,7 +80,7 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
     """
     node_config = load_config(config_file, flags)
     with hide_packages("rich", "cryptography"):
-        from raftq.node import main  # slow to import, so wrong settings are reported first
+        from raftq.node import main  # slow to import, so invalid settings are reported first
 
     return main.run(node_config, until_stdin_closes=until_stdin_closes)
 
@@ -85,10 +90,10 @@ def node(config_file: Path | None, until_stdin_closes: bool, **flags: str | None
 def doctor(config_file: Path | None, **flags: str | None) -> None:
     """Check the settings, certificates and secrets of a node without starting it.
 
-    Give it the flags of `raftq node`. It ends with exit code 10 if the node would refuse to start. It does not look at
+    Give it the flags of `raftq node`. The exit code is 10 if the node would refuse to start. It does not read
     the data folder, so the node may run meanwhile.
     """
-    from raftq.node import network_exposure, security  # slow to import
+    from raftq.node import network_exposure, security  # imported lazily because they are slow to import
     from raftq.node import startup_checks as checks
 
     node_config = load_config(config_file, flags)

@@ -1,4 +1,4 @@
-"""Types of options and arguments: numbers, durations such as 5m, times, sizes such as 16MiB, and paths."""
+"""Click parameter types: numbers, durations such as 5m, times, sizes such as 16MiB, and paths."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import click
 
 from raftq import text_files, units
 
-#: Forms that `moment_of` reads, for errors.
+#: Examples of the formats that `parse_date_time` accepts, for error messages.
 TIME_FORMS = "tomorrow, 'tomorrow 9:00' or '2026-12-24 18:00' (UTC)"
 
 _DATE_TIME = re.compile(
@@ -23,9 +23,9 @@ _TIME_OF_DAY = re.compile(r"\s*\d{1,2}:\d\d(:\d\d)?\s*")
 
 
 class Number(click.IntRange):
-    """A whole number."""
+    """Click type for an integer."""
 
-    #: Raises ValueError.
+    #: Converts the option's text to an integer. Raises ValueError.
     parse: Callable[[Any], int] = staticmethod(units.integer)
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
@@ -39,7 +39,7 @@ class Number(click.IntRange):
 
 
 class Rate(click.FloatRange):
-    """Messages per second, which may have decimals."""
+    """Click type for a rate in messages per second, which may have decimals."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
@@ -49,7 +49,7 @@ class Rate(click.FloatRange):
 
 
 class Duration(click.FloatRange):
-    """Seconds, or text like 30s, 5m or 7d."""
+    """Click type for a duration: a number of seconds, or text like 30s, 5m or 7d."""
 
     name = "duration"
 
@@ -69,7 +69,10 @@ class Duration(click.FloatRange):
 
 
 class DurationOrTime(Duration):
-    """A duration, or the time when it ends, such as tomorrow or 2026-12-24 18:00."""
+    """Click type for a duration, or a future time such as tomorrow or 2026-12-24 18:00.
+
+    Both become seconds from now.
+    """
 
     def get_metavar(self, param: click.Parameter, ctx: click.Context) -> str:  # noqa: ARG002
         return "DURATION|TIME"
@@ -87,7 +90,7 @@ class DurationOrTime(Duration):
 
 
 class PastTime(click.DateTime):
-    """A time that has passed: 14:00, today 14:00, 2026-12-24 18:00, or a duration before now."""
+    """Click type for a time in the past: 14:00, today 14:00, 2026-12-24 18:00, or a duration before now."""
 
     name = "time"
 
@@ -108,7 +111,10 @@ class PastTime(click.DateTime):
 
 
 class PeriodEnd(PastTime):
-    """The end of a period. A time of day is returned without a date, which `resolve_period_end` chooses."""
+    """Click type for the end of a time period.
+
+    A bare time of day is returned without a date: `resolve_period_end` chooses the date.
+    """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         timestamp = super().convert(value, param, ctx)
@@ -116,8 +122,11 @@ class PeriodEnd(PastTime):
 
 
 def resolve_period_end(end: datetime | time, start: datetime | None, now: datetime) -> datetime:
-    """Return when a period ends. A time of day means today, unless the period started within the last 24 hours: then it
-    means the first such time after the start, if that is today or at most 12 hours ahead."""
+    """Return the end of a period as a datetime.
+
+    A bare time of day means today, unless the period started within the last 24 hours. Then it means the first such
+    time after the start, provided that this is today or at most 12 hours ahead.
+    """
     if isinstance(end, datetime):
         return end
     day, today = timedelta(days=1), datetime.combine(now.astimezone(UTC), end)
@@ -129,9 +138,10 @@ def resolve_period_end(end: datetime | time, start: datetime | None, now: dateti
 
 
 def parse_date_time(text: str, now: datetime) -> datetime | None:
-    """Return the time in `tomorrow`, `2026-12-24` or `2026-12-24 18:00+01:00`, or None for a text that names no day.
+    """Parse a text such as `tomorrow`, `2026-12-24` or `2026-12-24 18:00+01:00`. Return None if the text names no day.
 
-    A day without a time begins at 0:00. Raises ValueError for a day or a time that does not exist."""
+    A day without a time means 0:00. Raises ValueError for a date or time that does not exist.
+    """
     matched = _DATE_TIME.fullmatch(" ".join(text.split()))
     if matched is None:
         return None
@@ -146,7 +156,7 @@ def parse_date_time(text: str, now: datetime) -> datetime | None:
 
 
 class Size(Number):
-    """Bytes, or text like 16MB or 16MiB."""
+    """Click type for a size: a number of bytes, or text like 16MB or 16MiB."""
 
     name = "size"
     parse = staticmethod(units.size)
@@ -156,7 +166,7 @@ class Size(Number):
 
 
 class _Path(click.Path):
-    """A path that may begin with ~. A shell does not expand it in --data=~/raftq."""
+    """Click type for a path that expands a leading ~, because shells do not expand it in --data=~/raftq."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         if value == "-" and not self.allow_dash:

@@ -1,4 +1,6 @@
-"""`raftq outbox`: prints the table of the outbox, and sends its rows without a worker."""
+"""The `raftq outbox` commands for the transactional outbox: print the SQL of its table, and run a standalone relay that
+sends its rows.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +46,7 @@ def sql(sqlite: bool) -> None:
 @outbox_option
 @namespace_option
 def relay(outbox: str | None) -> None:
-    """Send the rows of a database until SIGTERM or Ctrl-C, where no worker does.
+    """Send the outbox rows of a database until SIGTERM or Ctrl-C, if no worker sends them.
 
     It connects to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA, else to the cluster in ./data. Several relays may run. A
     relay has no codec: to encrypt bodies, call raftq.outbox.relay with the worker of a program.

@@ -1,4 +1,4 @@
-"""The option that names the database of an outbox."""
+"""The --outbox option, which gives the database URL of a transactional outbox."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftq.node.exit_codes import Exit, Fatal
 if TYPE_CHECKING:
     from raftq.client.worker.worker import Worker
 
-#: Every user of the machine can read a command line, and so a password in it.
+#: Environment variable for the URL. It is safer for a password than the command line, which every local user can read.
 OUTBOX_VARIABLE = "RAFTQ_OUTBOX"
 
 
@@ -29,11 +29,11 @@ def outbox_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 @contextmanager
 def url_errors_as_fatal() -> Iterator[None]:
-    """Raises Fatal for an invalid URL, and if its driver is missing."""
+    """Convert the errors of an invalid database URL or a missing database driver to Fatal."""
     try:
         yield
     except (ValueError, ImportError) as error:
-        raise Fatal(Exit.USAGE, str(error)) from None  # its cause may show the password
+        raise Fatal(Exit.USAGE, str(error)) from None  # `from None`: the original error may contain the password
 
 
 def attach_relay(worker: Worker, url: str) -> None:

@@ -1,4 +1,4 @@
-"""Prints lists of the API page by page, so that only one page is in memory."""
+"""Prints paginated lists from the API page by page, so that only one page is in memory."""
 
 from __future__ import annotations
 
@@ -21,16 +21,17 @@ _PAGE_ITEMS = 500
 
 
 class Columns(NamedTuple):
-    """Columns of a printed list."""
+    """The table layout of a list: its header, and a function that converts an item to a row."""
 
     header: tuple[str, ...]
     row: Callable[[Any], tuple[str, ...]]
 
 
 def print_list(kind: str, prefix: str, columns: Columns, if_empty: str, **query: str) -> None:
-    """Print all `kind` ("queues", "topics", "schedules") whose names begin with `prefix`, sorted by name.
+    """Print all resources of one `kind` ("queues", "topics", "schedules") whose names begin with `prefix`, sorted by
+    name.
 
-    if_empty: printed to stderr if there are none.
+    If there are none, print `if_empty` to stderr.
     """
 
     async def run(client: AsyncClient) -> None:
@@ -60,10 +61,9 @@ async def print_pages(
     make_columns: Callable[[Sequence[T]], Columns],
     to_json: Callable[[T], Any] = lambda item: item,
 ) -> bool:
-    """Print the items as a table, or as one JSON document `{name: [...]}`. Return False if there is nothing to show.
+    """Print the items as a table, or as one JSON document `{name: [...]}`. Return False if nothing was printed.
 
-    columns_of: called with the first page that is not empty.
-    to_json: returns the value to encode for an item.
+    `make_columns` is called with the first non-empty page. `to_json` converts an item to the value to encode.
     """
     columns: Columns | None = None
     if wants_json():

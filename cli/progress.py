@@ -1,4 +1,4 @@
-"""Shows the progress of long work on stderr, if that is a terminal."""
+"""Shows progress bars and status lines on stderr, if stderr is a terminal."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def is_shown() -> bool:
 
 
 def show_status(text: str) -> None:
-    """Replace the line of the progress, if it is shown."""
+    """Overwrite the current status line with `text`, if stderr is a terminal."""
     if is_shown():
         sys.stderr.write(f"\r\x1b[K{text}")
         sys.stderr.flush()
@@ -30,8 +30,10 @@ def show_status(text: str) -> None:
 
 @contextmanager
 def progress_bar(label: str, length: int) -> Iterator[Callable[..., None]]:
-    """Show a progress bar, and yield a function that sets its position, and optionally its length. The length grows if
-    the position exceeds it."""
+    """Show a progress bar, and yield a function that sets the bar's position and optionally its length.
+
+    The length grows if the position exceeds it.
+    """
     if not is_shown():
         yield lambda _position, _length=0: None
         return
@@ -45,7 +47,7 @@ def progress_bar(label: str, length: int) -> Iterator[Callable[..., None]]:
 
 
 async def with_byte_count(size: Callable[[], int], work: Awaitable[T]) -> T:
-    """Await `work`, and show the number of bytes that it has written."""
+    """Await `work`, and meanwhile show the byte count that `size` returns."""
     if not is_shown():
         return await work
     display_task = asyncio.ensure_future(_show_byte_count(size))

@@ -1,8 +1,9 @@
-"""Builds a queue in a running cluster from a `QueueCopy`, with ordinary requests, and notes what it leaves out.
+"""Recreates a queue from a backup (a `QueueCopy`) in a running cluster, using ordinary API requests, and reports what
+could not be copied.
 
-The messages are new messages there. Each request has an id made of the source and the position in it, so a copy that
-was interrupted and is run again adds no message twice. After a purge of the target, the ids differ. Invariant: whatever
-the source has is either copied or listed in the `CopyReport`.
+The copied messages are new messages in the target. Each request id is derived from the source and the position within
+it, so rerunning an interrupted copy is idempotent. After a purge of the target, the request ids differ. Invariant:
+everything in the source is either copied or listed in the `CopyReport`.
 """
 
 from __future__ import annotations
@@ -33,17 +34,17 @@ from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: Messages in one request, including those of `then`, and their size.
+#: Maximum number of messages in one request, including chained (`then`) messages, and their maximum total size.
 _PAGE_MESSAGES: Final = 500
 _PAGE_BYTES: Final = 256 * 1024
-#: The cluster remembers a request for this time.
+#: How long the cluster remembers the id of an enqueue request, so that a rerun adds no duplicates.
 _REQUEST_SECONDS: Final = 3_600.0
-#: Upper bound of what a message grows by when it gets the name of another sender.
+#: Upper bound of the bytes that a copied message gains because it records a different sender name.
 _SENDER_BYTES: Final = NAME_CHARACTERS_MAX + 16
-#: Statuses with which a cluster refuses the content of a message.
+#: HTTP statuses with which the cluster refuses the content of a message.
 _BAD_CONTENT: Final = (HTTPStatus.REQUEST_ENTITY_TOO_LARGE, HTTPStatus.UNPROCESSABLE_ENTITY)
 
-#: What a copy can leave out -> its line in the report, which is followed by a count or by details.
+#: The kinds of data that a copy can omit, each with its label in the report. A count or details follow the label.
 LEFT_OUT: Final = {
     "refused": "messages that the cluster refuses",
     "cancelled": "messages that were cancelled",
@@ -74,9 +75,9 @@ LEFT_OUT: Final = {
 class CopyReport:
     def __init__(self) -> None:
         self.messages = 0
-        #: Messages that an earlier run of the same copy has enqueued. They are not counted in `messages`.
+        #: Number of messages that an earlier run of the same copy enqueued. They are not counted in `messages`.
         self.restored_before = 0
-        #: Names of the topics that the queue was subscribed to by this copy.
+        #: Names of the topics to which this copy subscribed the queue.
         self.subscribed: list[str] = []
         self._counts = Counter[str]()
         self._details: dict[str, list[str]] = {}
@@ -97,22 +98,26 @@ class CopyReport:
 
 
 class QueueCopier:
-    """Copies one queue into `target`. `source_id` identifies the content of the source: equal ids, equal messages."""
+    """Copies one queue into the queue `target`.
+
+    `source_id` identifies the source's content: equal ids mean equal messages.
+    """
 
     def __init__(self, client: AsyncClient, source: QueueCopy, target: str, source_id: str) -> None:
         self._client, self._source, self._target, self._source_id = client, source, target, source_id
         self.report = CopyReport()
         self._keeps_partitions = self._keeps_dedup_ids = self._keeps_replace_keys = True
         self._is_target_partitioned = source.info.partitions is not None
-        #: Queue or partition -> its number.
+        #: Cache of the internal queue number of the target or of its partitions, by name.
         self._queue_numbers: dict[str, str] = {}
-        #: Number of a queue or partition -> sequence number of its next message before this copy added any.
+        #: For each queue number: the sequence number that the next message would have got before this copy added any.
         self._first_new_sequence: dict[int, int] = {}
 
     async def create(self) -> None:
-        """Copy into a queue that does not exist."""
+        """Create the target queue, which must not exist, and copy into it."""
         info, settings = self._source.info, self._settings()
-        # A queue can hold more than its limits allow: dead letters ignore them, and they may have been lowered.
+        # A queue can hold more than its limits allow: dead letters ignore the limits, and they may have been lowered.
+        # Such limits are set after the copy.
         count = info.ready + info.delayed + info.leased
         needed = {"max_messages": count, "max_bytes": info.bytes + count * _SENDER_BYTES}
         deferred_limits = {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
@@ -124,7 +129,7 @@ class QueueCopier:
             await self._client.change_queue(self._target, deferred_limits)
 
     async def add(self) -> None:
-        """Copy into a queue that exists. It keeps its settings and its messages."""
+        """Copy into an existing queue, which keeps its own settings and messages."""
         settings, stats = self._settings(), await self._client.stats(self._target)
         existing = await self._client.read(f"/v1/queues/{self._target}", dict[str, Any])
         for name, value in settings.items():
@@ -132,12 +137,13 @@ class QueueCopier:
                 self.report.leave_out("setting", detail=f"{name} was {msgspec.json.encode(value).decode()}")
         self._keeps_partitions = existing.get("partitions") == settings["partitions"]
         self._is_target_partitioned = existing.get("partitions") is not None
-        self._keeps_dedup_ids = not stats["totals"]["enqueued"]  # a purge keeps the ids of the purged messages
+        self._keeps_dedup_ids = not stats["totals"]["enqueued"]  # dedup ids are remembered even after a purge
         self._keeps_replace_keys = not stats["ready"] + stats["delayed"] + stats["leased"]
         for partition in range(existing.get("partitions") or 1):
-            await self._target_queue_number(partition)  # sets `_first_new`
+            await self._target_queue_number(partition)  # fills `_first_new_sequence`
         await self._copy_content()
-        if not self._first_new_sequence:  # the token may not read messages, so only the counter shows how many are new
+        # the token cannot read messages, so use the `enqueued` counter to tell how many are new
+        if not self._first_new_sequence:
             added = (await self._client.stats(self._target))["totals"]["enqueued"] - stats["totals"]["enqueued"]
             repeated = max(self.report.messages - max(added, 0), 0)
             self.report.messages -= repeated
@@ -147,7 +153,8 @@ class QueueCopier:
         info = self._source.info
         settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
         del settings["name"]
-        return settings | {"lease_seconds": max(settings["lease_seconds"], 0.001)}  # only SQS can set 0
+        # only the SQS API can set a lease of 0 seconds
+        return settings | {"lease_seconds": max(settings["lease_seconds"], 0.001)}
 
     async def _copy_content(self) -> None:
         source, report = self._source, self.report
@@ -156,7 +163,8 @@ class QueueCopier:
         for page in _paginate(source.messages):
             await self._send(page, f"restore-{self._source_id}-{source.info.number}-{position}")
             position += len(page)
-        for subscription in source.subscriptions:  # last, so that new messages come after the copied ones
+        # subscribe last, so that newly published messages come after the copied ones
+        for subscription in source.subscriptions:
             await self._subscribe(subscription)
         report.leave_out("finished_dedup_id", source.finished_dedup_ids)
         report.leave_out("result", source.results)
@@ -199,7 +207,10 @@ class QueueCopier:
             self.report.subscribed.append(topic)
 
     async def _send(self, page: Sequence[MessageCopy], request_id: str) -> None:
-        """Enqueue the messages of one partition. One that the cluster refuses does not stop the others."""
+        """Enqueue a page of messages of one partition.
+
+        If the cluster refuses the page, retry each message alone, so that one bad message does not block the others.
+        """
         for item in page:
             if item.obsolete is not None:
                 self.report.leave_out(item.obsolete)
@@ -211,7 +222,10 @@ class QueueCopier:
                 self.report.leave_out("refused", detail=f"{message_id}: {error.detail}")
 
     async def _enqueue(self, copies: Sequence[MessageCopy], request_id: str) -> Refused | None:
-        """Return the error if the cluster refuses the content of a message. Raises other errors."""
+        """Enqueue the messages in one request.
+
+        Return the error if the cluster refuses a message's content, and raise any other error.
+        """
         if not copies:
             return None
         partition = copies[0].partition if self._keeps_partitions else None
@@ -237,13 +251,19 @@ class QueueCopier:
         return None
 
     def _existed_before(self, message_id: str) -> bool:
-        """The response to a repeated request has the ids from the first time."""
+        """Return whether an earlier run enqueued this message.
+
+        A repeated request responds with the original message ids.
+        """
         parsed_id = identifiers.parse_message_id(message_id)
         return parsed_id is not None and parsed_id[2] < self._first_new_sequence.get(parsed_id[0], 0)
 
     async def _target_queue_number(self, partition: int | None) -> str:
-        """Return the number of the target or of its partition, which a purge changes. A purge keeps request ids, so
-        the requests of an earlier copy would count as done. Empty if the token may not read messages."""
+        """Return the internal queue number of the target or of its partition, or "" if the token may not read messages.
+
+        The number goes into the request ids, because a purge changes it. The cluster remembers request ids across a
+        purge, so without the number, the requests of an earlier copy would count as already done.
+        """
         queue = f"{self._target}.{partition or 0}" if self._is_target_partitioned else self._target
         if queue not in self._queue_numbers:
             self._queue_numbers[queue] = ""
@@ -257,10 +277,11 @@ class QueueCopier:
 
     def _new_message(self, copy: MessageCopy) -> NewMessage:
         due_ms = None if copy.blocks_group else copy.message.due_ms
-        # A held id cannot stem from a message that is gone. A longer id than clients can send was made by a node.
+        # A dedup id with `dedup_until` is safe to keep: it is not remembered after its message is gone. An id that is
+        # longer than clients may send was generated by a node.
         keeps_id = self._keeps_dedup_ids or copy.dedup_until is not None
         keeps_id = keeps_id and len((copy.dedup_id or "").encode()) <= ID_BYTES_MAX
-        # The copy is an ordinary message, so a handler of dead letters that acks it would continue its chain.
+        # The copy of a dead letter is an ordinary message, so an ack would continue its chain. Drop the chain.
         is_dead_letter = message_format.extension_of(copy.message.data).dead is not None
         return NewMessage(
             **_content_fields(copy.message.data),
@@ -276,7 +297,7 @@ class QueueCopier:
 
 
 def _content_fields(data: bytes) -> dict[str, Any]:
-    """Return the fields of a new message that has the content of a packed one."""
+    """Unpack a stored message into the body, encoding, attributes and group fields of a new message."""
     content = message_format.unpack_message(data)
     is_text = content.kind != message_format.BINARY
     return {
@@ -309,7 +330,7 @@ def _next_message(follow_up: FollowUp) -> NextMessage:
 
 
 def _chain_options(then: Sequence[FollowUp]) -> Iterator[InBatch]:
-    """Yield the option of each following message, at any depth, that has a batch or a `then` of its own."""
+    """Yield the `InBatch` option of each chained message, at any depth, that has a batch or a `then` of its own."""
     for option in [message_options.decode(raw) for follow_up in then for raw in follow_up.options]:
         if isinstance(option, InBatch):
             yield option
@@ -317,7 +338,7 @@ def _chain_options(then: Sequence[FollowUp]) -> Iterator[InBatch]:
 
 
 def _losses(copy: MessageCopy, sent: NewMessage) -> dict[str, int]:
-    """Return how often each kind of `LEFT_OUT` applies to a message that was copied."""
+    """Count what the copy of one message has lost, for each kind in `LEFT_OUT`."""
     message, extension = copy.message, message_format.extension_of(copy.message.data)
     return {
         "lease": message.state == "leased",
@@ -334,7 +355,10 @@ def _losses(copy: MessageCopy, sent: NewMessage) -> dict[str, int]:
 
 
 def _paginate(messages: Iterable[MessageCopy]) -> Iterator[list[MessageCopy]]:
-    """Divide the messages into requests, each for one partition. The pages do not depend on the time or the target."""
+    """Split the messages into pages of one request and one partition each.
+
+    The split is deterministic: it does not depend on the time or the target.
+    """
     page: list[MessageCopy] = []
     count = size = 0
     for item in messages:

@@ -1,4 +1,7 @@
-"""Options of `raftq queues create` and `raftq queues set` for the settings of a queue. The node checks their limits."""
+"""The options for queue settings, shared by `raftq queues create` and `raftq queues set`.
+
+The node validates their ranges.
+"""
 
 from __future__ import annotations
 
@@ -10,14 +13,17 @@ import click
 
 from raftq import units
 
-#: A value that restores a setting's default.
+#: The option value that resets a setting to its default.
 DEFAULT = "default"
-#: Highest factor of a backoff without a maximum.
+#: Highest backoff factor accepted in FIRST:FACTOR without a MAX. A higher number was probably meant as the maximum.
 _FACTOR_WITHOUT_CAP_MAX = 10
 
 
 def _parse_queue(text: str) -> str:
-    """Raises ValueError for a word that was probably meant to remove the dead-letter queue."""
+    """Parse the name of a dead-letter queue.
+
+    Raises ValueError for words such as `none`, which were probably meant to remove the setting.
+    """
     if text.lower() in ("none", "null", "no", "off"):
         raise ValueError(f"{text!r} would be a queue with that name: write another name")
     return text
@@ -30,7 +36,10 @@ def _parse_yes_no(text: str) -> bool:
 
 
 def _parse_backoff(text: str) -> dict[str, float]:
-    """Raises ValueError, also for a second part that may be a time or a maximum, as in 1:30 and 1:60."""
+    """Parse FIRST[:FACTOR[:MAX]].
+
+    Raises ValueError, also if the factor looks like part of a time or like a maximum, as in 1:30 and 1:60.
+    """
     first, *rest = text.split(":", 2)
     backoff = {"initial_seconds": units.seconds(first)}
     if rest:
@@ -45,7 +54,7 @@ def _parse_backoff(text: str) -> dict[str, float]:
 
 class _Setting(NamedTuple):
     metavar: str
-    #: Raises ValueError.
+    #: Converts the option's text to the value for the API. Raises ValueError.
     parse: Callable[[str], Any]
     help: str
 
@@ -59,7 +68,7 @@ class _Setting(NamedTuple):
             raise click.BadParameter(f"{error}, or {DEFAULT}") from None
 
 
-#: Field of the API -> its option.
+#: The CLI option of each queue setting, by the setting's field name in the API.
 SETTINGS = {
     "lease_seconds": _Setting("DURATION", units.seconds, "Length of a lease that names none.  [30s]"),
     "delay_seconds": _Setting("DURATION", units.seconds, "Delay of a message that names none.  [0]"),
@@ -95,5 +104,5 @@ def settings_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def to_api_settings(settings: dict[str, Any]) -> dict[str, Any]:
-    """Return the options that were given, as the API takes them."""
+    """Convert the options that the user gave to API fields. The value `default` becomes None."""
     return {name: None if value == DEFAULT else value for name, value in settings.items() if value is not None}

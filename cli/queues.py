@@ -1,4 +1,4 @@
-"""`raftq queues`: lists, creates, changes, pauses, purges and deletes queues."""
+"""The `raftq queues` commands: list, create, change, pause, purge and delete queues."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def consumers(queue: str) -> None:
 @queue_argument(required=False)
 @queue_options
 def producers(queue: str | None) -> None:
-    """Show which programs enqueued messages in the last hour, the most busy one first."""
+    """Show which programs enqueued messages in the last hour, the busiest first."""
     response = call_cluster(lambda client: client.producers(queue))
     if print_if_json(response):
         return

@@ -1,4 +1,4 @@
-"""`raftq recover`: forced recovery after the quorum is permanently lost."""
+"""The command `raftq recover`: forced recovery from one node's data folder after the quorum is permanently lost."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -
         try:
             typed_name = click.prompt(f"Type {node} to continue", default="", show_default=False)
         except click.Abort as error:
-            if sys.stdin.isatty():  # Ctrl-C
+            if sys.stdin.isatty():  # on a terminal, Abort means that the user pressed Ctrl-C
                 raise
             click.echo()
             raise Fatal(Exit.USAGE, "cannot ask for confirmation without a terminal: add --yes") from error
@@ -97,7 +97,10 @@ def _recover(data: Path, cluster_id: str, peer_address: str | None, yes: bool) -
 
 
 def _compare_folders(folders: tuple[Path, ...]) -> None:
-    """Show all folders that can be read. Then raise Fatal if another is not the folder of a stopped node."""
+    """Print a comparison of all readable data folders.
+
+    Then raise Fatal if any folder is not the data folder of a stopped node.
+    """
     summaries, lines, refusals = list[FolderSummary](), list[str](), list[Fatal]()
     for folder in folders:
         try:
@@ -141,7 +144,7 @@ def _print_folders(summaries: list[FolderSummary]) -> None:
 
 
 class _LocalCluster:
-    """The cluster of `raftq up` to which the data folder belongs, if any. It is locked until `release`."""
+    """The local `raftq up` cluster that contains the data folder, if any. Its folder stays locked until `unlock`."""
 
     def __init__(self, data: Path) -> None:
         self._data = data.absolute()

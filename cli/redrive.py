@@ -1,6 +1,7 @@
-"""`raftq queues redrive`. The cluster does the work: the command starts it and shows its progress.
+"""The command `raftq queues redrive`, which moves dead letters back. The cluster does the work: the command only starts
+it and shows its progress.
 
-With --reason, the command chooses the messages, and the cluster moves those.
+With --reason, the command itself selects the messages, and the cluster moves only those.
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ def redrive(
 ) -> None:
     """Move dead letters back to the queues that they come from.
 
-    If you end this command, the cluster continues the redrive: see --status and --cancel. With --reason it ends, too.
+    If you interrupt this command, the cluster continues the redrive: see --status and --cancel. A redrive with
+    --reason stops together with the command.
     """
     if reason is not None and (rate or max_redrives or status or cancel or not wait):
         raise click.UsageError("--reason can be combined only with --to, --filter and --limit")

@@ -1,4 +1,7 @@
-"""Explains why a redrive skipped messages. The cluster only counts them, so this module inspects those that stayed."""
+"""Explains why a redrive skipped messages.
+
+The cluster only counts skipped messages, so this module inspects the messages that remain in the queue.
+"""
 
 from __future__ import annotations
 
@@ -12,19 +15,19 @@ if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
     from raftq.client.models import Message, Redrive
 
-#: Limits of the inspection: messages in a page, and pages.
+#: Limits of the inspection: messages per page, and number of pages.
 _PAGE_MESSAGES = 500
 _PAGES_MAX = 4
 
 
 async def explain(client: AsyncClient, queue: str, redrive: Redrive) -> list[str]:
-    """Return a line for each reason, with its number of messages. Call it right after the redrive has ended."""
+    """Return one line per skip reason, with its number of messages. Call it right after the redrive has finished."""
     counts = Counter[str]()
     is_complete = False
-    # With a filter, the first messages that stayed are not known to be those that a partial redrive has reached.
+    # If a filtered redrive stopped early, the first remaining messages may be ones that it never reached.
     is_partial = redrive.state != "done" or redrive.moved == redrive.limit
     if not (is_partial and redrive.filter):
-        with suppress(RaftqError):  # the token may redrive without being allowed to read messages
+        with suppress(RaftqError):  # the token may be allowed to redrive, but not to read messages
             is_complete = await _count_reasons(client, queue, redrive, counts)
     lines = [f"{count:,} {reason}" for reason, count in counts.most_common()]
     if rest := redrive.skipped - counts.total():
@@ -42,7 +45,7 @@ async def count_not_ready(client: AsyncClient, queue: str) -> int:
 
 
 def possible_reasons(redrive: Redrive, count: int) -> str:
-    """Return a line with the reasons that the options of the redrive allow."""
+    """Return a line that lists every reason for which a redrive with these options can skip messages."""
     reasons = ["not matching --filter"] if redrive.filter else []
     if redrive.max_redrives is not None:
         reasons.append(_max_redrives_reason(redrive))
@@ -52,7 +55,10 @@ def possible_reasons(redrive: Redrive, count: int) -> str:
 
 
 async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, counts: Counter[str]) -> bool:
-    """Count the reasons of the messages that match the filter. Return whether all of them have one."""
+    """Count the skip reasons of the remaining messages that match the filter.
+
+    Return whether a reason was found for all of them.
+    """
     cursor, exists, is_complete = None, dict[str, bool](), True
     for _ in range(_PAGES_MAX):
         page = await client.peek(queue, limit=_PAGE_MESSAGES, cursor=cursor, filter=redrive.filter)
@@ -73,7 +79,10 @@ async def _count_reasons(client: AsyncClient, queue: str, redrive: Redrive, coun
 
 
 async def _skip_reason(client: AsyncClient, redrive: Redrive, message: Message, exists: dict[str, bool]) -> str | None:
-    """exists: cache of whether each queue of origin exists."""
+    """Return why the redrive skipped `message`, or None if that is unknown.
+
+    `exists` caches whether each source queue exists.
+    """
     dead = message.dead_letter
     if dead is not None and redrive.max_redrives is not None and dead.redriven >= redrive.max_redrives:
         return _max_redrives_reason(redrive)

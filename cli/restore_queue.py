@@ -1,6 +1,6 @@
-"""`raftq restore FILE --queue NAME`: brings a queue back from a backup into the running cluster.
+"""Implements `raftq restore FILE --queue NAME`, which restores one queue from a backup into a running cluster.
 
-It reads the backup on this machine, copies the queue from there (`queue_copy`), and prints what it has left out.
+It opens the backup locally, copies the queue with `queue_copy`, and prints what was left out.
 """
 
 from __future__ import annotations
@@ -31,12 +31,15 @@ from raftq.storage.write_overlay import Overlay
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: Details that are printed for each kind of thing that was left out. --json has all.
+#: Maximum number of detail lines printed for each kind of omitted data. --json prints all of them.
 _DETAILS_MAX = 20
 
 
 def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
-    """target: the name in the running cluster. adds: it may exist. Raises Fatal."""
+    """Restore `queue` from the backup `file` under the name `target`.
+
+    With `adds`, the target may already exist. Raises Fatal.
+    """
     with _reporting_interruption(target):
         head = restore.verify_backup(file)
         with _open_backup(file) as view:
@@ -57,13 +60,14 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 
 @contextmanager
 def _reporting_interruption(target: str) -> Iterator[None]:
-    """On Ctrl-C or SIGTERM, say how to continue, and exit with the usual code of the signal."""
+    """On Ctrl-C or SIGTERM, print how to resume the restore, and exit with the signal's conventional code."""
     received_signal = signal.SIGINT
 
     def terminate(_number: int, _frame: object) -> None:
         nonlocal received_signal
         received_signal = signal.SIGTERM
-        signal.raise_signal(signal.SIGINT)  # asyncio cancels the requests, and the temporary folder is removed
+        # on SIGINT, asyncio cancels the requests, and the temporary folder is removed
+        signal.raise_signal(signal.SIGINT)
 
     is_main_thread = threading.current_thread() is threading.main_thread()
     previous = signal.signal(signal.SIGTERM, terminate) if is_main_thread else None
@@ -91,7 +95,7 @@ def _left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:
 
 @contextmanager
 def _open_backup(file: Path) -> Iterator[View]:
-    """Yield the tables of a backup, which are loaded into a temporary folder."""
+    """Load a backup into a temporary folder, and yield a read-only view of its tables."""
     with tempfile.TemporaryDirectory(prefix="raftq-restore-") as folder, data_folders.errors_as_fatal(Path(folder)):
         snapshot.load(file, Path(folder) / "tables")
         database = Database(Path(folder) / "tables")
@@ -111,7 +115,8 @@ async def _restore(client: AsyncClient, view: View, digest: str, queue: str, tar
         raise Fatal(Exit.REFUSED, f"the backup has no queue {key}: name another one, or add --namespace")
     copier = QueueCopier(client, source, target, digest)
     if not await _exists(client, target):
-        if target == queue and _is_partition(view, key):  # a plain queue of that name would block the whole queue
+        # a plain queue with a partition's name would block creating the partitioned queue
+        if target == queue and _is_partition(view, key):
             parent = queue.rpartition(".")[0]
             advice = f"To restore all partitions: --queue {parent}. To restore this one as a plain queue: --as NAME"
             raise Fatal(Exit.REFUSED, f"{queue} is a partition of {parent}, and the cluster does not have it. {advice}")
@@ -138,8 +143,8 @@ async def _exists(client: AsyncClient, queue: str) -> bool:
 
 
 def _effective_namespace(requested: str | None, token: dict[str, Any] | None) -> str:
-    """Return the namespace that the requests of a client are in. token: None if the cluster needs none."""
+    """Return the namespace that the client's requests apply to. `token` is None if the cluster requires no token."""
     namespace_of_credentials = "default" if token is None else token["namespace"]
     return requested or (
         "default" if namespace_of_credentials == "*" else namespace_of_credentials
-    )  # a cluster token is for all namespaces
+    )  # "*" marks a token that is valid for all namespaces

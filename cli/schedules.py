@@ -1,4 +1,4 @@
-"""`raftq schedules`: messages that are enqueued at set times."""
+"""The `raftq schedules` commands. A schedule enqueues a message at cron times or at a fixed interval."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def resume(schedule: str) -> None:
 
 
 async def _require_0_5(request: Awaitable[_T], advice: str) -> _T:
-    """Await a request whose route nodes before 0.5.0 do not have. Raises Fatal if such a node answers."""
+    """Await a request whose route was added in 0.5.0. Raises Fatal if an older node responds."""
     try:
         return await request
     except NotFound as error:
@@ -166,7 +166,7 @@ def _row(schedule: dict[str, Any]) -> tuple[str, ...]:
 
 
 def _format_next_tick(schedule: Mapping[str, Any]) -> str:
-    """Return when the next tick is due. A node that is older than `repeat` does not send `left`."""
+    """Format the time of the next tick. Nodes that predate the `repeat` option do not send the field `left`."""
     left = schedule.get("left")
     if left == 0:
         return "ended"

@@ -1,4 +1,4 @@
-"""`raftq completion`: prints a script for the shell, which then runs `raftq` at each press of Tab."""
+"""The command `raftq completion`: prints a shell completion script, which runs `raftq` at each press of Tab."""
 
 from __future__ import annotations
 
@@ -24,5 +24,5 @@ def completion(shell: str) -> None:
     """
     completion_class = get_completion_class(shell)
     assert completion_class is not None
-    # click derives this variable's name from the name of the program, `raftq`.
+    # click derives the name of the variable `_RAFTQ_COMPLETE` from the program name, `raftq`.
     click.echo(completion_class(click.Command("raftq"), {}, "raftq", "_RAFTQ_COMPLETE").source())

@@ -1,4 +1,6 @@
-"""`raftq simulate`: simulates clusters in one process with simulated time: one seed with its trace, or many seeds."""
+"""The command `raftq simulate`: runs the deterministic cluster simulation in one process, either one seed with its
+trace or many seeds.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +21,10 @@ from raftq.cpu_cores import usable_cores
 if TYPE_CHECKING:
     from raftq.chaos.simulation.seed_runner import Run
 
-#: Maximum number of failures that are minimised. For others only the seed is printed.
+#: Maximum number of failing seeds whose fault schedule is minimised. Further failures only have their seed printed.
 _MINIMISED_MAX = 3
 _UNREACHED_MAX = 200
-#: Time between two lines of progress if stdout is not a terminal.
+#: Interval between progress lines if stdout is not a terminal.
 _PROGRESS_SECONDS = 30.0
 
 
@@ -102,11 +104,11 @@ def _run_seed(seed: int, options: Options, *, trace: bool, minimise: bool) -> bo
     return True
 
 
-def _print_result(result: Result, elapsed_seconds: float) -> None:
+def _print_result(result: Result, elapsed: float) -> None:
     injected = sum(1 for index in result.kept if result.schedule[index].at <= result.seconds)
     click.echo(
         f"seed {result.seed}: {result.seconds:.1f} simulated seconds, {result.steps} steps, {result.operations} "
-        f"operations, {injected} of {len(result.schedule)} faults, in {elapsed_seconds:.1f} s; trace {result.trace_hash}"
+        f"operations, {injected} of {len(result.schedule)} faults, in {elapsed:.1f} s; trace {result.trace_hash}"
     )
     if result.failure is None:
         click.echo("no violation")
@@ -147,9 +149,9 @@ def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
     except KeyboardInterrupt:
         interrupted = True
         click.echo(f"\ninterrupted after {len(results)} of {len(seeds)} seeds")
-    elapsed_seconds = time.perf_counter() - started_at
+    elapsed = time.perf_counter() - started_at
     failures = sorted((result for result in results if result.failure is not None), key=lambda result: result.seed)
-    _print_totals(results, elapsed_seconds, jobs)
+    _print_totals(results, elapsed, jobs)
     if options.coverage:
         _print_branches(_sum_counts(result.branches for result in results))
     if failures:
@@ -161,12 +163,13 @@ def _run_seeds(seeds: Sequence[int], options: Options, jobs: int) -> bool:
     return bool(failures) or interrupted
 
 
-def _print_totals(results: list[Result], elapsed_seconds: float, jobs: int) -> None:
+def _print_totals(results: list[Result], elapsed: float, jobs: int) -> None:
     simulated = sum(result.seconds for result in results)
     operations = sum(result.operations for result in results)
     click.echo(
-        f"\n{len(results)} seeds in {elapsed_seconds:.1f} s on {jobs} processes: {len(results) / elapsed_seconds:.2f} seeds/s, "
-        f"{simulated / elapsed_seconds:.0f} simulated s per s, {operations} operations, {sum(run.steps for run in results)} steps"
+        f"\n{len(results)} seeds in {elapsed:.1f} s on {jobs} processes: {len(results) / elapsed:.2f} seeds/s, "
+        f"{simulated / elapsed:.0f} simulated s per s, {operations} operations, "
+        f"{sum(run.steps for run in results)} steps"
     )
     click.echo("\nfaults and events, with the number of seeds that had them:")
     counts = _sum_counts(result.faults for result in results)

@@ -1,4 +1,4 @@
-"""`raftq stats`, and the row of counts that `raftq queues list` and `raftq top` show for each queue."""
+"""The command `raftq stats`, and the row of per-queue counts that `raftq queues list` and `raftq top` share."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from raftq.client.models import Cause
 
 QUEUE_COLUMNS = ("queue", "ready", "leased", "delayed", "in/s", "out/s", "oldest")
-#: Maximum number of causes below the counts.
+#: Maximum number of `raftq why` findings that are printed below the counts.
 _CAUSES_MAX = 3
 
 
@@ -49,7 +49,10 @@ def stats(queue: str | None) -> None:
 
 
 def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -> str | None:
-    """Return when the queue has no ready or leased message at these rates. None: it has none, or none is acked."""
+    """Estimate, as text, when the queue will have no ready or leased messages at these rates.
+
+    Return None if it is already empty or nothing is being acked.
+    """
     backlog, enqueue_rate, ack_rate = (
         counts["ready"] + counts["leased"],
         rates.get("enqueued", 0.0),
@@ -93,7 +96,7 @@ class QueueCounts(NamedTuple):
 
 
 def queue_counts(queue: dict[str, Any]) -> QueueCounts:
-    """Convert a queue as the API lists it with `stats=true`."""
+    """Extract the counts from one item of the API's queue list, requested with `stats=true`."""
     counters = queue["stats"]
     rates = counters["rates"]["last_10_seconds"]
     counts = (counters["ready"], counters["leased"], counters["delayed"], rates["enqueued"], rates["acked"])

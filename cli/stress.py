@@ -1,7 +1,8 @@
-"""`raftq stress`: runs producers and consumers on a new queue, and reports rates, latency, errors and lost messages.
+"""The command `raftq stress`, a load generator: runs producers and consumers on a new queue, and reports throughput,
+latency, errors and lost messages.
 
-With --rate, the latency of a request counts from the time at which it was due, even if it was sent later. So it
-includes the time that producers had to wait.
+With --rate, latency is measured from the time at which a request was scheduled, even if it was sent later. So it
+includes the time that producers had to wait (no coordinated omission).
 """
 
 from __future__ import annotations
@@ -29,16 +30,16 @@ from raftq.node.exit_codes import Exit, Fatal
 
 T = TypeVar("T")
 
-#: A message is delivered again after this time if its consumer lost the answer.
+#: Lease length. A message is redelivered after this time if the lease response did not reach the consumer.
 _LEASE_SECONDS = 5
-#: How long to wait for another delivery: more than two leases.
+#: Stop waiting for missing messages after this long without a delivery. It is longer than two leases.
 _DRAIN_TIMEOUT_SECONDS = 15.0
 _WAIT_SECONDS, _ERROR_PAUSE_SECONDS = 1.0, 0.1
 LATENCY_NAMES = ("enqueue", "ack", "through the queue")
 _BUCKET_BOUNDS_MS = [step * 10.0**power for power in range(-1, 6) for step in (1, 2, 5)]
 _PERCENTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "max": 1.0}
 _BAR_WIDTH = 40
-#: Room for the producer, the number and the due time of a message.
+#: Minimum body size: space for the producer, the number and the scheduled time of a message.
 _BODY_BYTES_MIN = 40
 
 
@@ -75,9 +76,10 @@ def stress(**load: Any) -> None:
 
 
 class Ledger:
-    """Which messages were acknowledged and delivered, with two bytes of memory for each.
+    """Tracks which messages the cluster acknowledged and which it delivered, with two bytes of memory per message.
 
-    A message is identified by its producer and a number. The numbers of a producer begin at 0 and have no gaps."""
+    A message is identified by its producer and a number. Each producer's numbers start at 0 and have no gaps.
+    """
 
     def __init__(self, producers: int) -> None:
         self._acknowledged = [bytearray() for _ in range(producers)]
@@ -126,7 +128,7 @@ class Stress:
         self._drained = asyncio.Event()
 
     async def run(self) -> dict[str, Any]:
-        """Return the results, as --json prints them."""
+        """Run the load test, and return the results in the form that --json prints."""
         await self._client.define_queue(self._queue, {"lease_seconds": _LEASE_SECONDS})
         display_task = asyncio.ensure_future(self._show_rates())
         try:
@@ -134,15 +136,16 @@ class Stress:
         finally:
             display_task.cancel()
             task = asyncio.current_task()
-            if task is None or task.cancelling() < 2:  # a second Ctrl-C ends the command at once
+            if task is None or task.cancelling() < 2:  # after a second Ctrl-C, skip the cleanup and exit at once
                 await self._client.delete_queue(self._queue)
 
     async def _measure(self) -> dict[str, Any]:
         self._started_at = _now()
-        async with asyncio.TaskGroup() as consuming:  # no request may come later and create the queue again
+        # wait for all consumers: a late request would recreate the deleted queue
+        async with asyncio.TaskGroup() as consuming:
             for _ in range(self._load.consumers):
                 consuming.create_task(self._consume())
-            async with asyncio.TaskGroup() as producing:  # waits for all, even after Ctrl-C
+            async with asyncio.TaskGroup() as producing:  # waits for all producers, even after Ctrl-C
                 for producer in range(self._load.producers):
                     producing.create_task(self._produce(producer))
             produced = _now() - self._started_at
@@ -161,7 +164,7 @@ class Stress:
                 ledger.acknowledge(producer, first, count)
 
     async def _due_times(self, producer: int) -> AsyncIterator[float]:
-        """Yield the due time of each request of the producer, when it has come."""
+        """Pace one producer: sleep until each request is due, then yield its scheduled time."""
         load = self._load
         step = 0.0 if load.rate is None else load.producers * load.batch / load.rate
         due = self._started_at + step * producer / load.producers
@@ -189,7 +192,7 @@ class Stress:
                 self._last_ack = _now()
 
     async def _timed(self, name: str | None, started_at: float, request: Awaitable[T]) -> T | None:
-        """Return the answer, or None after an error, which is counted."""
+        """Await `request` and record its latency. Return the response, or count the error and return None."""
         try:
             response = await request
         except RaftqError as error:
@@ -201,13 +204,13 @@ class Stress:
         return response
 
     async def _drain(self) -> None:
-        """Wait until all messages are delivered, or until none was delivered for _SILENT_SECONDS."""
+        """Wait until all messages are delivered, or until none was delivered for _DRAIN_TIMEOUT_SECONDS."""
         self._last_delivery = _now()
         while self._ledger.missing and _now() - self._last_delivery < _DRAIN_TIMEOUT_SECONDS:
             await asyncio.sleep(0.05)
 
     async def _show_rates(self) -> None:
-        """Show the rates of each second, if stderr is a terminal."""
+        """Show the enqueue and ack rates once per second, if stderr is a terminal."""
         enqueued = acked = 0
         while progress.is_shown():
             await asyncio.sleep(1)
@@ -238,7 +241,9 @@ class Stress:
 
 
 async def _finish_despite_cancel(enqueue: Awaitable[T]) -> T:
-    """Wait for the answer even if Ctrl-C cancels the task: a later enqueue would create the deleted queue again."""
+    """Wait for the response even if Ctrl-C cancels the task: an enqueue that arrives late would recreate the deleted
+    queue.
+    """
     sent = asyncio.ensure_future(enqueue)
     try:
         return await asyncio.shield(sent)
@@ -252,9 +257,10 @@ def _now() -> float:
 
 
 def histogram(latencies: Iterable[float]) -> list[tuple[float, int]]:
-    """Return pairs: a limit in milliseconds, and the number of requests between the previous limit and this one.
+    """Return the latency histogram as (upper bound in milliseconds, number of requests) pairs.
 
-    The limits are 1, 2, 5, 10 and so on, without gaps between the first and the last."""
+    The bounds are 1, 2, 5, 10 and so on. Empty buckets between the first and the last are included.
+    """
     counts = Counter(bisect_left(_BUCKET_BOUNDS_MS, 1000 * seconds) for seconds in latencies)
     return (
         [(_BUCKET_BOUNDS_MS[index], counts[index]) for index in range(min(counts), max(counts) + 1)] if counts else []

@@ -1,7 +1,7 @@
-"""Watches the nodes of `raftq up`: restarts those that die, starts and stops those that other commands ask for, and
-prints changes.
+"""The process supervisor of `raftq up`: restarts nodes that die, starts and stops nodes as other commands request
+through `cluster.json`, and prints each change.
 
-It does not start a node that is kept down, nor restart one whose exit code needs a person's attention.
+It does not start a node that is marked `kept_down`, and does not restart a node whose exit code needs an operator.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftq.node.exit_codes import Exit, meaning, needs_operator
 from raftq.node.local_cluster import LocalCluster, NodeExit
 
 STEP_SECONDS = 0.1
-#: Delay before a restart. It doubles with every death of the node, until the node has lived for LIVED_SECONDS.
+#: Restart backoff. The delay doubles each time the node dies, and is reset once the node has run for STABLE_SECONDS.
 RESTART_SECONDS_MIN = 0.5
 RESTART_SECONDS_MAX = 30.0
 STABLE_SECONDS = 60.0
@@ -33,7 +33,7 @@ class Supervisor:
         self._cluster = cluster
         self._restart = restart
         is_default = cluster.folder == Path("data").absolute()
-        #: Ends the commands that are printed.
+        #: The --data flag to append to suggested commands. Empty for the default folder.
         self._data_flag = "" if is_default else f" --data {shlex.quote(str(cluster.folder))}"
         self._watch = LeaderWatch(cluster, leader)
         self._started_at = dict.fromkeys(cluster.running, time.monotonic())
@@ -41,7 +41,7 @@ class Supervisor:
         self._restart_delay: dict[str, float] = {}
 
     def run(self) -> None:
-        """Run until a signal handler raises."""
+        """Supervise the nodes until a signal handler raises an exception."""
         while True:
             self.step()
             time.sleep(STEP_SECONDS)
@@ -95,17 +95,20 @@ class Supervisor:
 
 def _describe_exit(exited: NodeExit) -> str:
     if exited.code < 0:
-        # Some libraries crash when the system gives them no memory.
+        # Some libraries crash with SIGSEGV when a memory allocation fails.
         hint = ", perhaps because memory ran out" if -exited.code == signal.SIGSEGV else ""
         return f"was killed by {signal.Signals(-exited.code).name}{hint}"
     return f"ended with exit code {exited.code}, {meaning(exited.code)}: {exited.last_line}"
 
 
 class LeaderWatch:
-    """Prints a line for a new leader, and if there is none for NO_LEADER_SECONDS: again when other nodes run."""
+    """Prints a line when the leader changes, and when there has been no leader for NO_LEADER_SECONDS.
+
+    That warning is repeated when the number of running nodes changes.
+    """
 
     NO_LEADER_SECONDS = 2.0
-    #: Pause before a leader that has answered is asked again: each question costs the cluster a request.
+    #: Minimum interval between polls while there is a leader, since each poll costs the cluster a request.
     POLL_SECONDS = 0.5
 
     def __init__(self, cluster: LocalCluster, leader: str | None) -> None:
@@ -113,7 +116,7 @@ class LeaderWatch:
         self._leader = leader
         self._term = 0
         self._leader_seen_at = time.monotonic()
-        #: The last line about a missing leader, until there is one.
+        #: The last "no leader" line that was printed. Empty while there is a leader.
         self._last_warning = ""
 
     def poll(self) -> None:
@@ -132,9 +135,10 @@ class LeaderWatch:
                 print_event(self._last_warning)
 
     def _find_leader(self) -> tuple[str, int] | None:
-        """Return leader and term from the first node that knows a leader of this term or a newer one.
+        """Return (leader, term) from the first node that knows a leader of the last seen term or a newer one.
 
-        The last leader is asked first."""
+        The last known leader is queried first.
+        """
         for node_id in sorted(self._cluster.running, key=lambda node: node != self._leader):
             response = http_probe.cluster_status(
                 self._cluster.url(node_id), seconds=0.5, credentials=self._cluster.credentials

@@ -1,4 +1,7 @@
-"""Prints tables for people. On a terminal the head is bold, and lines fit the width. Scripts should use --json."""
+"""Prints human-readable tables, and formats their values.
+
+On a terminal the header is bold, and lines fit the width. Scripts should use --json.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,12 @@ from raftq.client.models import Cluster, ClusterNode
 
 _GAP = "  "
 _NUMBER = re.compile(r"-?[\d,.]+( s)?|-")
-#: Columns are not cut below this width.
+#: Columns are never truncated below this width.
 _WIDTH_MIN = 8
 
 
 class Table:
-    """A table that is printed in parts, so that it need not fit into memory. Later parts may widen its columns."""
+    """A table that is printed incrementally, so that it need not fit into memory. Later rows may widen its columns."""
 
     def __init__(self, head: tuple[str, ...]) -> None:
         self._header = head
@@ -38,22 +41,23 @@ class Table:
 
 
 def print_table(rows: Sequence[tuple[str, ...]], *, head: bool = False) -> None:
-    """head: the first row contains the names of the columns. Then columns of numbers are aligned to the right."""
+    """Print `rows` as a table. With `head`, the first row is the header, and numeric columns are right-aligned."""
     for number, line in enumerate(format_rows(rows, head=head, width=terminal_width())):
         click.secho(line, bold=head and not number)
 
 
 def terminal_width() -> int | None:
-    """Return None if stdout is not a terminal."""
+    """Return the terminal's width in characters, or None if stdout is not a terminal."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
 def format_rows(
     rows: Sequence[tuple[str, ...]], *, head: bool, width: int | None, min_widths: Sequence[int] | None = None
 ) -> list[str]:
-    """Return the rows as lines of at most `width` characters, if every column can keep its minimum width.
+    """Format the rows as aligned lines of at most `width` characters, unless that would make a column too narrow.
 
-    least: minimum width of each column."""
+    `min_widths` gives a minimum width for each column.
+    """
     columns = list(zip(*rows, strict=True))
     widths = _shrink_to_fit(_column_widths(rows, min_widths or [0] * len(columns)), width)
     right = [head and len(column) > 1 and all(map(_NUMBER.fullmatch, column[1:])) for column in columns]
@@ -65,7 +69,7 @@ def _column_widths(rows: Sequence[tuple[str, ...]], min_widths: Sequence[int]) -
 
 
 def _shrink_to_fit(widths: list[int], width: int | None) -> list[int]:
-    """Cut the widest columns until the line fits."""
+    """Narrow the widest columns until a line fits into `width`."""
     fitted = list(widths)
     while width is not None and sum(fitted) + len(_GAP) * (len(fitted) - 1) > width and max(fitted) > _WIDTH_MIN:
         fitted[fitted.index(max(fitted))] -= 1
@@ -78,7 +82,7 @@ def _cell(text: str, width: int, right: bool) -> str:
 
 
 def format_value(value: Any) -> str:
-    """Return a setting, a count or another value as the text of a cell."""
+    """Format a setting, a count or another value for a table cell."""
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -89,7 +93,7 @@ def format_value(value: Any) -> str:
 
 
 def format_utc(wall_ms: int | None) -> str:
-    """Return a wall time as text, in UTC."""
+    """Format a Unix time in milliseconds as UTC text."""
     if wall_ms is None:
         return "-"
     return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
@@ -101,7 +105,7 @@ def cluster_headline(cluster: Cluster) -> str:
 
 
 def format_role(node: ClusterNode) -> str:
-    """Return the role of a node, or for how long it has not answered."""
+    """Return the node's Raft role, or for how long the node has been unreachable."""
     if node.reachable:
         return node.role
     return "not reachable" + ("" if node.silent_seconds is None else f" for {format_duration(node.silent_seconds)}")

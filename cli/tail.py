@@ -1,6 +1,7 @@
-"""`raftq tail`: reads the messages that were enqueued since the last read, several times a second, in any state.
+"""The command `raftq tail`: polls a queue several times a second, and prints the newly enqueued messages in any state.
 
-Messages that were enqueued and settled between two reads cannot be shown. Their number is printed."""
+Messages that were both enqueued and settled between two polls cannot be shown. Only their number is printed.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +20,7 @@ from raftq.client.models import Message
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: After a full page, the next one is read without a pause.
+#: Page size. After a full page, the next page is read without a pause.
 _PAGE_MESSAGES = 100
 
 
@@ -51,7 +52,9 @@ def tail(queue: str, from_first: bool, every: float) -> None:
 def _enqueued_between(before: str, after: str | None) -> int:
     """Return how many messages were enqueued between two cursors.
 
-    A cursor is QUEUE-NUMBER. After a purge the queue has another number, and its messages are counted from 1 again."""
+    A cursor is `<queue number>-<sequence number>`. A purge gives the queue a new number, and its sequence numbers
+    restart at 1.
+    """
     queue, number = str(after).split("-")
     queue_before, number_before = before.split("-")
     return int(number) - (int(number_before) if queue == queue_before else 1)

@@ -1,7 +1,8 @@
-"""Full-screen output and single keys for one command. The terminal's previous content returns at the end.
+"""Full-screen terminal output and unbuffered key input, for `raftq top`. The terminal's previous content is restored on
+exit.
 
-It uses escape sequences that all terminals know, and not curses, which needs a terminal database. Servers and container
-images often lack an entry for the user's terminal.
+It uses escape sequences that all terminals support instead of curses, which needs a terminfo database. Servers and
+container images often lack an entry for the user's terminal.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _KEYS |= {b"\x1bOA": "up", b"\x1bOB": "down"}
 
 class Line(NamedTuple):
     text: str
-    #: BOLD, INVERSE, WARNING, or plain.
+    #: BOLD, INVERSE, WARNING, or "" for plain text.
     style: str = ""
 
     def styled(self) -> str:
@@ -40,10 +41,10 @@ class Line(NamedTuple):
 
 
 class Screen:
-    """Use it in a running event loop.
+    """Context manager that puts the terminal into full-screen mode. It needs a running event loop.
 
-    press: called with each key: a character, or a name such as `up` or `enter`.
-    resized: called when the size of the terminal changes.
+    `on_key` is called for each key press, with a character or a name such as `up` or `enter`. `on_resize` is called
+    when the terminal is resized.
     """
 
     def __init__(self, on_key: Callable[[str], None], on_resize: Callable[[], None]) -> None:
@@ -70,17 +71,17 @@ class Screen:
         termios.tcsetattr(self._input, termios.TCSADRAIN, self._saved_attributes)
 
     def _terminate(self) -> None:
-        """Restore the terminal, and end. Otherwise the shell would not show what the user types."""
+        """On SIGTERM, restore the terminal before exiting. Otherwise the shell would not echo what the user types."""
         self.__exit__(None, None, None)
         os._exit(128 + signal.SIGTERM)
 
     @property
     def size(self) -> os.terminal_size:
-        """The current size. COLUMNS and LINES may be out of date."""
+        """The terminal's current size. The variables COLUMNS and LINES are ignored, since they may be out of date."""
         return os.get_terminal_size(sys.stdout.fileno())
 
     def paint(self, lines: Sequence[Line]) -> None:
-        """Replace the content of the screen. The lines must fit. One write avoids flicker."""
+        """Redraw the screen with `lines`, which must fit. A single write avoids flicker."""
         self._write(
             _HOME + "\r\n".join(f"{line.styled()}{_CLEAR_TO_LINE_END}" for line in lines) + _CLEAR_TO_SCREEN_END
         )
@@ -89,7 +90,7 @@ class Screen:
         pressed = os.read(self._input, 64)
         if pressed in _KEYS:
             self._on_key(_KEYS[pressed])
-        elif not pressed.startswith(b"\x1b"):  # other keys have no meaning here
+        elif not pressed.startswith(b"\x1b"):  # ignore unknown escape sequences
             for character in pressed.decode(errors="ignore"):
                 self._on_key(_KEYS.get(character.encode(), character))
 

@@ -1,4 +1,4 @@
-"""`raftq tls dev`: creates certificates for tests."""
+"""The command `raftq tls dev`: creates a CA and node certificates for tests."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ def dev(folder: Path, nodes: tuple[str, ...]) -> None:
     The private key of the CA stays in FOLDER unencrypted, and with it anyone can create a node.
     """
     node_hosts = [_parse_node(text) for text in nodes]
-    from raftq.node.certificate_authority import NODE_DAYS, CertificateAuthority  # takes a tenth of a second
+    # imported lazily: the import takes 0.1 seconds
+    from raftq.node.certificate_authority import NODE_DAYS, CertificateAuthority
 
     try:
         authority = CertificateAuthority(folder)

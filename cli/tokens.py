@@ -1,4 +1,4 @@
-"""`raftq tokens`: creates, lists and revokes tokens. A token is printed only once, when it is created."""
+"""The `raftq tokens` commands: create, list and revoke API tokens. A token is printed only once, when it is created."""
 
 from __future__ import annotations
 
@@ -111,8 +111,8 @@ def revoke(token_id: str) -> None:
 def aws() -> None:
     """Print the keys with which AWS clients sign as this token.
 
-    The token is that of RAFTQ_TOKEN. Set the printed variables where the client runs, and AWS_ENDPOINT_URL_SQS to the
-    URL of a node. aws-cli 1 ignores that one: add --endpoint-url to each call.
+    The token is read from RAFTQ_TOKEN. Set the printed variables where the client runs, and AWS_ENDPOINT_URL_SQS to the
+    URL of a node. aws-cli 1 ignores that variable: add --endpoint-url to each call.
     """
     keys = call_cluster(lambda client: client.read("/v1/token/aws", AwsKeys))
     print_result(keys, f"AWS_ACCESS_KEY_ID={keys.access_key_id}\nAWS_SECRET_ACCESS_KEY={keys.secret_access_key}")
@@ -127,7 +127,7 @@ def first(file: Path) -> None:
     The token has all rights. FILE, which must not exist, gets its id and digest. Copy FILE to every node and set
     first_token_file to it. The leader then adds the token to the cluster, but not again after it was revoked.
     """
-    from raftq.node import first_token  # slow to import
+    from raftq.node import first_token  # imported lazily because it is slow to import
 
     text, file_content = first_token.generate()
     cluster_secret.write_secret_file(file, file_content)
@@ -135,7 +135,10 @@ def first(file: Path) -> None:
 
 
 def _validate_token_id(token_id: str) -> str:
-    """Raises UsageError for anything but an id. The error does not show the value, since it may be a token."""
+    """Raise UsageError unless the value is a token id.
+
+    The error does not show the value, since it may be a secret token.
+    """
     if not re.fullmatch(r"[0-9a-f]{12}", token_id):
         raise click.UsageError("ID is the id of a token, 12 hex digits, not the token itself: see raftq tokens list")
     return token_id

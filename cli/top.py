@@ -1,4 +1,7 @@
-"""`raftq top`: shows queues and nodes, live. `Top` holds the view and handles keys. `Screen` controls the terminal."""
+"""The command `raftq top`: a live view of queues and nodes.
+
+`Top` holds the view's state and handles keys. `Screen` controls the terminal.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,9 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import Unavailable
 from raftq.client.models import Cluster, ClusterNode
 
-#: Maximum number of queues shown. Reading more takes so long that the counts are out of date.
+#: Maximum number of queues shown. Fetching more would take so long that the counts would be out of date.
 QUEUES_MAX = 5_000
-#: Time without an answer after which an error is shown.
+#: Request timeout, after which an error is shown.
 _TIMEOUT_SECONDS = 2.0
 _NODE_COLUMNS = ("node", "role", "lag", "url")
 _NUMBER_WIDTH, _NAME_WIDTH_MIN = 9, 12
@@ -30,7 +33,7 @@ _KEY_HELP = "q quit  s sort  r reverse  / filter  up, down"
 
 
 class Sample(NamedTuple):
-    """Nodes and queues at one moment."""
+    """The cluster status and the queue counts from one refresh."""
 
     cluster: Cluster
     queues: list[QueueCounts]
@@ -110,15 +113,17 @@ async def _watch(client: AsyncClient, prefix: str, every: float, top: Top) -> No
             quit_task.cancel()
             refresh_task.cancel()
             with suppress(asyncio.CancelledError):
-                await refresh_task  # raises its error, if it failed
+                await refresh_task  # re-raises the task's error, if it failed
 
 
 class Top:
-    """Latest snapshot, with the sorting, filter and position that the user has chosen."""
+    """State of the `raftq top` view: the latest sample, and the sort order, filter and scroll position that the user
+    chose.
+    """
 
     def __init__(self, sample: Sample) -> None:
         self.sample = sample
-        #: Error of the last update.
+        #: Error message of the last refresh, or None if it succeeded.
         self.error: str | None = None
         self.quit = asyncio.Event()
         self._column, self._reverse, self._scroll_offset = QUEUE_COLUMNS.index("ready"), True, 0
@@ -133,7 +138,7 @@ class Top:
                 self.quit.set()
             case "s":
                 self._column = (self._column + 1) % len(QUEUE_COLUMNS)
-                self._reverse = self._column > 0  # names ascending, numbers descending
+                self._reverse = self._column > 0  # sort names ascending, numbers descending
             case "r":
                 self._reverse = not self._reverse
             case "/":
@@ -154,7 +159,7 @@ class Top:
             self._filter += key
 
     def lines(self, width: int, height: int) -> list[Line]:
-        """Return `height` lines, none longer than `width`: the nodes, and the queues for which there is room."""
+        """Render the screen as `height` lines of at most `width` characters: the nodes, and as many queues as fit."""
         matching = self._matching_queues()
         above = [
             Line(table_output.cluster_headline(self.sample.cluster), BOLD),
@@ -201,7 +206,7 @@ def _node_rows(cluster: Cluster) -> list[tuple[str, ...]]:
 
 
 def _node_row(node: ClusterNode, newest: int) -> tuple[str, ...]:
-    if not node.reachable:  # the leader does not know its log
+    if not node.reachable:  # the leader does not know the lag of an unreachable node
         return node.id, table_output.format_role(node), "-", node.api_url
     return node.id, node.role, "-" if node.match_index is None else f"{newest - node.match_index:,}", node.api_url
 
@@ -214,7 +219,7 @@ def _totals_line(queues: list[QueueCounts]) -> str:
 
 
 def _row(cells: tuple[str, ...], width: int) -> str:
-    """Return a line with columns of fixed width, so that they do not move with each update."""
+    """Format a row with fixed column widths, so that the columns do not move between refreshes."""
     name, *numbers = cells
     available = max(_NAME_WIDTH_MIN, min(width, 100) - _NUMBER_WIDTH * len(numbers))
     cut = name if len(name) < available else f"{name[: available - 2]}…"

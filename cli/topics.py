@@ -1,4 +1,4 @@
-"""`raftq topics`: topics and their subscriptions."""
+"""The `raftq topics` commands: manage topics and the queues subscribed to them."""
 
 from __future__ import annotations
 

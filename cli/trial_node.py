@@ -1,7 +1,7 @@
-"""`raftq trial`: one node without settings, for tests and first looks. It is the server of `raftq.testing`, in the
-foreground.
+"""The command `raftq trial`: runs one node without any configuration, for tests and for trying raftq. It is the test
+server of `raftq.testing`, run in the foreground.
 
-`raftq node` never starts like this by itself: a node that lost its settings must not begin an empty cluster.
+`raftq node` deliberately has no such default: a node that lost its settings must not start an empty cluster.
 """
 
 from __future__ import annotations

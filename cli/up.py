@@ -1,4 +1,4 @@
-"""`raftq up`: runs a cluster of real processes on this machine, in the foreground, until Ctrl-C."""
+"""The command `raftq up`: runs a cluster of node processes on this machine, in the foreground, until Ctrl-C."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def up(
         raise Fatal(Exit.USAGE, "the tour kills the leader and needs 3 nodes: leave out --nodes")
     interrupt_on_signals()
     if secure or ((state := ClusterFile(data).read()) is not None and state.secure):
-        os.umask(0o077)  # also for files that the nodes write
+        os.umask(0o077)  # the nodes inherit the umask, so their files are private too
     cluster = LocalCluster(data, size=nodes, port=port, peer_port=peer_port, secure=secure)
     try:
         _run(cluster, data, tour=tour, restart=not no_restart)
@@ -91,7 +91,7 @@ def _run(cluster: LocalCluster, data: Path, *, tour: bool, restart: bool) -> Non
 
 
 def _tour_credentials(secure: LocalCredentials, data: Path, tour: bool) -> Credentials:
-    """Return the token and the CA for the tour. The supervisor's own token may not enqueue."""
+    """Return the token and the CA file for the tour. The supervisor's own token is not allowed to enqueue."""
     token = secure.first_token
     try:
         token = token or (checked_token(os.environ.get("RAFTQ_TOKEN", "")) if tour else None)
@@ -102,7 +102,10 @@ def _tour_credentials(secure: LocalCredentials, data: Path, tour: bool) -> Crede
 
 
 def _print_token(secure: LocalCredentials, leader: str) -> None:
-    """If the start is interrupted before the token was printed, the next start creates another one."""
+    """Print the cluster's first token, and record that it was shown.
+
+    If `raftq up` is interrupted before this, the next start creates another token.
+    """
     click.echo(f"""
 The first token of this cluster, with all rights. Shown only once. Save it now.
   export RAFTQ_TOKEN={secure.first_token}

@@ -1,4 +1,6 @@
-"""`raftq why`: says why work is stuck, and what helps."""
+"""The command `raftq why`: prints the cluster's diagnosis of why messages are not being processed (the causes), and the
+remedies.
+"""
 
 from __future__ import annotations
 
@@ -20,11 +22,11 @@ from raftq.node.exit_codes import Exit, Fatal
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
 
-#: Maximum number of causes in an answer for people.
+#: Maximum number of causes in the human-readable output.
 CAUSES_MAX = 20
-#: More queues with the same cause are shown as one.
+#: If more queues than this have the same cause, they are merged into one entry.
 SIMILAR_MAX = 5
-#: A node that hangs is a usual reason to ask. Others may need 2 s, until they know that it hangs.
+#: Timeout per node. Users often run this command because a node hangs, and the other nodes may need 2 s to detect that.
 _ATTEMPT_SECONDS = 3.0
 _INDENT = " " * 7
 _COLORS = {"stuck": "red", "look": "yellow"}
@@ -38,25 +40,25 @@ _COLORS = {"stuck": "red", "look": "yellow"}
 def why(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None:
     """Say why work is stuck, and what helps.
 
-    Without a QUEUE, it looks at all queues, schedules, batches and nodes. It ends with exit code 36 if something is
-    stuck. What only deserves a look may be as you want it: mute it by its type, such as `--mute paused`.
+    Without a QUEUE, it checks all queues, schedules, batches and nodes. The exit code is 36 if something is stuck.
+    A cause of the level `look` is only a warning. If it is intended, mute it by its type, such as `--mute paused`.
     """
     if mute or unmute:
         _mute(queue, mute, unmute)
         return
 
     async def find(client: AsyncClient) -> tuple[Causes, dict[str, Any]]:
-        """Return the causes, and the counts of a queue without any."""
+        """Fetch the causes. If a queue was named and has no causes, also fetch its message counts."""
         path = "/v1/causes" if queue is None else f"/v1/queues/{queue_name(queue)}/causes"
         try:
             response = await client.read(path, Causes)
         except NotFound as error:
-            if error.type.endswith("/not-found"):  # not the queue, but the route
+            if error.type.endswith("/not-found"):  # the route is missing, not the queue
                 raise Fatal(Exit.REFUSED, "this node is older than `raftq why`: upgrade it, or ask another") from error
             raise
         if queue is None or response.causes:
             return response, {}
-        # `client.stats` would ask the next node in turn, which may hang, instead of the one that has just answered.
+        # `client.stats` would go to the next node in rotation, which may hang, instead of the node that just responded.
         return response, await client.read(f"/v1/queues/{queue}/stats?consistency=stale", dict[str, Any])
 
     response, counts = call_cluster(find, attempt_seconds=_ATTEMPT_SECONDS)
@@ -86,9 +88,10 @@ def _mute(queue: str | None, mute: Sequence[str], unmute: Sequence[str]) -> None
 
 
 def print_causes(causes: Sequence[Cause]) -> None:
-    """Print each cause in a block: its level, place and type, the sentence, and what helps.
+    """Print each cause as a paragraph: its level, subject and type, its description, and the remedy.
 
-    Many queues with the same cause are one block."""
+    Many queues with the same cause share one paragraph.
+    """
     blocks: dict[Any, list[Cause]] = {}
     counts = Counter((cause.type, cause.level) for cause in causes if cause.queue)
     for index, cause in enumerate(causes):
@@ -100,7 +103,8 @@ def print_causes(causes: Sequence[Cause]) -> None:
         text = cause.text
         if len(similar) > 1:
             subject = f"{len(similar):,} queues"
-            text = f"{', '.join(f'`{other.queue}`' for other in similar[:3])} and {len(similar) - 3:,} more. The first: {text}"
+            names = ", ".join(f"`{other.queue}`" for other in similar[:3])
+            text = f"{names} and {len(similar) - 3:,} more. The first: {text}"
         level = click.style(cause.level.ljust(5), fg=_COLORS.get(cause.level), bold=True)
         click.echo(f"{level}  {click.style(subject, bold=True)}  ({cause.type})")
         click.echo(_indented(text))
@@ -110,6 +114,6 @@ def print_causes(causes: Sequence[Cause]) -> None:
 
 
 def _indented(text: str) -> str:
-    """Return the text in lines that fit the terminal."""
+    """Indent the text and wrap it to the terminal's width."""
     width = terminal_width() or len(_INDENT + text)
     return textwrap.fill(text, width, initial_indent=_INDENT, subsequent_indent=_INDENT, break_on_hyphens=False)

@@ -1,4 +1,4 @@
-"""`raftq worker`: runs the `Worker` of a program until it is stopped."""
+"""The command `raftq worker`: imports an application's `Worker` and runs it until it is stopped."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from raftq.client.worker.log_fields import LogFields
 from raftq.client.worker.processes.messages import NotStarted
 from raftq.client.worker.processes.worker_import import WorkerLocation
 from raftq.client.worker.signals import exit_cleanly
-from raftq.client.worker.thread_pool import NAME as THREADS
+from raftq.client.worker.thread_pool import NAME as THREAD_NAME
 from raftq.client.worker.thread_pool import cancel_other_tasks
 from raftq.client.worker.worker import Worker
 from raftq.node.exit_codes import Exit, Fatal
 
-#: How long to wait for handlers in threads after the worker has ended.
+#: How long to wait for handler threads after the worker has stopped.
 THREAD_JOIN_SECONDS = 0.5
 
 
@@ -86,7 +86,7 @@ def worker(
     """Run the worker of a program.
 
     MODULE:NAME is a raftq.Worker, such as `tasks:worker`. Modules in this folder come first. At SIGTERM or Ctrl-C,
-    running handlers finish. At a second one, their messages are released. The worker connects to the nodes that the
+    running handlers finish. At a second signal, their messages are released. The worker connects to the nodes that the
     program names, else to RAFTQ_URL with RAFTQ_TOKEN and RAFTQ_CA, else to the cluster in ./data.
 
     \b
@@ -98,11 +98,11 @@ def worker(
           print("working on", name)
     """
     setup_logging(log_format)
-    # Process 1 of a container ignores SIGTERM without a handler, and importing the program may take long.
+    # PID 1 of a container ignores SIGTERM without a handler, and importing the application may take long.
     signal.signal(signal.SIGTERM, exit_cleanly)
     export_cluster_environment()
     loaded = load_worker(worker)
-    signal.signal(signal.SIGTERM, exit_cleanly)  # the program may have set its own handlers
+    signal.signal(signal.SIGTERM, exit_cleanly)  # importing the application may have replaced the signal handlers
     signal.signal(signal.SIGINT, signal.default_int_handler)
     check_namespace(loaded)
     loaded.concurrency = concurrency or loaded.concurrency
@@ -121,7 +121,7 @@ def worker(
     except Refused as error:
         raise Fatal(Exit.REFUSED, str(error)) from error
     except OSError as error:
-        if loaded.health_port is None or isinstance(error, ConnectionError):  # an error of the program
+        if loaded.health_port is None or isinstance(error, ConnectionError):  # not a failure to bind the health port
             raise
         line = f"cannot serve /healthz on port {loaded.health_port}: {error.strerror}"
         raise Fatal(Exit.PORT_TAKEN, line) from error
@@ -139,7 +139,7 @@ def worker(
 
 
 def export_cluster_environment() -> None:
-    """Tell the program the cluster and the namespace through environment variables."""
+    """Pass the cluster's URLs, CA file and namespace to the application through environment variables."""
     if (namespace := click.get_current_context().meta.get("raftq.namespace")) is not None:
         os.environ["RAFTQ_NAMESPACE"] = namespace
     if os.environ.get("RAFTQ_URL"):
@@ -150,7 +150,7 @@ def export_cluster_environment() -> None:
 
 
 def check_namespace(worker: Worker) -> None:
-    """Raises Fatal if --namespace has no effect because the program has created the client itself."""
+    """Raise Fatal if --namespace would have no effect because the application created its own client."""
     context = click.get_current_context()
     is_explicit = context.get_parameter_source("namespace") is ParameterSource.COMMANDLINE
     if (
@@ -163,7 +163,7 @@ def check_namespace(worker: Worker) -> None:
 
 
 def load_worker(name: str) -> Worker:
-    """Raises Fatal."""
+    """Import the `Worker` that `name` (MODULE:NAME) refers to. Raises Fatal."""
     module, _, attribute = name.partition(":")
     if not module or not attribute:
         raise Fatal(Exit.USAGE, f"{name!r} is not MODULE:NAME, such as tasks:worker")
@@ -187,15 +187,15 @@ def load_worker(name: str) -> Worker:
 
 
 def _is_framework_file(file: str) -> bool:
-    """Return whether the file belongs to Python's import system or to raftq, and not to the program."""
+    """Return whether the source file belongs to Python's import system or to raftq, and not to the application."""
     client = Path(inspect.getfile(AsyncClient)).resolve().parent
     return "importlib" in file or client in Path(file).resolve().parents
 
 
 def exit_if_threads_hang() -> None:
-    """End the process even if handlers are still running in threads. Python's own shutdown can fail then."""
+    """Exit at once if handlers are still running in threads, because Python's normal shutdown can fail in that case."""
     deadline = time.monotonic() + THREAD_JOIN_SECONDS
-    threads = [thread for thread in threading.enumerate() if thread.name == THREADS]
+    threads = [thread for thread in threading.enumerate() if thread.name == THREAD_NAME]
     for thread in threads:
         thread.join(max(deadline - time.monotonic(), 0))
     if any(thread.is_alive() for thread in threads):
@@ -203,14 +203,14 @@ def exit_if_threads_hang() -> None:
 
 
 def exit_now(code: int) -> NoReturn:
-    """End the process at once."""
+    """Flush the logs and exit at once, without Python's normal shutdown."""
     logging.shutdown()
     sys.stdout.flush()
     os._exit(code)
 
 
 def setup_logging(log_format: str) -> None:
-    """Log to stderr, from level info on."""
+    """Send log records of level INFO and above to stderr, as text or JSON."""
     handler = logging.StreamHandler()
     handler.addFilter(LogFields())
     handler.setFormatter(_JsonFormatter() if log_format == "json" else _TextFormatter())
@@ -218,7 +218,7 @@ def setup_logging(log_format: str) -> None:
 
 
 class _TextFormatter(logging.Formatter):
-    """Formats each record as text, with the time in UTC."""
+    """Formats each log record as text, with the time in UTC."""
 
     default_msec_format = "%s.%03d UTC"
 
@@ -228,8 +228,7 @@ class _TextFormatter(logging.Formatter):
 
 
 class _JsonFormatter(logging.Formatter):
-    """Formats each record as one line of JSON, including its traceback and the fields that the program gives as
-    `extra`."""
+    """Formats each log record as one line of JSON, including its traceback and the application's `extra` fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         timestamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{record.msecs:03.0f}Z"
@@ -237,7 +236,7 @@ class _JsonFormatter(logging.Formatter):
         line: dict[str, Any] = {"time": timestamp, "level": level, "logger": record.name, "event": event}
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
-        elif record.exc_text:  # from a process of handlers
+        elif record.exc_text:  # a traceback that was already formatted in a handler subprocess
             line["exception"] = record.exc_text
         for name, value in vars(record).items():
             if name not in _STANDARD_RECORD_FIELDS and not (value is None and name in FIELD_NAMES):
@@ -245,5 +244,5 @@ class _JsonFormatter(logging.Formatter):
         return json.dumps(line, default=str, skipkeys=True)
 
 
-#: Attributes of each record of `logging`.
+#: Attributes that every `logging.LogRecord` has. Any other attribute is logged as an extra field.
 _STANDARD_RECORD_FIELDS = {*vars(logging.makeLogRecord({})), "asctime", "message", "taskName"}

@@ -1,4 +1,4 @@
-"""Addresses as `host:port`, alone and in the list of members: validation, and which of them cannot be dialed."""
+"""Parses and validates `host:port` addresses and member lists, and recognizes addresses that peers cannot dial."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-#: A host name, an IPv4 address or an IPv6 address in brackets; then a port.
+#: Matches a host name, an IPv4 address or a bracketed IPv6 address, followed by a port.
 PATTERN = r"^(\[[0-9A-Fa-f:.]+\]|[^\s:\[\]/,=]+):[0-9]{1,5}$"
 
 
 def split(address: str) -> tuple[str, int]:
-    """(host, port) of a text that matches PATTERN, the host without brackets."""
+    """Split an address that matches PATTERN into (host, port). An IPv6 host loses its brackets."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def is_wildcard(address: str) -> bool:
-    """Return True for 0.0.0.0 and [::]: a node can listen on them, but no other node can dial them."""
+    """Return True for 0.0.0.0 and [::]. A node can listen on these addresses, but no other node can dial them."""
     host = address.rpartition(":")[0].strip("[]") or address
     try:
         return ipaddress.ip_address(host).is_unspecified
@@ -27,7 +27,7 @@ def is_wildcard(address: str) -> bool:
 
 
 def is_loopback(address: str) -> bool:
-    """Return True if only this machine can reach the address. Does not ask a resolver."""
+    """Return True if only this machine can reach the address. Does no DNS lookup."""
     host = split(address)[0]
     try:
         return ipaddress.ip_address(host).is_loopback
@@ -36,7 +36,7 @@ def is_loopback(address: str) -> bool:
 
 
 def validate(text: Any) -> str:
-    """Return `text` if it is host:port. Raises ValueError with the reason."""
+    """Return `text`, stripped, if it is a valid host:port. Otherwise raise ValueError with the reason."""
     address = text.strip() if isinstance(text, str) else ""
     if re.match(PATTERN, address) and split(address)[1] <= 65535 and _is_valid_host(split(address)[0]):
         return address
@@ -44,7 +44,7 @@ def validate(text: Any) -> str:
 
 
 def _is_valid_host(host: str) -> bool:
-    """Return False for names that cannot be resolved, such as a..b."""
+    """Return False for malformed host names, such as a..b."""
     try:
         return bool(host.encode("idna"))
     except UnicodeError:
@@ -67,7 +67,7 @@ def _explain_invalid(text: str) -> str:
 
 
 def parse_members(value: Any) -> dict[str, str]:
-    """Return the members of `n1=host:port,n2=host:port`, or of a table. Raises ValueError."""
+    """Parse `n1=host:port,n2=host:port`, or a TOML table, into addresses by node name. Raises ValueError."""
     parsed: dict[str, str] = {}
     for name, address in value.items() if isinstance(value, dict) else _split_pairs(value):
         if name in parsed:
@@ -80,7 +80,10 @@ def parse_members(value: Any) -> dict[str, str]:
 
 
 def _split_pairs(text: Any) -> list[tuple[str, str]]:
-    """Split the list at commas, and at blanks, line ends and semicolons, which names and addresses cannot contain."""
+    """Split a member list into (name, address) pairs.
+
+    Commas, whitespace and semicolons all separate items, since names and addresses cannot contain them.
+    """
     items = re.split(r"[,;\s]+", re.sub(r"\s*=\s*", "=", text)) if isinstance(text, str) else None
     pairs = [item.partition("=") for item in items or () if item]
     if items is None or not all(equals for _, equals, _ in pairs):
@@ -89,7 +92,10 @@ def _split_pairs(text: Any) -> list[tuple[str, str]]:
 
 
 def find_duplicate_member(members: Mapping[str, str]) -> str | None:
-    """Return which members are one node under two names or at one address, or None."""
+    """Return an error message if two members share an address or have names that differ only in case.
+
+    Otherwise return None.
+    """
     names: dict[str, str] = {}
     names_by_address: dict[str, str] = {}
     for name, address in members.items():

@@ -1,7 +1,8 @@
-"""Backups of a running node, for `GET /v1/cluster/snapshot`.
+"""Creates backups of a running node, for `GET /v1/cluster/snapshot`.
 
-Owns the file that a backup is written to and sent from. Invariant: there is at most one, and none remains on the disk.
-The file has no name while it is sent, and the next start deletes what a crash left.
+This module owns the temporary file that a backup is written to and streamed from. Invariant: there is at most one such
+file, and none is left on the disk. The file is unlinked before it is streamed, and the next start deletes any leftover
+of a crash.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _CHUNK_BYTES = 256 * 1024
 
 
 class FileBackup:
-    """Implements `api.ports.Backup`."""
+    """A backup that is streamed from an open snapshot file. Implements `api.ports.Backup`."""
 
     def __init__(self, file: BinaryIO, head: SnapshotHead) -> None:
         self._file = file
@@ -33,9 +34,10 @@ class FileBackup:
 
 
 class Backups:
-    """`write` creates a snapshot at a path (`RaftReplica.backup`).
+    """Creates one backup at a time.
 
-    `room_bytes` returns the free disk space beyond the reserve and the size of the tables.
+    `write` writes a snapshot to a path (`RaftReplica.backup`). `spare_bytes` returns the free disk space minus the
+    reserve and the size of the tables.
     """
 
     def __init__(
@@ -49,7 +51,7 @@ class Backups:
 
     @asynccontextmanager
     async def backup(self) -> AsyncIterator[FileBackup]:
-        """Raises BackupRefused."""
+        """Create a backup and yield it for streaming. Raises BackupRefused."""
         if self._busy:
             raise BackupRefused("this node is already making a backup: wait, or ask another node")
         self._busy = True
@@ -72,7 +74,7 @@ class Backups:
             file = self._path.open("rb")
             self._path.unlink()
         except EnvironmentDamaged:
-            raise  # the node ends
+            raise  # damaged data is fatal: the node exits
         except (OSError, StorageError, SnapshotError) as error:
             raise BackupRefused(f"this node cannot make a backup ({error}): ask another node") from error
         return head, file

@@ -1,8 +1,8 @@
-"""A certificate authority in a folder, for tests and for clusters on one machine.
+"""A minimal certificate authority (CA) stored in a folder, for tests and for clusters on one machine.
 
-The files are `ca.crt`, `ca.key`, and `NODE.crt` and `NODE.key` for each node. The authority's key is next to the
-certificates, so anyone who can read the folder can act as a node. Do not use it for a valuable cluster. Invariant: only
-the owner can ever read its files.
+The files are `ca.crt`, `ca.key`, and `NODE.crt` and `NODE.key` for each node. The CA's key is stored next to the
+certificates, so anyone who can read the folder can impersonate a node. Do not use it for a production cluster.
+Invariant: the files are never readable by anyone but their owner.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from raftq.node import secret_file
 
 CA_DAYS = 3650
 NODE_DAYS = 365
-#: A certificate that expires sooner is replaced.
+#: A certificate is renewed if it expires within this period.
 RENEW_BEFORE = timedelta(days=60)
-#: Names of every node on its own machine.
+#: Loopback names that every node certificate includes.
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class CertificateAuthority:
     def __init__(self, folder: Path) -> None:
-        """Open the authority in `folder`, or create it if there is none.
+        """Open the CA in `folder`, or create it if there is none.
 
-        Raises OSError, and ValueError for unreadable files.
+        Raises OSError, and ValueError for files that cannot be parsed.
         """
         self.folder = folder
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -55,9 +55,9 @@ class CertificateAuthority:
         return self.folder / f"{node}.key"
 
     def issue(self, node: str, hosts: Iterable[str], days: int = NODE_DAYS) -> None:
-        """Replace the certificate of `node`, which is reached at `hosts`."""
+        """Issue a new key and certificate for `node`, valid for the names in `hosts`. Existing files are replaced."""
         key = ec.generate_private_key(ec.SECP256R1())
-        # Nodes identify each other by the URI, see `replication.network.security`.
+        # Nodes identify each other by this URI in the certificate, see `replication.network.security`.
         node_uri = x509.UniformResourceIdentifier(f"raftq://node/{node}")
         names = x509.SubjectAlternativeName([node_uri, *map(_alternative_name, dict.fromkeys((*hosts, *_LOCAL_HOSTS)))])
         usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
@@ -69,7 +69,7 @@ class CertificateAuthority:
         _replace(self.certificate_path(node), certificate.public_bytes(Encoding.PEM))
 
     def ensure(self, node: str, hosts: Iterable[str]) -> None:
-        """Issue a certificate unless `node` has one that is valid for a while."""
+        """Issue a certificate, unless `node` has a usable one that does not expire within RENEW_BEFORE."""
         try:
             current = x509.load_pem_x509_certificate(self.certificate_path(node).read_bytes())
         except FileNotFoundError:
@@ -79,7 +79,10 @@ class CertificateAuthority:
             self.issue(node, hosts)
 
     def _key_matches(self, node: str, certificate: x509.Certificate) -> bool:
-        """Return whether the key belongs to the certificate. While both are being replaced, one of them is older."""
+        """Return whether the node's key file matches the certificate.
+
+        They differ if `issue` has replaced only one of the two files.
+        """
         try:
             key = load_pem_private_key(self.key_path(node).read_bytes(), None)
         except FileNotFoundError:
@@ -90,7 +93,7 @@ class CertificateAuthority:
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "raftq, an authority for tests")])
         builder = _builder("raftq, an authority for tests", name, key, CA_DAYS, authority=True)
-        # The key first: a certificate without its key would look like a complete authority.
+        # Write the key first: a certificate without its key would look like a complete CA.
         _replace(self.folder / "ca.key", _key_to_pem(key))
         _replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
 
@@ -112,12 +115,13 @@ def _builder(
     )
     return (
         x509.CertificateBuilder()
-        # A common name has at most 64 characters. Only the alternative names are verified.
+        # A common name is limited to 64 characters. Truncating is safe: only the subject alternative names are
+        # verified.
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject[:64])]))
         .issuer_name(issuer)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        # Clocks of other machines may be behind.
+        # Backdate the certificate, because the clocks of other machines may be behind.
         .not_valid_before(now - timedelta(hours=1))
         .not_valid_after(now + timedelta(days=days))
         .add_extension(x509.BasicConstraints(ca=authority, path_length=0 if authority else None), critical=True)
@@ -138,7 +142,7 @@ def _key_to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _replace(path: Path, data: bytes) -> None:
-    """Replace the file completely. Others can never read it."""
+    """Replace the file atomically. At no point can other users read it."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.new")
     secret_file.write(temporary, data)
     temporary.replace(path)

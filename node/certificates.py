@@ -1,7 +1,8 @@
-"""The certificate, key and trusted authority of a node, read again whenever their files change.
+"""Loads a node's TLS certificate, key and CA, and reloads them whenever their files change.
 
-`look` finds changed files. New connections use the new content, existing ones continue. Invariant: certificate, key and
-authority in use always fit together. Unusable files change nothing, and are reported until they are usable.
+`Certificates.poll` detects changed files. New connections use the new certificates, and existing connections continue.
+Invariant: the certificate, key and CA in use always match each other. Unusable files are ignored, and are logged until
+they are fixed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
-from raftq import text_files as text_files
+from raftq import text_files
 from raftq.node import secret_file
 from raftq.node.secret_file import UnusableFile
 from raftq.tls_trust import create_context, extension_hint, file_stamp, handshake_failure_reason, normalize_verify_flags
@@ -37,7 +38,10 @@ _log = structlog.get_logger("raftq.node")
 
 
 class TlsFiles(NamedTuple):
-    """PEM files. The names of their settings begin with `side`: `peer_tls_cert`, ..."""
+    """Paths of the PEM files for the API or for peers.
+
+    `side` is the prefix of their settings, as in `peer_tls_cert`.
+    """
 
     side: Literal["api", "peer"]
     cert: Path | None
@@ -46,9 +50,9 @@ class TlsFiles(NamedTuple):
 
 
 class CertificateWarning(NamedTuple):
-    """A problem that a person should fix. It is logged again every `seconds`."""
+    """A certificate problem that an operator should fix. It is logged again every `repeat_seconds`."""
 
-    #: Level of the standard library's logging.
+    #: Log level, as defined by the standard `logging` module.
     level: int
     line: str
     repeat_seconds: float
@@ -57,20 +61,21 @@ class CertificateWarning(NamedTuple):
 class _LoadedContexts(NamedTuple):
     server: ssl.SSLContext | None
     client: ssl.SSLContext
-    #: The certificate or authority that expires first.
+    #: Path and content of whichever expires first, the node's certificate or the CA's.
     first_to_expire: tuple[Path, x509.Certificate] | None
 
 
 class Certificates:
-    """With `mutual`, both sides of a connection need a certificate from the authority, as between nodes.
+    """The TLS contexts for one set of PEM files, reloaded when the files change.
 
-    Otherwise only the server does, as for the API.
+    With `mutual`, both ends of a connection need a certificate from the CA, as between nodes. Otherwise only the server
+    needs one, as for the API.
     """
 
     def __init__(
         self, files: TlsFiles, *, mutual: bool, now: Callable[[], datetime] = lambda: datetime.now(UTC)
     ) -> None:
-        """Raises Unusable."""
+        """Load the files. Raises UnusableFile."""
         self._files, self._mutual, self._now = files, mutual, now
         self._last_stamp = self._stamp()
         self._loaded = _load(files, mutual)
@@ -79,28 +84,28 @@ class Certificates:
         self._logged_at: dict[str, float] = {}
 
     def server_context(self) -> ssl.SSLContext:
-        """Return the context for accepting a connection now."""
+        """Return the current TLS context for accepting a connection."""
         assert self._loaded.server is not None, "there is no certificate to serve with"
         return self._loaded.server
 
     def client_context(self) -> ssl.SSLContext:
-        """Return the context for opening a connection now."""
+        """Return the current TLS context for opening a connection."""
         return self._loaded.client
 
     def listener_context(self) -> ssl.SSLContext:
-        """Return a context for the whole life of a server.
+        """Return a TLS context that a listening server can keep for its whole life.
 
-        Each new connection gets the current content of the files.
+        It switches each new connection to the most recently loaded certificates.
         """
         if self._listener_context is None:
             self._listener_context = _make_server_context(self._files, self._mutual)
-            # It is called for every handshake, even if the client names no server.
+            # The SNI callback runs for every handshake, even if the client sends no server name.
             self._listener_context.sni_callback = self._use_current_context
         return self._listener_context
 
     @property
     def expires_seconds(self) -> float:
-        """Return when the first of them expires, in Unix time, or infinity if there are none."""
+        """Unix time at which the certificate or the CA expires, whichever is first. Infinity if there is neither."""
         return (
             self._loaded.first_to_expire[1].not_valid_after_utc.timestamp()
             if self._loaded.first_to_expire
@@ -108,7 +113,7 @@ class Certificates:
         )
 
     def poll(self) -> None:
-        """Load changed files, and report problems."""
+        """Reload the files if they have changed, and log any warnings that are due."""
         current_stamp = self._stamp()
         if current_stamp != self._last_stamp:
             self._last_stamp = current_stamp
@@ -149,7 +154,7 @@ class Certificates:
 
 
 async def watch(certificate_sets: Sequence[Certificates]) -> None:
-    """Check the files until cancelled."""
+    """Poll the certificate files for changes until the task is cancelled."""
     while True:
         await asyncio.sleep(POLL_SECONDS)
         for certificates in certificate_sets:
@@ -157,20 +162,20 @@ async def watch(certificate_sets: Sequence[Certificates]) -> None:
 
 
 def _load(files: TlsFiles, mutual: bool) -> _LoadedContexts:
-    """Raises Unusable."""
+    """Read and validate the PEM files, and build their TLS contexts. Raises UnusableFile."""
     expiring: list[tuple[Path, x509.Certificate]] = []
     if files.cert is not None and files.key is not None:
         leaf = _read_certificates(files.cert, f"{files.side}_tls_cert")[0]
         _check_key(files.key, f"{files.side}_tls_key", files.cert, leaf)
         expiring.append((files.cert, leaf))
     if files.ca is not None:
-        # While an authority is being replaced, the file contains both the old and the new one.
+        # During a CA rotation, the file contains both the old and the new CA. Only the later expiry matters.
         newest = max(_read_certificates(files.ca, f"{files.side}_tls_ca"), key=lambda item: item.not_valid_after_utc)
         expiring.append((files.ca, newest))
     try:
         server = None if files.cert is None else _make_server_context(files, mutual)
         client = _make_client_context(files, mutual)
-    except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+    except (OSError, ValueError) as error:  # includes ssl.SSLError, a subclass of OSError
         raise UnusableFile(f"{files.side}_tls_cert, _key and _ca cannot be used together: {error}") from error
     if mutual and server is not None:
         _check_key_usage(files, server, client)
@@ -207,7 +212,7 @@ def _make_server_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_REQUIRED
         with _for_openssl(files.ca) as ca:
             normalize_verify_flags(context).load_verify_locations(ca)
-        # A resumed session would skip the verification of the client's certificate.
+        # Disable session tickets: a resumed session would skip the verification of the client's certificate.
         context.num_tickets = 0
     return context
 
@@ -216,14 +221,18 @@ def _make_client_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
     context = create_context(files.ca)
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if mutual else ssl.TLSVersion.TLSv1_2
     if mutual:
-        # Nodes are dialed by address, but their certificates contain the node's name (`replication.network.security`).
+        # Peers are dialed by address, but their certificates identify them by node name
+        # (`replication.network.security`).
         context.check_hostname = False
         _load_cert_chain(context, files)
     return context
 
 
 def _check_key_usage(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
-    """Raise Unusable if an extension keeps other nodes from accepting the certificate: connect this node to itself."""
+    """Raise UnusableFile if an X.509 extension would make peers refuse the certificate.
+
+    The test is an in-memory handshake of this node with itself.
+    """
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     dialed, accepted = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
     for side in (dialed, accepted, dialed, accepted):
@@ -233,25 +242,31 @@ def _check_key_usage(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLCon
             continue
         except ssl.SSLError as error:
             if (extension := extension_hint(error)) is None:
-                return  # such as an expired certificate, which `Certificates.warnings` reports
-            line = f"{files.side}_tls_cert: other nodes refuse {files.cert}: {handshake_failure_reason(error)}: {extension}"
+                return  # another problem, such as an expired certificate, which `Certificates.warnings` reports
+            reason = handshake_failure_reason(error)
+            line = f"{files.side}_tls_cert: other nodes refuse {files.cert}: {reason}: {extension}"
             raise UnusableFile(line) from error
 
 
 def _load_cert_chain(context: ssl.SSLContext, files: TlsFiles) -> None:
     with _for_openssl(files.cert) as cert, _for_openssl(files.key) as key:
         assert cert is not None
-        context.load_cert_chain(cert, key, password="")  # an empty password prevents a prompt on the terminal
+        # an empty password stops OpenSSL from prompting on the terminal
+        context.load_cert_chain(cert, key, password="")
 
 
 def _strip_bom(data: bytes) -> bytes:
-    """Return `data` without a byte-order mark, which OpenSSL would take for text before the first certificate."""
+    """Return PEM data without a byte-order mark, which OpenSSL would treat as text before the first certificate."""
     return text_files.decode(data).encode() if data.startswith(text_files.BYTE_ORDER_MARKS) else data
 
 
 @contextmanager
 def _for_openssl(path: Path | None) -> Iterator[Path | None]:
-    """Return the path, or a pipe with the text if the file has a byte-order mark. So no key is written to disk."""
+    """Yield a path from which OpenSSL can read the PEM file.
+
+    If the file has a byte-order mark, the path is a pipe with the cleaned text, so that no copy of a key is written to
+    disk.
+    """
     data = b"" if path is None else path.read_bytes()
     if (pem := _strip_bom(data)) is data:
         yield path

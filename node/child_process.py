@@ -1,4 +1,4 @@
-"""Processes, settings, logs and ports of the nodes that `raftq up` runs on this machine."""
+"""Spawns the node processes of a local cluster (`raftq up`), with their flags, log files and port checks."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from raftq.node_process import spawn_node
 
 HOST = "127.0.0.1"
 _LOG_BYTES_MAX = 64 << 20
-#: Variables not passed to the node. It needs no token, and others can read its environment in /proc.
+#: Environment variables that are not passed to the node. It needs no token, and its environment is visible in /proc.
 _WITHHELD_VARIABLES = frozenset(("RAFTQ_TOKEN", "RAFTQ_CA"))
 
 
 def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> subprocess.Popen[bytes]:
-    """Start `node`. A large log is renamed to `.1` first."""
+    """Start the process of `node`. If its log file is too large, the file is first rotated to `.log.1`."""
     log = Path(node.log)
     if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
         log.replace(log.with_suffix(".log.1"))
-    # RAFTQ_CONFIG may name a file that sets `join`. The flag of a joining node overrides the variable.
+    # RAFTQ_CONFIG may name a file that sets `join`, so override that. A joining node's --join flag overrides RAFTQ_JOIN
+    # in turn.
     environ = {name: value for name, value in os.environ.items() if name not in _WITHHELD_VARIABLES} | {
         "RAFTQ_JOIN": "false"
     }
@@ -31,7 +32,10 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
 
 
 def _setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
-    """Return the node's settings. Only a joining node gets all members; others get the first members."""
+    """Return the node's command-line flags.
+
+    `--members` lists all nodes for a joining node, and only the initial members for the others.
+    """
     listed = [member for member in state.nodes if node.joins or not member.joins]
     members = ",".join(f"{member.id}={member.peer_address}" for member in listed)
     settings = {
@@ -50,7 +54,7 @@ def _setting_flags(state: LocalClusterState, node: LocalNode) -> list[str]:
 
 
 def is_port_taken(port: int) -> bool:
-    """Return whether a program listens on the port. Remaining connections of an ended program do not matter."""
+    """Return whether a process listens on the port. Lingering connections of an exited process do not count."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

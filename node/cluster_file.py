@@ -1,8 +1,9 @@
-"""`cluster.json`: the processes of a local cluster, for scripts and for the commands that change it.
+"""Reads and writes `cluster.json`, which lists the nodes and processes of a local cluster (`raftq up`) for scripts and
+other commands.
 
-The file is written completely and then renamed, so readers always find a valid one. Writers (the supervisor, `raftq
-kill`, `raftq cluster add`) change its current content under a lock, so that no change is lost. The supervisor starts
-and stops nodes to match the file.
+The file is replaced atomically, so readers always find a valid one. Writers (the supervisor, `raftq kill`,
+`raftq cluster add`) do their read-modify-write under a lock, so that no update is lost. The supervisor starts and stops
+nodes to match the file.
 """
 
 from __future__ import annotations
@@ -22,28 +23,29 @@ class LocalNode(msgspec.Struct):
     id: str
     api_url: str
     peer_address: str
-    #: Process id, or None if the node does not run.
+    #: Process id, or None if the node is not running.
     pid: int | None
     #: Data folder of the node.
     data: str
-    #: Log file. Each start appends to it.
+    #: Path of the node's log file. Each start appends to it.
     log: str
     #: Set by `raftq kill`. The supervisor does not start the node until `raftq start`.
     kept_down: bool = False
-    #: The node was added later: it starts with an empty folder and waits to be added (`--join`).
+    #: True if the node was added after the cluster was created: it starts with an empty data folder and `--join`.
     joins: bool = False
-    #: When the cluster has removed the member, the supervisor stops the node and removes it from the file.
+    #: True if the node is being removed. Once it is no longer a member, the supervisor stops it and deletes this entry.
     leaves: bool = False
 
 
 class LocalClusterState(msgspec.Struct):
     cluster_id: str
     nodes: list[LocalNode]
-    #: The cluster uses certificates, a secret and tokens, from the folder `secure` next to this file.
+    #: True if the cluster uses TLS, a shared secret and tokens. Their files are in the folder `secure` next to
+    #: `cluster.json`.
     secure: bool = False
 
     def node(self, node_id: str) -> LocalNode:
-        """Return the node. Raises Fatal if there is none with that name."""
+        """Return the node with this name. Raises Fatal if there is none."""
         if (entry := self.find(node_id)) is None:
             names = ", ".join(node.id for node in self.nodes)
             raise Fatal(Exit.USAGE, f"there is no node {node_id}: the cluster has {names}")
@@ -54,7 +56,7 @@ class LocalClusterState(msgspec.Struct):
 
 
 class ClusterFile:
-    """The `cluster.json` of `folder`."""
+    """Locked, atomic access to the `cluster.json` in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self.path = folder / "cluster.json"
@@ -62,7 +64,7 @@ class ClusterFile:
         self._lock = folder / "cluster.json.lock"
 
     def read(self) -> LocalClusterState | None:
-        """Return the state, or None if there is no cluster. Raises Fatal for an invalid file."""
+        """Return the file's content, or None if the file does not exist. Raises Fatal if it is invalid."""
         try:
             return msgspec.json.decode(text_files.read(self.path), type=LocalClusterState)
         except FileNotFoundError:
@@ -83,7 +85,10 @@ class ClusterFile:
 
     @contextmanager
     def change(self) -> Iterator[LocalClusterState]:
-        """Yield the state for changes. They are written when the block ends without an exception."""
+        """Lock the file and yield its content for editing.
+
+        The changes are saved if the block exits without an exception.
+        """
         with self._locked():
             state = self.read()
             assert state is not None, f"{self.path} is gone"
@@ -93,7 +98,7 @@ class ClusterFile:
                 self._replace(state)
 
     def _replace(self, state: LocalClusterState) -> None:
-        """Raises Fatal."""
+        """Write the file atomically. Raises Fatal."""
         try:
             encoded = msgspec.json.encode(state)
         except UnicodeEncodeError as error:
@@ -116,8 +121,9 @@ class ClusterFile:
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
-        """Raises Fatal."""
-        import fcntl  # Windows lacks it, and `manage.py raftq_worker` imports this module there
+        """Hold the exclusive lock for writers of `cluster.json`. Raises Fatal."""
+        # imported here because Windows lacks fcntl, and `manage.py raftq_worker` imports this module on Windows
+        import fcntl
 
         try:
             opened = self._lock.open("wb")

@@ -1,7 +1,7 @@
-"""The settings of a node. `Config` is the only place that defines a setting's name, type, default and help.
+"""Defines the settings of a node. `Config` is the only place that defines a setting's name, type, default and help.
 
 The TOML key, the variable RAFTQ_<NAME>, the flag --<name> and the table in docs/configuration.md are derived from it
-(`node.config_sources`). This module reads no file and opens no socket.
+(`node.config_sources`). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from raftq import text_files, units
 from raftq.node import addresses
 from raftq.urls import node_urls
 
-#: A request is replicated in one piece, which must be well below the limit for a peer's frame
-#: (`replication.network.wire`).
+#: Upper limit of `batch_bytes_max`. A request is replicated whole, so it must be well below the maximum size of a frame
+#: between peers (`replication.network.wire`).
 BATCH_BYTES_LIMIT = 32 << 20
-#: With less, no client could send a request.
+#: Lower limit of the size settings for request lines and headers. Below it, no client could send a request.
 HEAD_BYTES_MIN = 512
 
 
@@ -28,12 +28,15 @@ class ByteCount(int):
 
 
 def about(text: str) -> Meta:
-    """Return the help text of a setting."""
+    """Return the annotation that attaches a help text to a setting."""
     return Meta(description=text)
 
 
 def _parsed_by(parser: Callable[[Any], Any]) -> dict[str, Any]:
-    """Return a `Meta.extra` with the function that converts a setting's text. It raises ValueError."""
+    """Return a `Meta.extra` that attaches a parser to a setting's type.
+
+    The parser converts the raw value, or raises ValueError.
+    """
     return {"read": parser}
 
 
@@ -42,7 +45,7 @@ def _milliseconds(value: Any) -> int:
 
 
 def _count(value: Any) -> Any:
-    """Return the number in a text. A file has numbers, too."""
+    """Parse an integer from text. A value from a TOML file may already be a number, and is returned unchanged."""
     return units.integer(value) if isinstance(value, str) else value
 
 
@@ -65,7 +68,7 @@ def _urls(text: Any) -> str:
 
 
 def _normalize_word(text: Any) -> str:
-    """Return the word in lower case, and `warning` for `warn`."""
+    """Convert a setting's value to lower case, and accept `warn` as an alias of `warning`."""
     word = str(text).lower()
     return "warning" if word == "warn" else word
 
@@ -264,12 +267,12 @@ class Config(Struct, frozen=True, kw_only=True):
 
     @property
     def first_members(self) -> dict[str, str]:
-        """Return the first members of the cluster. With `join`, return members to contact."""
+        """The initial members of the cluster. With `join`, these are the existing members to contact."""
         return self.members or {self.node_id: self.public_peer_address}
 
 
 def find_conflict(config: Config) -> str | None:
-    """Return why settings contradict each other and what to do, or None."""
+    """Return an error message with a fix if settings contradict each other, otherwise None."""
     return _address_conflict(config) or _tls_file_conflict(config) or _limit_conflict(config)
 
 
@@ -287,7 +290,8 @@ def _address_conflict(config: Config) -> str | None:
         return f"peer_address is {peer}, but members has {own} at {config.members[own]}: make them equal"
     if any(addresses.is_wildcard(address) for address in (peer, *config.first_members.values())):
         return "other nodes cannot dial 0.0.0.0 or [::]: name the host in members, or peer_address"
-    stays_alone = addresses.split(peer)[1] == 0  # clients then need no URL of another node
+    # port 0 means a single-node cluster, which never redirects clients to `api_url`
+    stays_alone = addresses.split(peer)[1] == 0
     if not stays_alone and any(addresses.is_wildcard(item.partition("://")[2]) for item in url.split(",")):
         return f"clients cannot dial {url}: set api_url to the URL that they use"
     is_alone = not config.join and len(config.first_members) == 1

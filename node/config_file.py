@@ -1,4 +1,4 @@
-"""Reads a node's settings from a TOML file. An error message says on which line the mistake is, and what to do."""
+"""Reads a node's settings from a TOML file. Error messages name the faulty line and say how to fix it."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from raftq import text_files
 from raftq.node import addresses
 from raftq.node.exit_codes import Exit, Fatal
 
-#: A member with a name this similar to a setting's is a setting below [members] by mistake.
+#: If a key under [members] is at least this similar to a setting's name, it is treated as a misplaced setting.
 _SIMILARITY_MIN = 0.85
 
 
 def read(file: Path, names: Collection[str]) -> dict[str, Any]:
-    """Return the values in `file`, which may name only the settings `names`. Raises Fatal(CONFIG)."""
+    """Return the settings in `file`. Only the keys in `names` are allowed. Raises Fatal(CONFIG)."""
     try:
-        text = text_files.read(file).replace("\xa0", " ")  # no-break spaces come from text copied from a web page
-        # tomllib gives no line number for errors at the end of the text
-        values = tomllib.loads(f"{text}\n", parse_float=str)  # `units` reads them
+        text = text_files.read(file).replace("\xa0", " ")  # text copied from a web page may contain no-break spaces
+        # Append a newline, because tomllib gives no line number for an error at the very end of the text.
+        values = tomllib.loads(f"{text}\n", parse_float=str)  # floats stay text: the `units` module parses them
     except OSError as error:
         raise Fatal(Exit.CONFIG, f"cannot read the configuration {file}: {error.strerror}") from error
     except tomllib.TOMLDecodeError as error:
@@ -43,7 +43,7 @@ def read(file: Path, names: Collection[str]) -> dict[str, Any]:
 
 
 def closest_name(name: str, names: Collection[str], similarity_min: float = 0.6) -> str | None:
-    """Return the name that a misspelt `name` probably means, also if it is in capitals or has hyphens."""
+    """Return the entry of `names` that a misspelt `name` probably means, or None. Case and hyphens are ignored."""
     plain = name.lower().replace("-", "_").removeprefix("raftq_")
     return next(iter(difflib.get_close_matches(plain, names, n=1, cutoff=similarity_min)), None)
 
@@ -58,19 +58,22 @@ def _explain_unknown(name: str, value: Any, names: Collection[str]) -> str:
 
 
 def _misplaced_setting(name: str, value: Any, names: Collection[str]) -> str | None:
-    """Return the setting that the member `name` probably means. A node may be called `data` if it has an address."""
+    """Return the setting that a key under [members] probably means, or None.
+
+    A node may be named like a setting, such as `data`, if its value is an address.
+    """
     close = closest_name(name, names, _SIMILARITY_MIN)
     has_address = isinstance(value, str) and re.match(addresses.PATTERN, value)
     return None if close is None or (has_address and "_" not in close) else close
 
 
 def _explain_toml_error(text: str, message: str) -> str:
-    """Return `why` with the line concerned, and the fix for common mistakes."""
+    """Extend tomllib's error `message` with the faulty line, and with the fix for common mistakes."""
     position = re.search(r"\(at line (\d+), column \d+\)", message)
     if position is None:
         return message
     lines = text.splitlines()
-    number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line below it
+    number = min(int(position[1]), len(lines))  # an error at the end of the text may be reported one line past the end
     line = lines[number - 1].strip()
     name, equals, value = (part.strip() for part in line.partition("="))
     if "overwrite" in message or "twice" in message:

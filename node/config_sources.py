@@ -1,6 +1,6 @@
-"""Reads a node's settings from a TOML file, then from the environment, then from flags, into a `Config`.
+"""Loads a node's `Config` from three sources: a TOML file, environment variables and flags.
 
-The last of these that has a setting counts. An error message is one line that names the place of the mistake.
+A later source overrides an earlier one. An error message is one line that names the source of the invalid value.
 """
 
 from __future__ import annotations
@@ -18,17 +18,19 @@ from raftq.node import config_file
 from raftq.node.config import Config, find_conflict
 from raftq.node.exit_codes import Exit, Fatal
 
-#: The settings by name, in the order of the table.
+#: The fields of `Config` by name, in the order of their definition and of the table in the docs.
 FIELDS = {field.name: field for field in msgspec.structs.fields(Config)}
 FILE_VARIABLE = "RAFTQ_CONFIG"
-#: Variables of commands that talk to a cluster, and those that Kubernetes sets for a service named raftq.
+#: RAFTQ_* variables that are not node settings: those of client commands, and those that Kubernetes sets for a service
+#: named raftq.
 _UNRELATED_VARIABLES = re.compile(
     r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)"
 )
-#: A variable with a name this similar to a setting's is misspelt. Other programs may have variables of their own.
+#: An unknown variable that is at least this similar to a setting's name is a typo. Other unknown variables may belong
+#: to other programs.
 _SIMILARITY_MIN = 0.85
 
-#: (where it was given, setting, value as given)
+#: An unparsed setting: (description of its source, setting name, raw value).
 _RawSetting = tuple[str, str, Any]
 
 
@@ -41,31 +43,34 @@ def flag(name: str) -> str:
 
 
 def choices(name: str) -> list[str]:
-    """Return the possible values of a setting, if it has only a few."""
+    """Return the allowed values of a `Literal` setting, or [] for any other setting."""
     info = inspect.type_info(FIELDS[name].type)
     assert isinstance(info, inspect.Metadata)
     return sorted(map(str, info.type.values)) if isinstance(info.type, inspect.LiteralType) else []
 
 
 def is_switch(name: str) -> bool:
-    """Return whether the setting is true or false: its flag takes no value."""
+    """Return whether the setting is a boolean, whose flag takes no value."""
     return FIELDS[name].default is False
 
 
 def schema_text(name: str, key: Literal["title", "description"]) -> str:
-    """Return the kind of the setting's values ("title") or its help."""
+    """Return a text from the setting's annotations: its type description ("title") or its help ("description")."""
     info = inspect.type_info(FIELDS[name].type)
     assert isinstance(info, inspect.Metadata)
     return str((info.extra_json_schema or {})[key])
 
 
 def describe_type(name: str) -> str:
-    """Return a description of the setting's values."""
+    """Describe the values that the setting accepts, for help and error messages."""
     return ", ".join(choices(name)) or schema_text(name, "title")
 
 
 def load(flags: Mapping[str, str], environ: Mapping[str, str], file: Path | None = None) -> Config:
-    """Return the settings. `flags` has the given flags by the setting's name. Raises Fatal(CONFIG)."""
+    """Merge and validate the settings.
+
+    `flags` maps setting names to the values on the command line. Raises Fatal(CONFIG).
+    """
     if file is None and (file_name := _unquote(environ.get(FILE_VARIABLE, ""))):
         file = text_files.expand_path(file_name)
     values: dict[str, Any] = {}
@@ -88,10 +93,10 @@ def _from_file(file: Path | None) -> Iterator[_RawSetting]:
 
 
 def _from_environment(environ: Mapping[str, str]) -> Iterator[_RawSetting]:
-    """Yield the settings from variables.
+    """Yield the settings that environment variables define.
 
-    An empty variable counts as not set, because Docker Compose sets unset variables to "". But for a setting that may
-    be empty, it overrides the file.
+    An empty variable counts as unset, because Docker Compose turns unset variables into "". But if the setting may be
+    empty, the empty variable overrides the file.
     """
     known = {variable(name): name for name in FIELDS}
     for key, value in environ.items():
@@ -103,19 +108,22 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[_RawSetting]:
 
 
 def _misspelt_setting(key: str) -> str | None:
-    """Return the setting that a variable name probably means."""
+    """Return the setting that an unknown environment variable is probably a typo of, or None."""
     is_ours = key.startswith("RAFTQ_") and key != FILE_VARIABLE and not _UNRELATED_VARIABLES.fullmatch(key)
     return config_file.closest_name(key, FIELDS, _SIMILARITY_MIN) if is_ours else None
 
 
 def _unquote(value: str) -> str:
-    """Return the value without quotes and the Windows line end that an environment file may leave around it."""
+    """Strip the quotes and the Windows line ending that an env file may leave around a value."""
     text = value.strip()
     return text[1:-1] if text[:1] in ("'", '"') and text[-1] == text[0] else text
 
 
 def parse_setting(name: str, value: Any, source: str) -> Any:
-    """Return the value of one setting. `where` names its origin in errors. Raises Fatal(CONFIG)."""
+    """Parse and validate the value of one setting.
+
+    `source` names the value's origin in error messages. Raises Fatal(CONFIG).
+    """
     info = inspect.type_info(FIELDS[name].type)
     assert isinstance(info, inspect.Metadata)
     parser = (info.extra or {}).get("read")

@@ -1,4 +1,4 @@
-"""The table of settings for docs/configuration.md and `raftq node --help`."""
+"""Describes each node setting as a table row, for docs/configuration.md and `raftq node --help`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Row(NamedTuple):
     name: str
     kind: str
     choices: list[str]
-    #: Empty if the setting is required, or empty by default.
+    #: The default value as text. Empty if the setting is required, or if its default is empty.
     default: str
     required: bool
     help: str
@@ -25,7 +25,7 @@ def rows() -> list[Row]:
 
 
 def markdown() -> str:
-    """Return the table for docs/configuration.md."""
+    """Return the Markdown table of settings for docs/configuration.md."""
     lines = ["| setting (TOML) | variable | flag | type | default | what |", "|---|---|---|---|---|---|"]
     for row in rows():
         default = "required" if row.required else f"`{row.default}`" if row.default else ""

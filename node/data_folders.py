@@ -1,4 +1,4 @@
-"""Data folders of nodes that do not run, and the exit codes for problems with them."""
+"""Opens the data folders of stopped nodes for offline commands, and maps storage errors to exit codes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from raftq.storage.snapshot import SnapshotError
 
 
 def refuse_cluster_folder(folder: Path) -> None:
-    """Raise Fatal if the folder belongs to `raftq up`. A node would start there without the data of that cluster."""
+    """Raise Fatal if the folder holds a whole `raftq up` cluster.
+
+    A node would start in it without that cluster's data.
+    """
     if (folder / "cluster.json").exists() and not (folder / "data.mdb").exists():
         raise Fatal(
             Exit.CONFIG, f"{folder} holds a whole cluster: start it with raftq up --data {shlex.quote(str(folder))}"
@@ -30,7 +33,7 @@ def refuse_cluster_folder(folder: Path) -> None:
 
 @contextmanager
 def open_environment(folder: Path) -> Iterator[Environment]:
-    """Yield the environment of a stopped node. Raises Fatal, also for errors of the data in the block."""
+    """Open the storage of a stopped node for writing. Raises Fatal, also for storage errors within the `with` block."""
     _require_data_folder(folder)
     with errors_as_fatal(folder), closing(Environment(folder)) as environment:
         yield environment
@@ -38,7 +41,7 @@ def open_environment(folder: Path) -> Iterator[Environment]:
 
 @contextmanager
 def open_read_only(folder: Path) -> Iterator[FolderReader]:
-    """Like `opened`, but nothing in the folder changes."""
+    """Like `open_environment`, but read-only: nothing in the folder changes."""
     _require_data_folder(folder)
     with errors_as_fatal(folder), closing(FolderReader(folder)) as reader:
         yield reader
@@ -51,7 +54,10 @@ def _require_data_folder(folder: Path) -> None:
 
 @contextmanager
 def errors_as_fatal(folder: Path) -> Iterator[None]:
-    """Convert errors of `folder` or of a snapshot in the block to Fatal."""
+    """Convert storage and snapshot errors within the `with` block to Fatal.
+
+    Storage errors are made to name `folder`.
+    """
     try:
         yield
     except StorageError as error:

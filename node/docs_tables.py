@@ -1,5 +1,6 @@
-"""The tables in docs/ that are generated from the code. `make docs` writes them between their marks, and a test
-compares them.
+"""Generates the reference tables in docs/ from the code: scopes, settings, exit codes, causes and metrics.
+
+`make docs` writes each table between its marker comments, and a test checks that the tables are up to date.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from raftq.node import config_table
 from raftq.node.exit_codes import Exit, needs_operator
 from raftq.node.metrics import METRICS
 
-#: The last column of exit codes after which neither a restart nor a person is needed.
+#: Text of the column "start it again?" for exit codes that need neither a restart nor an operator.
 _NORMAL_EXITS = {Exit.STOPPED: "", Exit.NOT_ALL: "a loop of `raftq lease` ends like this"}
 
 
@@ -31,7 +32,8 @@ def exit_codes() -> str:
 def metrics() -> str:
     lines = ["| metric | kind | labels | what |", "|---|---|---|---|"]
     for name, kind, description, _, labels in FAMILIES:
-        text = re.sub(r" All queues together(, including deleted ones)?\.", "", description)  # the page says it once
+        # the page states this once for all metrics
+        text = re.sub(r" All queues together(, including deleted ones)?\.", "", description)
         lines.append(f"| `{name}` | {kind} | {', '.join(labels)} | {text} |".replace("|  |", "| |"))
     lines += [f"| `{name}` | {kind} | | {text} |" for name, kind, text, _ in METRICS]
     return "\n".join(lines)
@@ -46,13 +48,14 @@ def scopes() -> str:
 
 
 class _Facts(dict[str, str]):
-    """Facts of examples. One that is missing here is shown by its name."""
+    """Placeholder values for the example messages. A missing value is shown as the placeholder's name in capitals."""
 
     def __missing__(self, name: str) -> str:
         return name.upper()
 
 
-#: Facts in the examples of causes: those of most types, and those of single types.
+#: Example values for the placeholders in `raftq why` messages: the defaults, and below them the overrides per cause
+#: type.
 _DEFAULT_FACTS = {
     "queue": "thumbnails",
     "worker": "worker-3",
@@ -117,7 +120,7 @@ def causes() -> str:
     return "\n".join(lines)
 
 
-#: (file in docs/, name of the marks) -> function that returns the table.
+#: The function that generates each table, by (file in docs/, name in the marker comments).
 TABLES = {
     ("api.md", "scopes"): scopes,
     ("configuration.md", "settings"): config_table.markdown,
@@ -128,7 +131,10 @@ TABLES = {
 
 
 def replace_table(text: str, mark: str, table: str) -> str:
-    """Return `text` with the table between its marks replaced. Raises ValueError if the marks are missing."""
+    """Return `text` with `table` between the marker comments named `mark`.
+
+    Raises ValueError if the markers are missing.
+    """
     begin, end = f"<!-- {mark}: made by `make docs` -->\n", f"\n<!-- end of {mark} -->"
     before, rest = text.split(begin, 1)
     _, after = rest.split(end, 1)

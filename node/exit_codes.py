@@ -1,10 +1,10 @@
-"""The exit codes of `raftq`, and the exception that ends a process with a code and one line.
+"""The exit codes of `raftq`, and the exception that terminates the process with a code and a one-line message.
 
-The line says what is wrong and what to do. A service manager should restart a node after UNEXPECTED, COMMIT_FAILED and
-NO_MEMORY. After the other codes a person must act first (`needs_operator`). docs/operations.md lists the codes, and a
-test compares them.
+The message says what is wrong and what to do. A service manager should restart a node after UNEXPECTED, COMMIT_FAILED
+and NO_MEMORY. After the other codes an operator must act first (`needs_operator`). docs/operations.md lists the codes,
+and a test checks that list.
 
-Python 3.7 must be able to read this module, so that a Python that is too old gets an error message instead of a
+Python 3.7 must be able to parse this module, so that a Python that is too old gets an error message instead of a
 SyntaxError.
 """
 
@@ -14,7 +14,7 @@ import enum
 
 
 class Exit(enum.IntEnum):
-    #: The description in docs/operations.md and `raftq --help`.
+    #: Description of the exit code, shown in docs/operations.md and `raftq --help`.
     meaning: str
 
     def __new__(cls, code: int, meaning: str) -> Exit:
@@ -54,7 +54,7 @@ class Exit(enum.IntEnum):
 
 
 class Fatal(Exception):
-    """End the process with `code` and one line on stderr."""
+    """Raised to exit the process with `code` and a one-line message on stderr."""
 
     def __init__(self, code: Exit, line: str) -> None:
         super().__init__(line)
@@ -66,7 +66,7 @@ def meaning(code: int) -> str:
 
 
 def needs_operator(code: int) -> bool:
-    """Return True if a restart would fail in the same way."""
+    """Return True if a restart after this exit code would fail in the same way, so that an operator must act."""
     return (
         Exit.USAGE <= code < Exit.COMMIT_FAILED
         or code in (Exit.FENCED, Exit.DIVERGED)

@@ -1,7 +1,8 @@
-"""The first token of a cluster: every node has a file with its id and digest, and the leader proposes it.
+"""Bootstraps the first API token of a cluster: every node has a file with the token's id and digest, and the leader
+proposes the token.
 
-The secret was shown once and is stored nowhere. The cluster accepts each id only once, so a revoked first token does
-not return.
+The token's secret is shown once and stored nowhere. The cluster accepts each id only once, so a revoked first token
+does not come back.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from raftq.replication.replica import OutcomeUnknown, Replica, ReplicaError
 
 NAME = "first"
 RETRY_SECONDS = 0.2
-#: Time until the next attempt after the cluster has refused the token.
+#: Retry delay after the cluster has refused the token.
 REFUSED_RETRY_SECONDS = 60.0
 
 _log = structlog.get_logger("raftq.node")
@@ -30,7 +31,7 @@ _log = structlog.get_logger("raftq.node")
 
 class FirstToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     id: str
-    #: Hexadecimal digest of the secret.
+    #: SHA-256 digest of the token's secret, in hexadecimal.
     sha256: str
 
 
@@ -42,14 +43,14 @@ class _Leader(Protocol):
 
 
 def generate() -> tuple[str, bytes]:
-    """Return the text of a new token, and the content of its file."""
+    """Generate a token. Return its text for the user, and the content of the `first_token_file` for the nodes."""
     token = token_format.new()
     stored = FirstToken(token.id, token_format.digest(token.secret).hex())
     return token_format.text(token), msgspec.json.encode(stored) + b"\n"
 
 
 def read(path: Path) -> CreateToken:
-    """Raises Unusable."""
+    """Read a `first_token_file`, and return the command that creates its token. Raises UnusableFile."""
     try:
         stored = msgspec.json.decode(text_files.read(path), type=FirstToken)
         digest = bytes.fromhex(stored.sha256)
@@ -62,13 +63,16 @@ def read(path: Path) -> CreateToken:
 
 
 async def ensure_in_cluster(node: _Leader, command: CreateToken) -> None:
-    """Propose the token whenever this node leads, until the cluster has it or has had it."""
+    """Propose the token whenever this node is the leader, until the cluster has the token or has had it before."""
     while (wait := await _try_propose(node, command)) is not None:
         await asyncio.sleep(wait)
 
 
 async def _try_propose(node: _Leader, command: CreateToken) -> float | None:
-    """Return the seconds until the next step, or None if nothing is left to do."""
+    """Propose the token if that is needed and possible.
+
+    Return the delay before the next attempt in seconds, or None when done.
+    """
     try:
         view = node.replica.stale()
         if view.token(command.id) is not None:

@@ -1,6 +1,7 @@
-"""Lets only one process use a folder: an advisory lock on the folder, which ends with the process.
+"""An advisory lock (`flock`) on a folder, so that only one process uses the folder. The lock is released when the
+process exits.
 
-A node locks its data folder in the same way, so `is_locked` works for both.
+A node locks its data folder in the same way, so `is_locked` also works for data folders.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from raftq.node.exit_codes import Exit, Fatal
 
 class FolderLock:
     def __init__(self, folder: Path, in_use: str | None = None) -> None:
-        """Lock `folder` until `unlock`, and create it if needed.
+        """Create `folder` if needed, and lock it until `unlock`.
 
-        Raises Fatal. `in_use`: what it says if another process has locked the folder."""
+        Raises Fatal. `in_use` is the error message for the case that another process holds the lock.
+        """
         try:
             folder.mkdir(parents=True, exist_ok=True)
             self._descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)

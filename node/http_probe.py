@@ -1,4 +1,7 @@
-"""Sends one HTTP request to a node, using only the standard library. Does not follow redirects."""
+"""A minimal synchronous HTTP client for single requests to a node.
+
+It uses only the standard library, and does not follow redirects.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ from raftq.tls_trust import TrustStore
 
 
 class Credentials(NamedTuple):
-    """The token to send, and the file of authorities to trust.
+    """The token to send, and the CA file to trust. Without a CA file, the system's CAs are trusted.
 
-    None: those of the system. Its repr does not contain the token.
+    The repr omits the token.
     """
 
     token: str | None = None
@@ -33,12 +36,12 @@ _trust = functools.cache(TrustStore)
 
 class ProbeResponse(NamedTuple):
     status: int
-    #: URL of a redirect.
+    #: The `Location` header of a redirect, or None.
     location: str | None
     text: str
 
     def json(self) -> Any:
-        """Raises msgspec.DecodeError."""
+        """Decode the response body as JSON. Raises msgspec.DecodeError."""
         return msgspec.json.decode(self.text)
 
 
@@ -51,10 +54,10 @@ def request(
     credentials: Credentials = NO_CREDENTIALS,
     headers: Mapping[str, str] | None = None,
 ) -> ProbeResponse:
-    """Return the response to `curl -X method --json body url`.
+    """Send one request, like `curl -X method --json body url`, and return the response.
 
-    Raises OSError if there is no complete response, and ValueError for an invalid CA file. Each step may take
-    `seconds`.
+    Raises OSError if there is no complete response, and ValueError for an invalid CA file. `seconds` is the timeout of
+    each socket operation.
     """
     parts = urlsplit(url)
     assert parts.hostname is not None
@@ -83,9 +86,10 @@ def request(
 def cluster_status(
     api_url: str, *, seconds: float = 1.0, credentials: Credentials = NO_CREDENTIALS
 ) -> dict[str, Any] | None:
-    """Return the node's answer to GET /v1/cluster, or None if it does not answer.
+    """Return the node's response to GET /v1/cluster, or None if the request fails.
 
-    A node that waits to be added knows no tokens and answers 503 (401 in the first release). Its cluster has no nodes.
+    A node that is waiting to be added knows no tokens, and responds with 503 (401 in the first release). For such a
+    node, the result is a cluster without nodes.
     """
     try:
         response = request("GET", f"{api_url}/v1/cluster", seconds=seconds, credentials=credentials)

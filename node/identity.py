@@ -1,7 +1,7 @@
-"""The identity of a data folder: its cluster, its node, and how often the node has started.
+"""The identity stored in a data folder: its cluster, its node, and how often the node has started.
 
-The folder has a uuid, and each start has an id. Peers remember them and the number of starts. So an emptied folder or
-an old copy cannot take part under the same name (`replication.members.roster`).
+The folder has a uuid, and each start has an id. Peers remember both, and the number of starts. So a wiped folder or an
+old copy of a folder cannot rejoin under the same name (`replication.members.roster`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged
 
 IDENTITY_KEY = "identity"
-#: A file that is in a data folder while a restore fills it. It has no effect once the folder has an identity.
+#: Name of a marker file that exists while a restore fills a data folder. It is ignored once the folder has an identity.
 RESTORE_MARKER = "restoring"
 
 _MACHINE_BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
@@ -27,16 +27,17 @@ class Identity(msgspec.Struct, frozen=True):
     cluster_id: str
     node_id: str
     node_uuid: str
-    #: Number of starts on this folder, including this one.
+    #: Number of times a node has started on this data folder, including the current start.
     boot: int
-    #: Id of this start.
+    #: Random id of the current start of the node.
     boot_id: str = ""
-    #: Id of the machine's own start, or "" if the system has none.
+    #: The kernel's boot id, which changes at each reboot of the machine. Empty if the OS has none.
     machine_boot_id: str = ""
 
 
 def record_start(environment: Environment, cluster_id: str, node_id: str) -> Identity:
-    """Store and return the identity of this start. An empty folder gets a new identity.
+    """Record a new start of the node in the data folder, and return the updated identity. An empty folder gets a new
+    identity.
 
     Raises Fatal(FOREIGN_DATA) if the folder belongs to another node, and StorageError.
     """
@@ -53,7 +54,7 @@ def machine_boot_id() -> str:
 
 
 def new(cluster_id: str, node_id: str) -> Identity:
-    """Return the identity of a folder on which no node has started."""
+    """Return a fresh identity, for a data folder on which no node has started yet."""
     return Identity(cluster_id, node_id, str(uuid.uuid4()), 0)
 
 
@@ -67,10 +68,11 @@ def load(environment: Environment | FolderReader) -> Identity | None:
 
 
 def check_owner(named: dict[str, bytes], folder: Path, cluster_id: str, node_id: str) -> Identity | None:
-    """Return the identity among the `named` values of the folder, or None.
+    """Return the identity stored in the log's `named` values, or None if there is none.
 
-    Raises Fatal(FOREIGN_DATA) if it is that of another node, Fatal(CONFIG) after an interrupted restore, and
-    EnvironmentDamaged."""
+    Raises Fatal(FOREIGN_DATA) if the folder belongs to another node or cluster, Fatal(CONFIG) after an interrupted
+    restore, and EnvironmentDamaged.
+    """
     owner = _decode(named, folder)
     if owner is None and (folder / RESTORE_MARKER).exists():
         line = f"the restore into {folder} was interrupted: run raftq restore again, or empty the folder"

@@ -1,8 +1,8 @@
-"""One node: the replica with its environment, and the HTTP API, from start to stop.
+"""Assembles a node from its storage, its Raft replica and its HTTP API, and starts and stops these parts.
 
-The order matters. At the start, the replica runs before the API answers. At the stop, the API refuses new requests and
-answers those in progress, then the replica hands over leadership and writes its data, and finally the environment is
-closed.
+The order matters. At startup, the replica runs before the API serves requests. At shutdown, the API refuses new
+requests and drains those in flight, then the replica transfers leadership and flushes its data, and finally the storage
+environment is closed.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _log = structlog.get_logger("raftq.node")
 
 
 class Node:
-    """Implements `api.ports.Node`."""
+    """A running node: storage, replica and HTTP API. Implements `api.ports.Node`."""
 
     def __init__(self, config: Config, environment: Environment, identity: Identity, security: Security) -> None:
         self.config, self.environment, self.security = config, environment, security
@@ -50,9 +50,9 @@ class Node:
         self.api_url = config.public_url
         secret = security.peer.secret if security.peer else None
         self.aws_key = secret.aws_key if secret else None
-        #: How often this node has found a new leader.
+        #: Number of times this node has learned of a new leader.
         self.leaders_met = 0
-        #: Completes with the error that makes the node fail.
+        #: Future whose result is the fatal error, if the node fails.
         self.failed: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         self.folder = environment.folder
         self._role = "follower"
@@ -76,7 +76,10 @@ class Node:
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
 
     async def start(self, api_socket: socket.socket) -> None:
-        """Serve on `bound`. Raises Fatal if the node cannot listen for its peers."""
+        """Start the replica, then serve the API on `api_socket`.
+
+        Raises Fatal if the node cannot listen on an address.
+        """
         try:
             await self.replica.start()
         except OSError as error:
@@ -89,9 +92,9 @@ class Node:
         self._background_tasks = [asyncio.ensure_future(task) for task in self._background_coroutines()]
 
     def _background_coroutines(self) -> Iterator[Coroutine[Any, Any, None]]:
-        """Yield the tasks that run until the node stops."""
+        """Yield the coroutines that run in the background until the node stops."""
         if self.security.certificate_sets:
-            from raftq.node import certificates  # importing it takes 0.1 seconds
+            from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
 
             yield certificates.watch(self.security.certificate_sets)
         if self.security.first_token is not None:
@@ -109,7 +112,7 @@ class Node:
         self.environment.close()
 
     async def stop_api(self) -> None:
-        """Stop the API after a failure, so that clients use another node."""
+        """Stop the API after a fatal error, so that clients fail over to another node."""
         await self._api.stop()
 
     def leads(self) -> bool:
@@ -120,7 +123,10 @@ class Node:
         return urls and advertised_urls.url_for_client(urls, self.api_url, host)
 
     def backup(self) -> AbstractAsyncContextManager[Backup]:
-        """Raises BackupRefused if this node does not vote yet: it may have only a part of the data, or none."""
+        """Return a context manager that creates a backup.
+
+        Raises BackupRefused if this node is not a voter yet, since its data may be incomplete.
+        """
         if not any(peer.voter for peer in self.replica.status().peers if peer.id == self.config.node_id):
             raise BackupRefused("this node does not vote, and may not have all data yet: ask another node")
         return self._backups.backup()
@@ -150,7 +156,10 @@ class Node:
 
 
 def _limits(config: Config, files_max: int) -> Limits:
-    """Sizes become plain integers, which commands can hold."""
+    """Build the API's limits from the settings.
+
+    `ByteCount` values become plain integers, so that commands can contain them.
+    """
     return Limits(
         body_bytes=int(config.body_bytes_max),
         batch_messages=config.batch_messages_max,

@@ -1,4 +1,4 @@
-"""Binds listening sockets, and explains in one line why that failed."""
+"""Binds a node's listening sockets, and turns bind errors into one-line messages."""
 
 from __future__ import annotations
 
@@ -13,12 +13,16 @@ from raftq.node.exit_codes import Exit, Fatal
 
 
 def bind(address: str, setting: str) -> socket.socket:
-    """Return a socket bound to `address` that does not listen yet. Raises Fatal, which names `setting`."""
+    """Return a socket that is bound to `address` but not yet listening.
+
+    Raises Fatal, with `setting` named in the message.
+    """
     host, port = addresses.split(address)
     try:
         candidates = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         if addresses.is_loopback(address):
-            # On most machines localhost is both ::1 and 127.0.0.1. Programs expect raftq at 127.0.0.1.
+            # On most machines localhost resolves to both ::1 and 127.0.0.1. Prefer IPv4: clients expect raftq at
+            # 127.0.0.1.
             candidates.sort(key=lambda candidate: candidate[0] != socket.AF_INET)
         family, *_, name = candidates[0]
         bound = socket.socket(family, socket.SOCK_STREAM)
@@ -34,7 +38,10 @@ def bind(address: str, setting: str) -> socket.socket:
 
 
 def with_bound_port(config: Config, bound: socket.socket) -> Config:
-    """Return the settings with the port that the system chose, if `api_listen` has port 0."""
+    """If `api_listen` has port 0, return the settings with the port that the OS chose.
+
+    Otherwise return them unchanged.
+    """
     host, _, port = config.api_listen.rpartition(":")
     if int(port):
         return config
@@ -42,7 +49,7 @@ def with_bound_port(config: Config, bound: socket.socket) -> Config:
 
 
 def listen_error(error: OSError, address: str, setting: str) -> Fatal:
-    """Return why the node cannot listen on `address`."""
+    """Convert an error from binding `address` to a Fatal that says how to fix it."""
     if error.errno == errno.EADDRINUSE:
         line = f"{address} is taken by another program: stop that, or set another {setting}"
         return Fatal(Exit.PORT_TAKEN, line)

@@ -1,7 +1,7 @@
-"""A cluster of `raftq node` processes on this machine. They are children of the process that has the `LocalCluster`.
+"""Runs a cluster of `raftq node` processes on this machine, as children of the process that owns the `LocalCluster`.
 
-A lock on the folder lets one process at a time run its cluster. `cluster.json` tells others what runs where. Nothing
-here restarts a node by itself.
+A lock on the folder ensures that only one process runs the cluster. `cluster.json` tells other processes which nodes
+run where. This module never restarts a node by itself.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from raftq.node.polling import wait_until
 from raftq.node_process import last_line
 
 FIRST_PORT = 7701
-#: Difference between a node's API port and its peers' port, unless another one is chosen.
+#: Default difference between a node's peer port and its API port.
 PEER_PORT_OFFSET = 1000
 
 
 class NodeExit(NamedTuple):
     node: str
-    #: Exit code, or the negative number of the signal that ended the node.
+    #: Exit code, or the negated number of the signal that killed the node.
     code: int
     last_line: str
 
@@ -49,11 +49,11 @@ class LocalCluster:
         flags: Sequence[str] = (),
         secure: bool = False,
     ) -> None:
-        """Lock the folder, and open its cluster or create one.
+        """Lock the folder, and open its cluster or create one. No node is started yet. Raises Fatal.
 
-        A new cluster has `size` nodes (3), with API ports from `port` on and peers' ports from `peer_port` on. If it is
-        `secure`, it has certificates, a secret and tokens. An existing cluster moves its API to `port`. `flags` are
-        added to each `raftq node`. No node is started yet. Raises Fatal.
+        A new cluster has `size` nodes (default 3), with consecutive API ports from `port` and peer ports from
+        `peer_port`. A `secure` cluster has certificates, a shared secret and tokens. For an existing cluster, `port`
+        moves the API ports. `flags` are added to each `raftq node` command.
         """
         self.folder = folder.absolute()
         self.file = ClusterFile(self.folder)
@@ -61,11 +61,11 @@ class LocalCluster:
         self._lock = FolderLock(self.folder, in_use)
         self._flags = flags
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        #: The nodes with the settings of their last start.
+        #: Each node's entry in `cluster.json` at the time of its last start.
         self._started: dict[str, LocalNode] = {}
         try:
             state = self._open(size, port, peer_port, secure)
-            #: None if the cluster is not secure.
+            #: The cluster's certificates, secret and tokens, or None if it was created without `secure`.
             self.secure = _prepare_credentials(self.folder) if state.secure else None
         except BaseException:
             self._lock.unlock()
@@ -81,7 +81,7 @@ class LocalCluster:
 
     @property
     def credentials(self) -> Credentials:
-        """Return what `node.probe` needs for requests to the nodes."""
+        """The token and CA file for requests to the nodes with `node.http_probe`."""
         return self.secure.supervisor_credentials() if self.secure is not None else http_probe.NO_CREDENTIALS
 
     def url(self, node_id: str) -> str:
@@ -91,7 +91,7 @@ class LocalCluster:
         return self._processes[node_id].pid
 
     def start_all(self, seconds: float = 20.0) -> None:
-        """Start all nodes. Raises Fatal if a port is taken, or if another process uses the folder of a node."""
+        """Start all nodes. Raises Fatal if a port is taken, or if another process uses a node's data folder."""
         for node in self.nodes:
             self._wait_for_folder(node, seconds)
         _check_ports(self._state(), "stop that: the cluster keeps the ports of its peers")
@@ -99,7 +99,7 @@ class LocalCluster:
             self.start(node.id)
 
     def start(self, node_id: str) -> None:
-        """Start the node if it is stopped and still in the file."""
+        """Start a stopped node, unless it has been removed from `cluster.json`."""
         assert node_id not in self._processes, f"{node_id} runs"
         state = self._state()
         if (node := state.find(node_id)) is None:
@@ -113,40 +113,40 @@ class LocalCluster:
         self._record_pid(node_id, process.pid)
 
     def signal(self, node_id: str, number: signal.Signals) -> None:
-        """SIGSTOP, SIGCONT, SIGTERM, ..."""
+        """Send a signal, such as SIGSTOP, SIGCONT or SIGTERM, to the node's process."""
         self._processes[node_id].send_signal(number)
 
     def kill(self, node_id: str) -> None:
-        """Send SIGKILL, and wait until the node has ended."""
+        """Send SIGKILL, and wait until the node has exited."""
         self._processes[node_id].kill()
         self._reap(node_id)
 
     def keep_down(self, node_id: str) -> None:
-        """Mark a node that has ended, so that the supervisor does not start it."""
+        """Mark an exited node as `kept_down` in `cluster.json`, so that the supervisor does not restart it."""
         with self.file.change() as state:
             if (node := state.find(node_id)) is not None:
                 node.kept_down = True
 
     def reap_exited(self) -> list[NodeExit]:
-        """Return the nodes that ended since the last call without being stopped by this object."""
+        """Reap and return the nodes that exited since the last call without being stopped by this object."""
         dead = [node_id for node_id, process in self._processes.items() if process.poll() is not None]
         return [NodeExit(node, self._reap(node), last_line(Path(self._started[node].log))) for node in dead]
 
     def unlisted_nodes(self) -> list[str]:
-        """Return running nodes that are no longer in the file, or have another data folder there."""
+        """Return the running nodes that `cluster.json` no longer lists, or lists with a different data folder."""
         state = self._state()
         entries = [(node_id, state.find(node_id)) for node_id in self.running]
         return [node_id for node_id, node in entries if node is None or node.data != self._started[node_id].data]
 
     def stop_node(self, node_id: str, seconds: float = 10.0) -> None:
-        """Send SIGTERM, then SIGKILL."""
+        """Send SIGTERM to the node, and SIGKILL if it is still running after `seconds`."""
         self._terminate(node_id)
         self._wait_for_exit(node_id, seconds)
 
     def drop_removed_nodes(self) -> list[LocalNode]:
-        """Stop nodes that were removed from the cluster, and remove them from the file. Their data stays.
+        """Stop the nodes that were removed from the cluster, and delete them from `cluster.json`. Their data is kept.
 
-        A node counts as removed when no node that answers has it as a member.
+        A node counts as removed when no responding node lists it as a member.
         """
         leaving = [node for node in self.nodes if node.leaves]
         if not leaving:
@@ -169,7 +169,10 @@ class LocalCluster:
         return removed
 
     def stop(self, seconds: float = 10.0) -> list[str]:
-        """Send SIGTERM to all nodes. Send SIGKILL to those still running after `seconds`, and return them."""
+        """Send SIGTERM to all nodes, and SIGKILL to any still running after `seconds`.
+
+        Return the nodes that had to be killed.
+        """
         for node_id in self.running:
             self._terminate(node_id)
         deadline = time.monotonic() + seconds
@@ -182,9 +185,9 @@ class LocalCluster:
         return killed
 
     def leader(self) -> str | None:
-        """Return the leader, if every running node names the same one and that one runs.
+        """Return the leader if it is running and all running nodes agree on it, otherwise None.
 
-        Nodes that wait to be added are not asked.
+        Joining nodes that have not been added yet are ignored.
         """
         joining = {node.id for node in self.nodes if node.joins}
         responses = {
@@ -198,10 +201,11 @@ class LocalCluster:
         return next((leader for leader in leaders if len(leaders) == 1 and leader in self._processes), None)
 
     def wait_ready(self, seconds: float = 60.0) -> str:
-        """Wait until every running node knows the leader, and return it.
+        """Wait until every running node knows the leader, and return the leader.
 
-        A node whose folder may no longer take part stays stopped. While a majority runs, so does one with a damaged or
-        diverged folder. Raises Fatal if another node ends, or if there is no leader in time.
+        A node that exits because it is fenced stays stopped. So does a node with a damaged or diverged data folder, as
+        long as a majority is running. Raises Fatal if a node exits for any other reason, or if there is no leader in
+        time.
         """
         try:
             return wait_until(self._poll_leader, seconds, "a leader that every node knows")
@@ -235,7 +239,7 @@ class LocalCluster:
         if secure and not state.secure:
             raise Fatal(Exit.CONFIG, f"the cluster in {self.folder} is not secure: make another, with a new --data")
         with self.file.change() as state:
-            for node in state.nodes:  # the folder may have been moved
+            for node in state.nodes:  # reset the process state, and update the paths in case the folder was moved
                 node.pid, node.kept_down = None, False
                 node.data, node.log = (str(self.folder / Path(path).name) for path in (node.data, node.log))
                 if port is not None:
@@ -248,7 +252,10 @@ class LocalCluster:
         return state
 
     def _wait_for_folder(self, node: LocalNode, seconds: float) -> None:
-        """Wait until the node's folder is free. After a supervisor was killed, its nodes take a moment to end."""
+        """Wait until the node's data folder is unlocked.
+
+        After a supervisor was killed, its nodes take a short time to exit.
+        """
         try:
             wait_until(
                 lambda: not folder_lock.is_locked(Path(node.data)), seconds, f"{node.id} of an earlier run to end"
@@ -259,10 +266,10 @@ class LocalCluster:
     def _terminate(self, node_id: str) -> None:
         process = self._processes[node_id]
         process.send_signal(signal.SIGTERM)
-        process.send_signal(signal.SIGCONT)  # a paused process cannot end
+        process.send_signal(signal.SIGCONT)  # a process paused by SIGSTOP cannot handle SIGTERM
 
     def _wait_for_exit(self, node_id: str, seconds: float) -> bool:
-        """Wait for the node to end. Return whether it had to be killed."""
+        """Wait up to `seconds` for the node to exit, then kill it. Return whether it had to be killed."""
         try:
             self._processes[node_id].wait(max(0.0, seconds))
             killed = False
@@ -299,16 +306,18 @@ def _prepare_credentials(folder: Path) -> LocalCredentials:
 def new_state(
     folder: Path, size: int, port: int, peer_port: int | None = None, *, secure: bool = False
 ) -> LocalClusterState:
-    """Return the state of a new cluster, with API ports from `port` on and peers' ports from `peer_port` on."""
+    """Return the `cluster.json` content of a new cluster, with consecutive API ports from `port` and peer ports from
+    `peer_port`.
+    """
     peer_offset = PEER_PORT_OFFSET if peer_port is None else peer_port - port
     nodes = [_new_node(folder, f"n{number + 1}", port + number, peer_offset, secure=secure) for number in range(size)]
     return LocalClusterState(f"local-{uuid.uuid4().hex[:8]}", nodes, secure)
 
 
 def new_joining_node(folder: Path, state: LocalClusterState, node_id: str) -> LocalNode:
-    """Return an additional node that waits to be added, with a new data folder.
+    """Return the `cluster.json` entry for a node that will join the cluster, with a new data folder.
 
-    If a node of that name exists, it gets the same ports, otherwise new ones.
+    If a node with that name exists, the entry reuses its ports. Otherwise it gets free ports.
     """
     existing, first = state.find(node_id), state.nodes[0]
     peer_offset = port_of(first.peer_address) - port_of(first.api_url)
@@ -321,7 +330,7 @@ def new_joining_node(folder: Path, state: LocalClusterState, node_id: str) -> Lo
 
 
 def _free_port(state: LocalClusterState, peer_offset: int) -> int:
-    """Return the port after the highest API port in use. The peers' port is higher by `up`."""
+    """Return the first free API port above all API ports in use. Its peer port, `peer_offset` higher, is free too."""
     used = {port_of(text) for node in state.nodes for text in (node.api_url, node.peer_address)}
     port = max(port_of(node.api_url) for node in state.nodes) + 1
     while any(candidate in used or is_port_taken(candidate) for candidate in (port, port + peer_offset)):
@@ -339,7 +348,7 @@ def _api_url(port: int, *, secure: bool) -> str:
 
 
 def _check_ports(state: LocalClusterState, peers_hint: str) -> None:
-    """Raise Fatal if a port is taken, or needed twice."""
+    """Raise Fatal if one of the cluster's ports is in use by another process, or is assigned twice."""
     used: set[int] = set()
     for node in state.nodes:
         for address, what, hint in (

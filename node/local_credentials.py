@@ -1,8 +1,9 @@
-"""The folder `secure` of a cluster that `raftq up --secure` runs.
+"""Manages the credentials of a local cluster started with `raftq up --secure`, which are stored in its subfolder
+`secure`.
 
-It has an authority with the nodes' certificates, the cluster's secret, the id and digest of the first token, and a
-token with which the supervisor can only read the state of the cluster. Invariant: only the owner of the folder can read
-it, and the first token is not in it. Nodes and commands get only the names of files.
+The folder contains a CA with the nodes' certificates, the cluster's shared secret, the id and digest of the first
+token, and a token with which the supervisor can only read the cluster's status. Invariant: only its owner can read the
+folder, and the first token itself is not stored in it. Nodes and commands are given only file names.
 """
 
 from __future__ import annotations
@@ -16,26 +17,27 @@ import msgspec
 from raftq.node import http_probe, secret_file
 from raftq.node.http_probe import Credentials
 
-#: Namespace in which the supervisor's token has rights. It is empty.
+#: The namespace to which the supervisor's token is restricted. It contains no queues.
 _SUPERVISOR_NAMESPACE = "raftq-up"
 
 
 def ca_file_path(cluster: Path) -> Path:
-    """Return the file with the authority that clients of this cluster trust."""
+    """Return the path of the CA certificate that clients of this local cluster trust."""
     return cluster / "secure" / "ca.crt"
 
 
 class LocalCredentials:
     def __init__(self, cluster: Path) -> None:
         self.path = cluster / "secure"
-        #: The first token, until it was shown. A cluster whose first token was never shown gets a new one.
+        #: The first token, until it has been shown to the user. A cluster whose first token was never shown gets a new
+        #: one.
         self.first_token: str | None = None
         self._token_file = self.path / "supervisor.token"
         self._first_token_file = self.path / "first-token.json"
         self._secret_file = self.path / "cluster.secret"
 
     def prepare(self) -> None:
-        """Create the missing files and the first token. Raises OSError."""
+        """Create any missing files, and generate the first token if it has not been shown yet. Raises OSError."""
         self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
         if not self._secret_file.exists():
             secret_file.write(self._secret_file, new_secret())
@@ -47,20 +49,20 @@ class LocalCredentials:
             secret_file.write(self._first_token_file, file_content)
 
     def issue(self, node: str) -> None:
-        """Issue a certificate for `node`, unless it has one that is valid for a while. Raises OSError."""
+        """Issue a certificate for `node`, unless it has one that does not expire soon. Raises OSError."""
         from raftq.node.certificate_authority import CertificateAuthority
 
         CertificateAuthority(self.path).ensure(node, [])
 
     def flags(self, node: str) -> list[str]:
-        """Return the flags for `raftq node`."""
+        """Return the `raftq node` flags that enable tokens and point to the node's certificates and secrets."""
         pem = {"cert": f"{node}.crt", "key": f"{node}.key", "ca": "ca.crt"}
         files = {f"{side}-tls-{kind}": self.path / name for side in ("peer", "api") for kind, name in pem.items()}
         files |= {"peer-secret-file": self._secret_file, "first-token-file": self._first_token_file}
         return ["--tokens", *(f"--{name}={file}" for name, file in files.items())]
 
     def supervisor_credentials(self) -> Credentials:
-        """Return the access data of the supervisor."""
+        """Return the token and the CA file that the supervisor uses for its requests."""
         return Credentials(self.first_token or self._supervisor_token(), self.path / "ca.crt")
 
     @functools.cache  # noqa: B019 - there is one of these to a process
@@ -68,7 +70,7 @@ class LocalCredentials:
         return self._token_file.read_text(encoding="utf-8").strip()
 
     def on_first_token_shown(self, api_url: str) -> None:
-        """Note that the first token was shown, and create the supervisor's own token. Raises OSError."""
+        """Create the supervisor's own token, whose file also records that the first token was shown. Raises OSError."""
         grants = [{"scope": "consume", "names": _SUPERVISOR_NAMESPACE}]
         token_request = {"name": _SUPERVISOR_NAMESPACE, "namespace": _SUPERVISOR_NAMESPACE, "grants": grants}
         body = msgspec.json.encode(token_request).decode()
@@ -82,5 +84,5 @@ class LocalCredentials:
 
 
 def new_secret() -> bytes:
-    """Return a new secret for a cluster: 256 random bits, as text."""
+    """Return a new shared secret for a cluster: 256 random bits, as text."""
     return secrets.token_urlsafe(32).encode() + b"\n"

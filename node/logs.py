@@ -1,7 +1,7 @@
-"""Structured logs to stderr: JSON or logfmt lines for machines, lines for people on a terminal.
+"""Sets up a node's structured logging to stderr: JSON or logfmt for machines, or a readable format on a terminal.
 
-One event is always one line, with a traceback as a field, whatever peers or clients put into its values. Records of the
-standard library's logging are included.
+One event is always one line, with any traceback as a field, whatever peers or clients put into its values. Records of
+the standard `logging` module are included.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from raftq import terminals
 
 Format = Literal["auto", "json", "logfmt", "human"]
 
-#: Characters that are escaped: they could begin a line, move a terminal's cursor, reverse text or fail to encode. The
-#: renderers escape line feeds themselves; the JSON renderer escapes all of these.
+#: Characters that are escaped in log values: they could start a new line, move the terminal's cursor, reverse the text
+#: direction or fail to encode. The renderers escape line feeds themselves, and the JSON renderer escapes all of these.
 _UNSAFE_CHARACTERS = re.compile(
     r"[\x00-\x09\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 
 
 def setup(level: str, log_format: Format, node_id: str) -> None:
-    """Send every log line of this process to stderr, with the name of the node."""
+    """Send all log output of this process to stderr, and add the node's name to each line."""
 
     def name_node(_logger: Any, _method: str, event: EventDict) -> EventDict:
         event["node"] = node_id
@@ -74,7 +74,7 @@ def _final_processors(log_format: Literal["json", "logfmt", "human"]) -> list[Pr
 
 
 def _escape_unsafe(_logger: Any, _method: str, event: EventDict) -> EventDict:
-    """Escape hidden characters in every value."""
+    """Log processor that escapes `_UNSAFE_CHARACTERS` in every string value."""
     for key, value in event.items():
         if isinstance(value, str) and _UNSAFE_CHARACTERS.search(value):
             event[key] = _UNSAFE_CHARACTERS.sub(lambda matched: matched[0].encode("unicode_escape").decode(), value)
@@ -82,6 +82,6 @@ def _escape_unsafe(_logger: Any, _method: str, event: EventDict) -> EventDict:
 
 
 def _order_fields(_logger: Any, _method: str, event: EventDict) -> EventDict:
-    """Put the fields that every line has first."""
+    """Log processor that moves the fields common to all lines to the front."""
     first = {key: event.pop(key) for key in ("time", "level", "node", "event") if key in event}
     return {**first, **event}

@@ -1,4 +1,6 @@
-"""The process of a node: logs, event loop, signals, and the exit code."""
+"""The main function of a node process: sets up logging, the event loop and signal handlers, runs the node, and
+determines the exit code.
+"""
 
 from __future__ import annotations
 
@@ -34,8 +36,8 @@ from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
 
-#: Time for which a thread may keep the GIL. Python's default of 5 ms is ten times a whole cycle. With 0.1 ms instead of
-#: 0.5 ms, the writer finishes commits sooner: 1.2 times as many batches under load.
+#: GIL switch interval. Python's default of 5 ms is ten times as long as a whole replication cycle. With 0.1 ms instead
+#: of 0.5 ms, the writer thread finishes commits sooner: 1.2 times as many under load.
 SWITCH_SECONDS = 0.0001
 _STOP_API_SECONDS = 2.0
 
@@ -43,7 +45,7 @@ _log = structlog.get_logger("raftq.node")
 
 
 def run(config: Config, *, until_stdin_closes: bool) -> int:
-    """Run the node until it is told to stop. Return the exit code."""
+    """Run the node until it is told to stop or fails. Return the exit code."""
     logs.setup(config.log_level, config.log_format, config.node_id)
     sys.setswitchinterval(SWITCH_SECONDS)
     try:
@@ -75,7 +77,8 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
     _log.info(
         "started", api=config.public_url, peers=config.peer_listen, data=str(config.data), start=own_identity.boot
     )
-    if not node.replica.status().peers:  # it has `join` and an empty folder
+    # no members are known: the node was started with `join` and an empty data folder
+    if not node.replica.status().peers:
         add_arguments = f"{config.node_id} --peer-address {config.public_peer_address}"
         _log.info(f"waiting until a node of the cluster adds this one: raftq cluster add {add_arguments}")
     for warning in [*filter(None, [incomplete]), *startup_checks.warnings(config, environment, files_max)]:
@@ -96,9 +99,9 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
 
 
 def _check_first_members(config: Config, environment: Environment) -> None:
-    """Raise Fatal(CONFIG) if members are one node under two names or at one address.
+    """At the first start, raise Fatal(CONFIG) if `members` lists one node under two names, or two nodes at one address.
 
-    If the folder has data, the log decides who is a member, and the setting is not checked.
+    Once the folder has data, the log defines the membership, and the setting is not checked.
     """
     is_first = not config.join and identity.load(environment) is None
     if is_first and (duplicate := addresses.find_duplicate_member(config.members)):
@@ -106,10 +109,10 @@ def _check_first_members(config: Config, environment: Environment) -> None:
 
 
 async def _root_cause(node: Node, error: BaseException) -> BaseException:
-    """Return the cause of a failure, after clients have had a moment to get their answers.
+    """Stop the API, giving clients a short time to receive their responses, and return the root cause of a fatal error.
 
-    A damaged key can hide a record, which looks like a broken invariant. So read the tables, and report the damage
-    instead.
+    A corrupted key can hide a record, which looks like a failed assertion. So after an AssertionError, read all tables,
+    and return any storage error instead.
     """
     with suppress(Exception):
         async with asyncio.timeout(_STOP_API_SECONDS):
@@ -123,24 +126,25 @@ async def _root_cause(node: Node, error: BaseException) -> BaseException:
 
 
 def _tune_memory() -> None:
-    """Give back the memory that the start used and freed, about 1 MiB. Exclude all objects of the start from garbage
-    collection, and collect rarely.
+    """After startup, return freed memory (about 1 MiB) to the OS, exclude all existing objects from garbage collection,
+    and make collections rare.
 
-    The hot paths create no cycles. With Python's defaults, the p99 of single enqueues from 128 connections is 36 ms,
-    with these 20 ms. The first two thresholds bound the new objects of one collection, since a pause can cost a leader
-    its term.
+    The hot paths create no reference cycles. The p99 latency of single enqueues from 128 connections is 36 ms with
+    Python's default thresholds, and 20 ms with these. The first two thresholds bound the number of new objects per
+    collection, since a long pause can cost a leader its leadership.
     """
     gc.collect()
-    with suppress(AttributeError):  # only glibc has it
+    with suppress(AttributeError):  # only glibc has malloc_trim
         ctypes.CDLL(None).malloc_trim(0)
     gc.freeze()
     gc.set_threshold(20_000, 5, 500)
 
 
 def _watch_stop_requests(*, watch_stdin: bool) -> asyncio.Future[str]:
-    """Return a future that gets the reason when the process is told to stop.
+    """Return a future that completes with the reason when the process is told to stop, by a signal or by the end of
+    stdin.
 
-    A second signal ends the process at once. Raises Fatal if standard input cannot be watched.
+    A second signal exits the process at once. Raises Fatal if standard input cannot be watched.
     """
     loop = asyncio.get_running_loop()
     stop_requested: asyncio.Future[str] = loop.create_future()
@@ -168,7 +172,7 @@ def _watch_stop_requests(*, watch_stdin: bool) -> asyncio.Future[str]:
 
 
 def _report_failure(config: Config, error: Exception) -> Exit:
-    """Log what made the node fail, and return the exit code."""
+    """Log the error that made the node fail, and return the exit code."""
     if _is_out_of_memory(error):
         line = "the system gave this node no memory: give it more, or lower held_bytes_max, and start it again"
         error = Fatal(Exit.NO_MEMORY, line)
@@ -181,14 +185,14 @@ def _report_failure(config: Config, error: Exception) -> Exit:
 
 
 def _is_out_of_memory(error: BaseException | None) -> bool:
-    """Return whether the error followed from a MemoryError."""
+    """Return whether the error is a MemoryError, or was caused by one."""
     while error is not None and not isinstance(error, MemoryError):
         error = error.__cause__ or error.__context__
     return error is not None
 
 
 def _error_line(config: Config, error: Exception) -> str:
-    """Return the error in one line. For an error of the data, the line names the folder."""
+    """Format the error as one line. Errors other than Fatal are made to name the data folder."""
     line, folder = str(error), str(config.data)
     return line if isinstance(error, Fatal) or folder in line else f"{folder}: {line}"
 

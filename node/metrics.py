@@ -1,4 +1,4 @@
-"""The metrics of a node's disk, snapshots, leaders and certificates."""
+"""Defines the Prometheus metrics for a node's disk, snapshots, leader changes and certificates."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftq.storage.environment import Environment
 
 
 class MetricsSource(Protocol):
-    """The parts of a node that its metrics read."""
+    """The attributes of a node from which its metrics are read."""
 
     config: Config
     environment: Environment

@@ -1,7 +1,7 @@
-"""Checks whether strangers could reach a node, and what protects it.
+"""Checks that a node which is reachable from the network has authentication configured.
 
-Every user of a machine can reach its loopback address. A node that listens elsewhere must authenticate its peers and
-its clients. Otherwise it refuses to start, unless `insecure` is set.
+Every user of a machine can reach its loopback address. A node that listens on any other address must authenticate its
+peers and its clients. Otherwise it refuses to start, unless `insecure` is set.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from raftq.node.config import Config
 
 
 def refusal_reason(config: Config) -> str | None:
-    """Return why the node must not start and what to do, or None. Raises Fatal if it cannot listen on an address."""
+    """Return why the node must not start and how to fix that, or None.
+
+    Raises Fatal if a listen address cannot be resolved.
+    """
     missing = _missing_protections(config)
     if config.insecure or not missing:
         return None
@@ -28,7 +31,7 @@ def refusal_reason(config: Config) -> str | None:
 
 
 def warnings(config: Config) -> list[str]:
-    """Return what anyone on the network could read or do."""
+    """Return warnings about missing authentication or encryption, if the node is reachable from the network."""
     exposed_address = _first_exposed_address(config)
     if exposed_address is None:
         return []
@@ -48,7 +51,7 @@ def warnings(config: Config) -> list[str]:
 
 
 def _missing_protections(config: Config) -> dict[str, str]:
-    """Return what is missing -> how to get it."""
+    """Return the missing kinds of authentication (cluster secret, tokens), each with instructions for setting it up."""
     missing = {}
     if not (config.peer_secret_file or config.peer_tls_cert):
         missing["cluster secret"] = "`raftq secret new FILE` and --peer-secret-file FILE on every node"
@@ -58,13 +61,13 @@ def _missing_protections(config: Config) -> dict[str, str]:
 
 
 def _first_exposed_address(config: Config) -> str | None:
-    """Return the first address at which other machines may reach this node."""
+    """Return the first listen address that other machines may reach, with the name of its setting, or None."""
     settings = {"api_listen": config.api_listen, "peer_listen": config.peer_listen}
     return next((f"{name} {address}" for name, address in settings.items() if not _is_local(address, name)), None)
 
 
 def _is_local(address: str, setting: str) -> bool:
-    """Return whether the address stands only for loopback addresses."""
+    """Return whether the address resolves only to loopback addresses."""
     host, port = addresses.split(address)
     try:
         resolved = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)

@@ -1,4 +1,4 @@
-"""Waits for a condition of other processes by polling."""
+"""Polls a condition with a timeout, to wait for other processes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ Value = TypeVar("Value")
 
 
 def wait_until(condition: Callable[[], Value | None], seconds: float, what: str) -> Value:
-    """Return the first truthy value of `condition`, called every 20 ms. Raises TimeoutError, which names `what`."""
+    """Call `condition` every 20 ms, and return its first truthy value.
+
+    After `seconds`, raise a TimeoutError that names `what`.
+    """
     deadline = time.monotonic() + seconds
     while True:
         if value := condition():

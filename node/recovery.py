@@ -1,9 +1,10 @@
-"""Forced recovery: a cluster of one node, made from a remaining folder after a majority was lost permanently.
+"""Forced recovery: turns one surviving data folder into a single-node cluster after a majority of nodes was lost
+permanently.
 
-It commits everything in that folder, even entries that were never committed, and loses everything that the folder
-lacks. So a person must compare the remaining folders (`look`) and choose one. Invariant: the cluster gets a new id, the
-folder a new uuid, and this node is the only member. So no lost node can return and disagree. Old receipts settle
-nothing, and old message ids are not issued again.
+Recovery commits every entry in that folder, even entries that were never committed, and loses everything that the
+folder lacks. So an operator must compare the surviving folders (`inspect_folder`) and choose one. Invariant: the
+cluster gets a new id, the folder gets a new uuid, and this node is the only member. So no lost node can come back with
+conflicting data. Old receipts settle nothing, and old message ids are not reused.
 """
 
 from __future__ import annotations
@@ -28,52 +29,61 @@ from raftq.storage.errors import EnvironmentDamaged
 from raftq.storage.format1_migration import Format1Log
 from raftq.storage.log_reader import LogReader
 
-#: Maximum size and number of entries that are read at once.
+#: Maximum total size and number of log entries that are read at once.
 _READ_BYTES, _READ_ENTRIES = 1 << 22, 1 << 12
 
 
 class FolderSummary(NamedTuple):
-    """The content of a data folder."""
+    """The Raft state of a data folder, as needed to choose a folder for recovery."""
 
     folder: Path
     identity: Identity
     term: int
     last_index: int
     last_term: int
-    #: Index up to which entries are known to be committed. Later ones may be committed or not.
+    #: Highest log index that is known to be committed. Later entries may or may not be committed.
     committed_index: int
-    #: Configuration at the end of the log. None: the first members from the settings.
+    #: Membership configuration at the end of the log. None means the initial members from the settings.
     configuration: Configuration | None
-    #: Clocks of the last entry that has any.
+    #: Lease time and wall time of the last log entry that carries them.
     clocks: Clocks
-    #: Wall time of the last change. A recovery or restore after which the node has not run is not a change.
+    #: Wall time of the last change to the data. A recovery or restore after which the node has not run does not count.
     changed_ms: int
-    #: Reason why the folder may no longer take part, or "".
+    #: Why the folder was fenced (permanently excluded from the cluster), or "" if it was not.
     fenced: str
-    #: Reason why the log is not readable after these entries, or "".
+    #: Description of the corruption that makes the rest of the log unreadable, or "" if there is none.
     damage: str
-    #: File and offset of an incomplete record at the end of the log, which does not count.
+    #: File and offset of a torn (incomplete) record at the end of the log, which is ignored.
     torn: tuple[Path, int] | None
 
     @property
     def last_log_position(self) -> tuple[int, int]:
-        """The folder with the highest place has everything that is committed in any of them."""
+        """(term, index) of the last log entry.
+
+        The folder with the highest value contains everything that is committed in any of the compared folders.
+        """
         return self.last_term, self.last_index
 
     @property
     def unusable_reason(self) -> str:
-        """Why the folder should not be chosen, or "". An empty one has only the first entry, which has term 0."""
+        """Why the folder should not be used for recovery, or "".
+
+        An empty folder has only the first entry, whose term is 0.
+        """
         return self.fenced or ("damaged" if self.damage else "" if self.last_term else "empty")
 
 
 def inspect_folder(folder: Path) -> FolderSummary:
-    """Read the folder of a node that does not run, and change nothing. Raises Fatal."""
+    """Summarize the data folder of a stopped node, without changing it. Raises Fatal."""
     with data_folders.open_read_only(folder) as reader:
         return _summarize(reader)
 
 
 def recover(folder: Path, cluster_id: str, peer_address: str | None, wall_ms: int) -> FolderSummary:
-    """Recover the folder. Return what was in it before. Raises Fatal; then nothing is changed."""
+    """Turn the folder into a new single-node cluster, and return a summary of its previous state.
+
+    If this raises Fatal, nothing was changed.
+    """
     summary = inspect_folder(folder)
     if summary.damage:
         raise Fatal(Exit.DAMAGED, summary.damage)

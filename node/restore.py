@@ -1,8 +1,8 @@
-"""Creates a new cluster from a backup: the data folders of its nodes before their first start.
+"""Restores a backup as a new cluster, by creating the data folders of its nodes before their first start.
 
-All nodes start alike, with the tables of the backup and a log with one entry, which begins a new incarnation.
-Invariant: the new cluster has another id and other members, so that no node of the old one can take part. Old
-receipts settle nothing, and old message ids are not issued again.
+All nodes start with identical state: the tables of the backup, and a log with one entry, which begins a new incarnation
+of the cluster. Invariant: the new cluster has a different id and different members, so that no node of the old cluster
+can take part. Old receipts settle nothing, and old message ids are not reused.
 """
 
 from __future__ import annotations
@@ -44,10 +44,10 @@ def verify_backup(file: Path) -> SnapshotHead:
 def restore_node(
     file: Path, folder: Path, *, cluster_id: str, node_id: str, members: dict[str, str], wall_ms: int
 ) -> SnapshotHead:
-    """Create the data folder of one node of a cluster with `members`.
+    """Create the data folder of one node of the new cluster, whose initial members are `members`.
 
-    `wall_ms` is the time of the restore and must be equal for all nodes. Raises Fatal. A folder with data is not
-    changed.
+    `wall_ms` is the time of the restore, and must be the same for all nodes. Raises Fatal. A folder that already has
+    data is not changed.
     """
     head = verify_backup(file)
     if head.cluster_id == cluster_id:
@@ -65,8 +65,11 @@ def restore_node(
 
 @contextmanager
 def _restore_marker(folder: Path) -> Iterator[None]:
-    """Mark an empty folder while the block fills it. Without the mark, a node would take what a killed restore has
-    left for an empty folder, and start a cluster without the data. Raises StorageError."""
+    """Keep a marker file in an empty data folder while the `with` block fills the folder. Raises StorageError.
+
+    Without the marker, a node would mistake the remains of a killed restore for an empty folder, and start a cluster
+    without the data.
+    """
     mark, data = folder / identity.RESTORE_MARKER, folder / "data.mdb"
     is_new, was_marked = not folder.exists(), mark.exists()
     if not data.exists():
@@ -80,7 +83,7 @@ def _restore_marker(folder: Path) -> Iterator[None]:
         yield
     except BaseException:
         if not was_marked and not data.exists():
-            with suppress(OSError):  # the folder has other files
+            with suppress(OSError):  # rmdir fails if the folder contains other files
                 mark.unlink()
                 if is_new:
                     folder.rmdir()
@@ -89,22 +92,24 @@ def _restore_marker(folder: Path) -> Iterator[None]:
 
 
 def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
-    """Return the entry that begins a new incarnation after an entry with `clocks`. The clocks never decrease.
+    """Build the first log entry after a restore or recovery, which invalidates old receipts and skips old message ids.
+    `clocks` are the clocks of the previous entry: the new entry's clocks are never lower.
 
-    The entry itself switches to the machine version that can skip ids. A leader would switch only once it has heard
-    from every member, and would issue old ids until then."""
+    The entry itself raises the machine version to the one that can skip ids. A leader would raise it only after hearing
+    from every member, and would reuse old ids until then.
+    """
     now = clocks._replace(wall_ms=max(clocks.wall_ms, wall_ms))
     steps = (SetVersion(commands.SkipIds.since), Incarnate(), commands.SkipIds())
     return entries.encode(now, [commands.encode(step) for step in steps], REGULAR)
 
 
 def is_incarnation_entry(entry: bytes) -> bool:
-    """Return whether `incarnation` has made this regular entry."""
+    """Return whether this regular log entry was built by `incarnation_entry`."""
     return entry == incarnation_entry(entries.clocks(entry, 1), 0)
 
 
 def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
-    """Create a cluster of local processes in `folder`, ready for `raftq up`. Raises Fatal."""
+    """Restore the backup as a local cluster in `folder`, ready for `raftq up`. Raises Fatal."""
     folder = folder.absolute()
     is_new = not folder.exists()
     lock = FolderLock(folder, f"another process uses {folder}: restore into another --data")
@@ -112,7 +117,7 @@ def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tup
         return _create_local_cluster(file, folder, size, port)
     except BaseException:
         if is_new:
-            with suppress(OSError):  # another program has written there
+            with suppress(OSError):  # rmdir fails if another process has written to the folder
                 folder.rmdir()
         raise
     finally:
@@ -120,7 +125,10 @@ def restore_local_cluster(file: Path, folder: Path, size: int, port: int) -> tup
 
 
 def _create_local_cluster(file: Path, folder: Path, size: int, port: int) -> tuple[LocalClusterState, SnapshotHead]:
-    """Write `cluster.json` last. After an error, also Ctrl-C, delete what was created."""
+    """Create the nodes' data folders, and write `cluster.json` last.
+
+    After any error, including Ctrl-C, delete what was created.
+    """
     state, cluster_file = new_state(folder, size, port), ClusterFile(folder)
     existing = [path for path in (cluster_file.path, *(Path(member.data) for member in state.nodes)) if path.exists()]
     if existing:

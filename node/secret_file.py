@@ -1,6 +1,7 @@
-"""Files that only their owner or the owner's group may read: private keys and the cluster's secret.
+"""Reads and writes files that only their owner or the owner's group may read: private keys and the cluster's shared
+secret.
 
-A file that every user of the machine can read is refused. The message names the file and the fix.
+A world-readable file is refused, with a message that names the file and the fix.
 """
 
 from __future__ import annotations
@@ -17,14 +18,17 @@ SECRET_BYTES_MAX = 4096
 
 
 class UnusableFile(Exception):
-    """The file cannot be used.
+    """A secret, key or certificate file cannot be used.
 
     The message says which file, why, and what to do. It never contains the file's content.
     """
 
 
 def read(path: Path, setting: str) -> bytes:
-    """Return the content. Raises Unusable if the file cannot be read, or if others can read or change it."""
+    """Return the file's content.
+
+    Raises UnusableFile if it cannot be read, or if it is world-readable or world-writable.
+    """
     try:
         with path.open("rb") as file:
             if (line := permission_problem(path, os.fstat(file.fileno()))) is not None:
@@ -35,14 +39,14 @@ def read(path: Path, setting: str) -> bytes:
 
 
 def permission_problem(path: Path, file_stat: os.stat_result) -> str | None:
-    """Return what is wrong if every user of this machine can read or change the file, or None."""
+    """Return an error message if the file is world-readable or world-writable, otherwise None."""
     if not file_stat.st_mode & (stat.S_IROTH | stat.S_IWOTH):
         return None
     return f"every user of this machine can read or change {path}: chmod 600 {path}"
 
 
 def read_secret(path: Path, setting: str) -> bytes:
-    """Return the secret without surrounding spaces and byte-order mark. Raises Unusable."""
+    """Read the cluster's shared secret, without surrounding whitespace and byte-order mark. Raises UnusableFile."""
     content = _strip_bom(read(path, setting)).strip()
     if not SECRET_BYTES_MIN <= len(content) <= SECRET_BYTES_MAX:
         allowed = f"{SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes"
@@ -53,7 +57,10 @@ def read_secret(path: Path, setting: str) -> bytes:
 
 
 def _strip_bom(data: bytes) -> bytes:
-    """Return text without its byte-order mark. Random bytes may begin like one, and are not changed."""
+    """Remove the byte-order mark from a text secret.
+
+    A binary secret that happens to begin like one is returned unchanged.
+    """
     try:
         text = text_files.decode(data) if data.startswith(text_files.BYTE_ORDER_MARKS) else ""
     except ValueError:
@@ -62,7 +69,7 @@ def _strip_bom(data: bytes) -> bytes:
 
 
 def write(path: Path, data: bytes) -> None:
-    """Create a file that only its owner can read. It is complete or does not exist, even after a crash.
+    """Atomically create a file that only its owner can read. Even after a crash, it is either complete or absent.
 
     Raises OSError, also if the file exists.
     """
@@ -73,6 +80,6 @@ def write(path: Path, data: bytes) -> None:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        os.link(temporary, path)  # unlike a rename, this does not replace a file
+        os.link(temporary, path)  # unlike rename, link fails if the target exists
     finally:
         temporary.unlink()

@@ -1,6 +1,7 @@
-"""The certificates, the cluster's secret and the first token, read from the files that the settings name.
+"""Loads a node's credentials from the files named in its settings: TLS certificates, the cluster's shared secret and
+the first token.
 
-They are read once at the start. Certificates are read again whenever they change.
+The files are read once at startup. Only certificates are reloaded when they change.
 """
 
 from __future__ import annotations
@@ -21,10 +22,10 @@ if TYPE_CHECKING:
 
 
 class Security(NamedTuple):
-    #: None if the API has no certificate.
+    #: Certificates of the HTTP API, or None if it serves plain HTTP.
     api: Certificates | None
     peers: Certificates | None
-    #: None: every program that reaches the peers' port can act as a peer.
+    #: Authentication between peers. If None, any program that reaches the peer port can act as a peer.
     peer: PeerSecurity | None
     first_token: CreateToken | None
 
@@ -34,7 +35,7 @@ class Security(NamedTuple):
 
 
 def load(config: Config) -> Security:
-    """Raises Fatal(CONFIG)."""
+    """Read all credential files that the settings name. Raises Fatal(CONFIG)."""
     try:
         api, peers = _load_certificates(config)
         peer = _peer_security(config.peer_secret_file, peers)
@@ -46,7 +47,7 @@ def load(config: Config) -> Security:
 def _load_certificates(config: Config) -> tuple[Certificates | None, Certificates | None]:
     if not (config.api_tls_cert or config.peer_tls_cert):
         return None, None
-    from raftq.node.certificates import Certificates, TlsFiles  # importing it takes 0.1 seconds
+    from raftq.node.certificates import Certificates, TlsFiles  # imported lazily: the import takes 0.1 seconds
 
     api = TlsFiles("api", _path(config.api_tls_cert), _path(config.api_tls_key), None)
     peer = TlsFiles("peer", _path(config.peer_tls_cert), _path(config.peer_tls_key), _path(config.peer_tls_ca))
@@ -57,11 +58,14 @@ def _load_certificates(config: Config) -> tuple[Certificates | None, Certificate
 
 
 def _peer_security(secret: str, peers: Certificates | None) -> PeerSecurity | None:
-    """Raises Unusable."""
+    """Return the peer authentication for the secret file and certificates, or None if there is neither.
+
+    Raises UnusableFile.
+    """
     if not secret:
         return None if peers is None else PeerSecurity(tls=peers)
     file, setting = Path(secret), "peer_secret_file"
-    # The first release of raftq treated a byte-order mark as part of the secret.
+    # Also accept the raw file content: the first release of raftq treated a byte-order mark as part of the secret.
     return PeerSecurity(
         secret_file.read_secret(file, setting), peers, alternate=secret_file.read(file, setting).strip()
     )

@@ -1,4 +1,7 @@
-"""Warnings at the start of a node about its machine. They take little time, and never stop the node."""
+"""Startup checks of a node's machine: open-file limit, disk space, clock, addresses and file system.
+
+They are quick and only produce warnings.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +19,18 @@ from raftq.replication.raft.metadata_keys import CLOCKS
 from raftq.storage.environment import Environment
 
 FILES_WANTED = 65_536
-#: Open files reserved for the data, logs, snapshots and other nodes.
+#: File descriptors reserved for data files, logs, snapshots and peer connections.
 FILES_RESERVED = 256
-#: 2025-01-01. A clock before this time is wrong.
+#: Unix time of 2025-01-01. A clock that shows an earlier time is wrong.
 _CLOCK_MIN = 1_735_689_600
 _BEHIND_SECONDS_MAX = 60.0
-#: File systems with unreliable locks or memory maps.
+#: Network file systems, whose locks or memory maps are unreliable.
 _REMOTE_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph", "glusterfs"})
 _MOUNTS = Path("/proc/self/mounts")
 
 
 def raise_file_limit() -> int:
-    """Raise the limit of open files as far as the system allows, up to FILES_WANTED. Return the limit."""
+    """Raise the open-file limit as far as the system allows, up to FILES_WANTED. Return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
@@ -37,12 +40,12 @@ def raise_file_limit() -> int:
 
 
 def connection_limit(config: Config, files_max: int) -> int:
-    """Return how many connections the API may have. Each needs an open file."""
+    """Return the maximum number of API connections, given that each one needs a file descriptor."""
     return min(config.connections_max, max(files_max - FILES_RESERVED - HEALTH_CHECK_CONNECTIONS, 8))
 
 
 def warnings(config: Config, environment: Environment, files_max: int) -> list[str]:
-    """Return one line for each problem: what is wrong, and what to do."""
+    """Run the checks, and return one warning per problem: what is wrong, and what to do."""
     problems = []
     if (limit := connection_limit(config, files_max)) != config.connections_max:
         problems.append(f"only {files_max} files may be open, so connections_max is {limit}: raise `ulimit -n`")
@@ -65,16 +68,16 @@ def warnings(config: Config, environment: Environment, files_max: int) -> list[s
 
 
 def _seconds_behind(environment: Environment) -> float:
-    """Return how far the clock is behind that of the last log entry."""
+    """Return how many seconds the system clock is behind the wall time of the last log entry."""
     stored = environment.value("clocks")
     return 0.0 if stored is None else CLOCKS.unpack(stored)[1] / 1000 - time.time()
 
 
 def incomplete_record_warning(environment: Environment) -> str | None:
-    """Return a warning if the log ended with an incomplete record. Call this before `identity.begin`.
+    """Return a warning if the log ended with a torn record. Call this before `identity.record_start`.
 
-    If the machine has not restarted since the node last did, only the process ended while it wrote. Then nothing
-    confirmed is missing, since the system kept it.
+    There is no warning if the machine has not rebooted since the node's last start. Then only the process died during a
+    write, and the OS has kept everything that was confirmed.
     """
     last, torn, machine = identity.load(environment), environment.log.torn, identity.machine_boot_id()
     if torn is None or (last is not None and machine and last.machine_boot_id == machine):
@@ -87,7 +90,7 @@ def incomplete_record_warning(environment: Environment) -> str | None:
 
 
 def reachability_warnings(config: Config) -> list[str]:
-    """Return the addresses that other machines cannot reach."""
+    """Return warnings if peers are on other machines, but this node listens on or advertises a loopback address."""
     others = [address for node, address in config.first_members.items() if node != config.node_id]
     if all(map(addresses.is_loopback, others)):
         return []
@@ -107,7 +110,7 @@ def reachability_warnings(config: Config) -> list[str]:
 
 
 def _file_system(folder: Path) -> str | None:
-    """Return the kind of file system, or None if /proc does not say."""
+    """Return the type of the file system that contains `folder`, or None if /proc does not tell."""
     if not _MOUNTS.exists():
         return None
     path = folder.resolve()
