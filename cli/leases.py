@@ -37,7 +37,8 @@ def leases() -> None:
 def end(queue: str, ids: tuple[str, ...], group: str | None, worker: str | None, yes: bool) -> None:
     """End leases, so that other workers get the messages at once.
 
-    This does not count as a failure. The worker may still be running, so the work may be done twice. Its ack returns `gone`.
+    This does not count as a failure. The worker may still be running, so the work may be done twice. Its ack
+    returns `gone`.
     """
     if [bool(ids), group is not None, worker is not None].count(True) != 1:
         raise click.UsageError("add exactly one of --message, --group and --worker")

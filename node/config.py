@@ -159,7 +159,7 @@ class Config(Struct, frozen=True, kw_only=True):
         ),
     ] = ""
     peer_tls_key: Annotated[OptionalFile, about("Private key of that certificate.")] = ""
-    peer_tls_ca: Annotated[OptionalFile, about("Authority that signs the nodes' certificates, and nothing else.")] = ""
+    peer_tls_ca: Annotated[OptionalFile, about("CA that signs the nodes' certificates, and nothing else.")] = ""
     api_tls_cert: Annotated[
         OptionalFile, about("Certificate of the API, in PEM with its chain. The API then serves only HTTPS.")
     ] = ""
@@ -216,13 +216,13 @@ class Config(Struct, frozen=True, kw_only=True):
     ] = 0
     requests_max: Annotated[
         Count,
-        about("Maximum number of requests in work; a large one counts as several. Higher values allow longer waits."),
+        about("Maximum number of requests in flight; a large one counts as several. Higher values allow longer waits."),
     ] = 320
     held_bytes_max: Annotated[
         Size,
         about(
-            "Maximum memory for large requests, and for large answers until clients have read them. Beyond it, a lease"
-            " or a read returns 429, and nothing is leased."
+            "Maximum memory for large requests, and for large responses until clients have read them. Beyond it, a "
+            "lease or a read returns 429, and nothing is leased."
         ),
     ] = ByteCount(256 << 20)
     streams_max: Annotated[Count, about("Maximum number of WebSockets.")] = 2_000
@@ -244,11 +244,11 @@ class Config(Struct, frozen=True, kw_only=True):
     ] = 10.0
     body_seconds_max: Annotated[Duration, about("Maximum time for receiving the body of a request.")] = 60.0
     write_seconds_max: Annotated[
-        Duration, about("Close a connection whose client has read nothing of its answer for this time (Linux).")
+        Duration, about("Close a connection whose client has read nothing of its response for this time (Linux).")
     ] = 60.0
     idle_seconds_max: Annotated[Duration, about("Close a connection without a request after this time.")] = 300.0
     stop_seconds_max: Annotated[
-        Seconds, about("Maximum time for a stop, which answers requests in progress and hands over leadership.")
+        Seconds, about("Maximum time for a stop, which completes requests in flight and hands over leadership.")
     ] = 10.0
     log_level: Annotated[
         Literal["debug", "info", "warning", "error"], Word, about("Lowest level to log. The log goes to stderr.")

@@ -44,7 +44,7 @@ class Exit(enum.IntEnum):
     DIVERGED = 22, "the other nodes have lost acknowledged data that this folder has"
     NO_MEMORY = 23, "the system gave the node no memory"
     UNAVAILABLE = 30, "no node accepted the request in time; it had no effect"
-    OUTCOME_UNKNOWN = 31, "the answer was lost: the request may have taken effect"
+    OUTCOME_UNKNOWN = 31, "the response was lost: the request may have taken effect"
     UNFINISHED = 32, "`raftq write` was stopped before the end of the file, and goes on from there"
     REFUSED = 33, "the cluster refused the request; the message says why"
     NOT_ALL = 34, "there was nothing to lease, a receipt was gone, or `raftq stress` missed a message"
