@@ -49,7 +49,8 @@ class State(PysyncobjBase):
         self.outbox: Outbox = []
         self.after_sync: Outbox = []
 
-        # State of all servers. First, the indexes of the last committed and the last applied entry.
+        # State of all servers
+        #: Indexes of the last committed and the last applied entry.
         self.commit_index = self.applied_index = 0
         self.memberships = Memberships(base)
         self.voters: tuple[str, ...] = ()
@@ -62,7 +63,8 @@ class State(PysyncobjBase):
         #: get a snapshot.
         self.compactable = 0
 
-        # State of followers. First, when this node last heard from its leader.
+        # State of followers
+        #: When this node last heard from its leader.
         self._leader_contact_at = float("-inf")
         #: When the last complete AppendEntries arrived.
         self._last_append_at = float("-inf")
@@ -70,12 +72,14 @@ class State(PysyncobjBase):
         #: verified to match.
         self._leader_commit = self._verified_index = 0
 
-        # State of candidates. First, the voters that granted the running pre-vote, or None if none is running.
+        # State of candidates
+        #: The voters that granted the running pre-vote, or None if none is running.
         self._prevotes: set[str] | None = None
         self._votes: set[str] = set()
         self._rejections: set[str] = set()
 
-        # State of leaders, reset at each election. First, the next and match index of each follower.
+        # State of leaders, reset at each election
+        #: The next and match index of each follower.
         self._progress: dict[str, Progress] = {}
         #: Number of the latest heartbeat round: this node's own as the leader, or the last one received as a follower.
         self.round = 0
@@ -94,8 +98,8 @@ class State(PysyncobjBase):
         #: Log indexes of the snapshots that are being sent. The entries after them must not be compacted.
         self.pinned: list[int] = []
 
-        # Callbacks that the caller sets. The first returns whether a node's clock is accurate enough to lead, as far as
-        # this leader knows.
+        # Callbacks that the caller sets
+        #: Returns whether a node's clock is accurate enough to lead, as far as this leader knows.
         self.has_valid_clock: Callable[[str], bool] = lambda _node: True
         #: Returns whether a candidate with an empty log may be elected, which bootstraps a new cluster.
         self.may_bootstrap: Callable[[], bool] = lambda: True

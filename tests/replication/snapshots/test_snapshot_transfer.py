@@ -1,4 +1,4 @@
-"""Snapshots on their way from a leader's `Sender` to a follower's `SnapshotReceiver`, whatever network, disks and nodes do.
+"""Snapshot transfer from `SnapshotSender` to `SnapshotReceiver`, under faults of network, disks and nodes.
 
 The test controls network and clock. Work for threads runs at once, unless a test uses `threads`.
 """

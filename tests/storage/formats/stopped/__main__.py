@@ -1,8 +1,8 @@
 """Record data folders whose log makes 0.4.0 raise at each start.
 
 Run `PYTHON -m tests.storage.formats.stopped FOLDER` with the Python of an installation of 0.4.0. Each story ends in an
-exception of the state machine. `tests/node/test_upgrade_after_crash_loop.py` starts today's code on the folders. A recorded folder
-is never created again.
+exception of the state machine. `tests/node/test_upgrade_after_crash_loop.py` starts today's code on the
+folders. A recorded folder is never created again.
 """
 
 from __future__ import annotations
