@@ -31,7 +31,7 @@ def lease(load: Workload, kind: Any) -> Any:
         max_bytes=load.maybe("small leases", 50, 4_000) or 1 << 23,
         settle=sometimes and load.uses("ack at once"),
         groups=load.maybe("chosen groups", [load.group(), load.group()]) if sometimes else None,
-        only_again=sometimes and load.uses("only again"),
+        replay_only=sometimes and load.uses("only again"),
         **({"worker": load.pick("w1", "w2")} if issubclass(kind, c.WorkerLease) else {}),
     )
 

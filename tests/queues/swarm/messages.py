@@ -48,7 +48,7 @@ def parts(load: Workload, *, held_ids: bool = False) -> list[EnqueuePart]:
             dedup_ids = [f"{load.pick(*PREFIXES.values())}{load.random.randrange(20)}" for _ in range(count)]
         else:
             dedup_ids, replace_keys = _ids(load, "dedup ids", count), _ids(load, "replace keys", count)
-        ids = {"positions": positions, "dedup_ids": dedup_ids, "replace_keys": replace_keys}
+        ids = {"request_indexes": positions, "dedup_ids": dedup_ids, "replace_keys": replace_keys}
         found.append(msgspec.structs.replace(part(load, count), **ids))
         first += count
     return found

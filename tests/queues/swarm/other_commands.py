@@ -19,7 +19,9 @@ def _topic(load: Workload) -> str:
 
 @generates(c.DefineTopic, c.DefineTopicWithMetadata, weight=0.5)
 def define_topic(load: Workload, kind: Any) -> Any:
-    fields = {"notes": load.notes(), "create": load.pick(True, False)} if kind is c.DefineTopicWithMetadata else {}
+    fields = (
+        {"metadata": load.metadata(), "create": load.pick(True, False)} if kind is c.DefineTopicWithMetadata else {}
+    )
     return kind(_topic(load), load.maybe("topic partitions", 2), **fields)
 
 
@@ -30,9 +32,9 @@ def delete_topic(load: Workload, kind: Any) -> Any:
 
 @generates(c.Subscribe, c.SubscribeDurable)
 def subscribe(load: Workload, kind: Any) -> Any:
-    notes = load.notes() | {c.DEAD_LETTERS: load.pick(None, load.queue())}
-    lasting = (notes, load.pick(True, True, False), load.pick(True, False)) if kind is c.SubscribeDurable else ()
-    return kind(_topic(load), load.queue(), load.pick(*FILTERS, b'{"$body":{"n":[1,2]}}'), *lasting)
+    metadata = load.metadata() | {c.DEAD_LETTERS: load.pick(None, load.queue())}
+    durable = (metadata, load.pick(True, True, False), load.pick(True, False)) if kind is c.SubscribeDurable else ()
+    return kind(_topic(load), load.queue(), load.pick(*FILTERS, b'{"$body":{"n":[1,2]}}'), *durable)
 
 
 @generates(c.Unsubscribe, weight=0.3)

@@ -63,7 +63,7 @@ def define(load: Workload, kind: Any, queue: str | None = None) -> Any:
     only = load.pick(None, load.random.sample(c.QueueSettings.__struct_fields__, 3))
     fields: dict[str, Any] = {"partitions": 2 if queue == "default/parted" else None}
     if issubclass(kind, c.DefineQueueWithMetadata):
-        fields |= {"notes": load.notes(), "only_new": load.pick(False, False, True)}
+        fields |= {"metadata": load.metadata(), "only_new": load.pick(False, False, True)}
     if kind is c.DefineQueueWithOptions:
         fields["options"] = _options(load, queue)
     elif kind is c.DefineQueueWithInitialOptions and "parted" not in queue:

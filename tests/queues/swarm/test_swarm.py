@@ -46,7 +46,7 @@ def test_every_limit_is_shrunk_or_known_to_split_no_work() -> None:
 
 def test_a_shrunk_limit_applies_where_it_was_imported_and_is_restored() -> None:
     before = fair_queues.MAIN_LIST_MAX
-    with limits.shrunk({"limits.fair.LINE_MAX": 2}):
+    with limits.shrunk({"groups.fair_queues.MAIN_LIST_MAX": 2}):
         assert (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX) == (2, 2)
     assert (before, before) == (fair_queues.MAIN_LIST_MAX, fair_queue_audit.MAIN_LIST_MAX)
 

@@ -72,7 +72,7 @@ class Workload:
             return None
         return RequestKey(f"r{self.random.randrange(100)}", self.pick(100, 300_000, 900_000))
 
-    def notes(self) -> dict[str, str | None]:
+    def metadata(self) -> dict[str, str | None]:
         return {self.pick("raw", "tag"): self.pick("1", "2", None)}
 
     def observe(self, command: Any, reply: Any, deliveries: list[Delivery | None]) -> None:
