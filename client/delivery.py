@@ -82,6 +82,7 @@ class Delivery:
         #: Length of the lease, and the earliest event loop time at which it may expire.
         self.lease_seconds, self.until = lease_seconds, until
         self._leases = leases
+        #: The lease's record in the memory shared with the lease guard process, or None if it is not guarded.
         self.place: GuardSlot | None = None
         self._settling = False
         #: True once a node has confirmed the settlement.
@@ -105,8 +106,8 @@ class Delivery:
         """
         if self._is_open:
             self._leases.report_unsettled(self.queue, self.id)
-        if (place := getattr(self, "place", None)) is not None:
-            self._leases.abandon(place)
+        if (slot := getattr(self, "place", None)) is not None:
+            self._leases.abandon(slot)
 
     def take(self, work: WorkSpec) -> bool:
         """Called when the delivery is handed to the program. Return False if its lease is already lost."""
@@ -125,10 +126,11 @@ class Delivery:
 
         None if it is not a follow-up message.
         """
-        given: dict[str, Any] = self.attributes
-        if "batch_acked" not in given:
+        attributes: dict[str, Any] = self.attributes
+        if "batch_acked" not in attributes:
             return None
-        return Parts(given.get("batch"), *[given.get(f"batch_{end}", 0) for end in ("acked", "cancelled", "lost")])
+        counts = [attributes.get(f"batch_{outcome}", 0) for outcome in ("acked", "cancelled", "lost")]
+        return Parts(attributes.get("batch"), *counts)
 
     async def results(self) -> list[Any]:
         """Return the result of each part of the batch that this message follows, in the order of the parts.

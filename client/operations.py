@@ -857,7 +857,7 @@ def _subscription(topic: str, queue: str) -> str:
 
 
 def _decode(data: bytes, kind: type[T]) -> T:
-    # Accept any fields for a TypedDict: newer nodes send more of them, and older ones fewer.
+    # Accept any fields for a TypedDict: newer nodes send more fields, and older nodes fewer.
     strict: Any = dict[str, Any] if is_typeddict(kind) else kind
     try:
         return cast("T", msgspec.msgpack.decode(data, type=strict))

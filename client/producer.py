@@ -111,7 +111,7 @@ class _QueueCoalescer(Coalescer[_Call]):
         now = self.loop.time()
         too_late = self._last_error or Unavailable("the timeout ended before the message could be sent")
         fail_calls([call for call in calls if call.deadline <= now], too_late)
-        calls = [call for call in calls if not call.answer.done()]
+        calls = [call for call in calls if not call.future.done()]
         if not calls:
             return
         try:

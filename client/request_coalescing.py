@@ -26,7 +26,7 @@ CALLERS_PER_STEP = 500
 
 
 class PendingCall(msgspec.Struct):
-    answer: asyncio.Future[Any]
+    future: asyncio.Future[Any]
 
 
 C = TypeVar("C", bound=PendingCall)
@@ -82,7 +82,7 @@ class Coalescer(ABC, Generic[C]):
             self.deliver(len(self._undelivered))
             # calls are still unresolved here only if the event loop is shutting down
             for call in (*calls, *self.waiting):
-                call.answer.cancel()
+                call.future.cancel()
 
     async def _linger(self) -> None:
         """Give other tasks time to add calls: at least one iteration of the event loop."""
@@ -93,8 +93,8 @@ class Coalescer(ABC, Generic[C]):
         """Resolve the futures of up to `count` completed calls."""
         for _ in range(min(count, len(self._undelivered))):
             call, result = self._undelivered.popleft()
-            if not call.answer.done():
-                call.answer.set_result(result)
+            if not call.future.done():
+                call.future.set_result(result)
 
 
 class Coalescers(dict[K, Coalescer[C]]):
@@ -136,13 +136,13 @@ class Coalescers(dict[K, Coalescer[C]]):
 def fail_calls(calls: Iterable[PendingCall], error: Exception) -> None:
     """Fail the futures of all these calls with the error."""
     for call in calls:
-        if not call.answer.done():
+        if not call.future.done():
             try:
                 # each caller needs its own copy, since raising adds a traceback to the exception
                 error_copy = copy.copy(error)
                 error_copy.__cause__ = error.__cause__
             except Exception:  # not every exception can be copied
                 error_copy = error
-            call.answer.set_exception(error_copy)
+            call.future.set_exception(error_copy)
             # mark the exception as retrieved, so that asyncio does not log it if the caller is gone
-            call.answer.exception()
+            call.future.exception()

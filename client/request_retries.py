@@ -436,7 +436,7 @@ class RequestSender:
         self.discovery.record_response(url, response.headers.get(LEADER_HEADER), leads=leads)
         if (corrected := _corrected_url(response, url)) is not None:
             self.discovery.replace_seed(url, corrected)
-            return AttemptFailure(f"{url} has a path too many", maybe_applied=False, leader=corrected)
+            return AttemptFailure(f"{url} must not have a path", maybe_applied=False, leader=corrected)
         return _classify_response(response, url)
 
     async def _send_large(self, exchange: Exchange, url: str, seconds: float) -> Response:

@@ -1,0 +1,6 @@
+"""The worker: calls a program's handler functions with messages, then acks, retries or dead-letters each message.
+
+Start with `worker.py` (`Worker` and its decorators). `run_loop.py` consumes the queues, `handler.py` runs one job and
+settles its message, and `handler_function.py` adds `enqueue` to a decorated function. Synchronous handlers run in
+`thread_pool.py`, or in the child processes of `processes/`.
+"""

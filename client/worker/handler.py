@@ -306,7 +306,7 @@ class Handler:
                 "%s is retried %s, since %s has no dead-letter queue: set dead_letter_queue for its handler, "
                 "or run %s --dead-letter-queue dead",
                 label(delivery),
-                "permanently" if max_failures is None else f"until it is discarded after failure {max_failures}",
+                "forever" if max_failures is None else f"until it is discarded after failure {max_failures}",
                 delivery.queue,
                 queue_setup.settings_command(client, delivery.queue),
             )

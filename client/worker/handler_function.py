@@ -34,15 +34,15 @@ class _NoArgs(Protocol[R_co]):
 
 
 class _OneArg(Protocol[A_contra, R_co]):
-    def __call__(self, one: A_contra, /) -> R_co: ...
+    def __call__(self, first: A_contra, /) -> R_co: ...
 
 
 class _TwoArgs(Protocol[A_contra, B_contra, R_co]):
-    def __call__(self, one: A_contra, two: B_contra, /) -> R_co: ...
+    def __call__(self, first: A_contra, second: B_contra, /) -> R_co: ...
 
 
 class _Returning(Protocol[R_co]):
-    def __call__(self, *given: Any, **named: Any) -> R_co: ...
+    def __call__(self, *args: Any, **kwargs: Any) -> R_co: ...
 
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class HandlerFunction(Protocol[P, R_co]):
 
     __name__: str
 
-    def __call__(self, *given: P.args, **named: P.kwargs) -> R_co: ...
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co: ...
 
     def result(self, message_id: str, /, *, wait_seconds: float = 0.0) -> R_co:
         """Return the function's result for the message with this id, converted to the annotated return type.

@@ -220,8 +220,8 @@ async def cancel_other_tasks() -> None:
 
 def _abandon(task: asyncio.Task[Any], name: str) -> None:
     _log.error(
-        "abandoned %s, which goes on after its cancellation: write `except Exception:`, since `except:` also catches "
-        "asyncio.CancelledError",
+        "abandoned %s, which keeps running after its cancellation: write `except Exception:`, since `except:` also "
+        "catches asyncio.CancelledError",
         name,
     )
     task.cancel()  # cancel again: the task may have caught only the first cancellation

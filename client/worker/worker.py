@@ -100,6 +100,7 @@ class Worker:
         self.counts = DeliveryCounts()
         self.tallies = self.counts  # the former name of `counts`, kept for compatibility
         self.urls = urls
+        #: The module and variable from which handler processes import this worker, if the command line named them.
         self.place: WorkerLocation | None = None
         self._client = WorkerClient(lambda: self.urls, patience, codec)
         self._on_start: list[Callable[[], Any]] = []
@@ -178,9 +179,9 @@ class Worker:
             handler.result_seconds, handler.process = result_seconds, process
             if process and handler.is_async:
                 raise TypeError(f"{handler.name} is async, so it cannot run in a process: write `def`")
-            served = self._add_binding(QueueBinding(name, [handler], concurrency, options))
+            binding = self._add_binding(QueueBinding(name, [handler], concurrency, options))
             read = None if result_seconds is None else result_converter(function, names)
-            sent = lambda: handler.kind if handler.has_own_kind or len(served.handlers) > 1 else None  # noqa: E731
+            sent = lambda: handler.kind if handler.has_own_kind or len(binding.handlers) > 1 else None  # noqa: E731
             self._client.add_methods(function, name, read, handler.parameters.body, self._middlewares, sent)
             return cast("HandlerFunction[P, R]", function)
 

@@ -1,4 +1,4 @@
-"""The client tells how a message has ended, reports progress, and stops work that was cancelled."""
+"""The client reports a message's outcome and progress, and stops jobs that were cancelled."""
 
 from __future__ import annotations
 

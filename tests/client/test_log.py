@@ -1,4 +1,4 @@
-"""The log of a program has what raftq says, however the program sets it up."""
+"""raftq's log records reach the program's log, however the program configures logging."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Options that few messages have, from a program."""
+"""Rarely used message options, as a program sets them through the client."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The client has every field of the API, and no others.
+"""The client's models have every field of the API, and no others.
 
-Both sides declare answers: a node sends every field, and the client has defaults for fields that older nodes lack.
+Both sides declare the responses: a node sends every field, and the client has defaults for fields that older nodes
+lack.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`Queue.enqueue`: many calls, few requests, and each caller's outcome its own."""
+"""`Queue.enqueue` coalesces many calls into few requests, and each caller still gets its own outcome."""
 
 from __future__ import annotations
 

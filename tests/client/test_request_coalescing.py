@@ -1,4 +1,4 @@
-"""`Coalescer`: what leaves with which request, and who is told when."""
+"""`Coalescer`: which calls share a request, and when each caller resumes."""
 
 from __future__ import annotations
 

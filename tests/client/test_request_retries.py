@@ -1,4 +1,4 @@
-"""The rule of retries: what is tried again, and what is told of an outcome."""
+"""Retries: which failed requests are retried, and which error reports their outcome."""
 
 from __future__ import annotations
 

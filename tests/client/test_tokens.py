@@ -1,5 +1,6 @@
-"""Goal: a token goes to the nodes of its cluster and to nobody else, and is seen nowhere; what a node says of it is
-raised at once. Method: scripted nodes, of which some lie; and a real one behind TLS."""
+"""A token is sent only to the nodes of its cluster and never shown, and a node's refusal of it is raised at once. The
+tests use scripted nodes, some of which lie, and a real node behind TLS.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""URLs with a path: that of a proxy in front of the nodes, or one that was typed in addition."""
+"""Node URLs with a path, which either belongs to a proxy in front of the nodes or was added by mistake."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients and workers do without what Python lacks on Windows."""
+"""Clients and workers run without the Python features that Windows lacks."""
 
 import asyncio
 import os

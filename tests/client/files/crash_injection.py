@@ -1,8 +1,8 @@
-"""Simulates that a process is killed at any place, by raising `Crash` there.
+"""Simulates a killed process by raising `Crash` at a chosen crash point.
 
-Places are the steps that the code reports (`reached`), the system calls that change the disk, and the moments before
-and after each exchange with a node. If the place is a write, half of the data is written. After a `Crash`, the code
-under test closes its files, as the system would do, but cannot change the disk: every later call raises again.
+Crash points are the steps that the code reports (`reached`), the system calls that change the disk, and the instants
+before and after each request to a node. If the crash point is a write, half of the data is written. After a `Crash`,
+the code under test closes its files, as the OS would, but cannot change the disk: every later call raises again.
 """
 
 from __future__ import annotations

@@ -1,5 +1,6 @@
-"""Two writers and two readers are killed at random places and started again. Answers are lost, and leases expire. In
-the end each line is in one of the files, once."""
+"""Two writers and two readers are killed at random points and restarted, while responses are lost and leases expire. In
+the end, each line is in exactly one of the output files, once.
+"""
 
 from __future__ import annotations
 

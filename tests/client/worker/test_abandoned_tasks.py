@@ -1,4 +1,6 @@
-"""A coroutine that ignores its cancellation keeps neither its message, nor its place, nor the worker."""
+"""A coroutine that ignores its cancellation is abandoned: it holds neither its message nor its slot, and does not block
+the shutdown of the worker.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +60,7 @@ async def test_after_its_timeout_the_message_has_failed_and_the_next_one_gets_it
         await until(lambda: late)
     assert seen == ["deaf", "next"]
     assert worker.counts.ended == {(QUEUE, "rejected"): 1, (QUEUE, "acked"): 1}
-    assert "abandoned pay, which goes on after its cancellation" in caplog.text
+    assert "abandoned pay, which keeps running after its cancellation" in caplog.text
     assert "failed: TimeoutError: it took longer than timeout_seconds=0.05" in caplog.text
 
 

@@ -1,4 +1,4 @@
-"""Workers in this process: what handlers are given, what becomes of the messages, how it ends."""
+"""Workers in this process: the arguments of handlers, how messages are settled, and how a worker stops."""
 
 from __future__ import annotations
 
@@ -373,7 +373,7 @@ async def test_without_a_dead_letter_queue_nothing_is_discarded(node: Node, capl
         totals = (await client.stats(QUEUE))["totals"]
     assert (totals["discarded"], totals["rejected"]) == (0, 0)
     assert caplog.text.count("run raftq queues set --namespace billing jobs --dead-letter-queue dead") == 1
-    assert "is retried permanently" in caplog.text
+    assert "is retried forever" in caplog.text
 
 
 async def test_the_warning_about_a_missing_dead_letter_queue_says_when_messages_are_discarded(
