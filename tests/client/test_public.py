@@ -50,7 +50,7 @@ def test_raftq_does_not_import_the_client_nor_the_client_a_server() -> None:
     client = modules_after("from raftq import *")
     assert "raftq.client.client" in client
     ours = {module.split(".")[1] for module in client if module.startswith("raftq.")}
-    assert ours == {"client", "cores", "files", "requests", "trust", "units", "urls"}
+    assert ours == {"client", "cpu_cores", "requests", "text_files", "tls_trust", "units", "urls"}
     assert not client & {"click", "lmdb", "pysyncobj", "uvloop", "aiohttp.web"}
 
 
