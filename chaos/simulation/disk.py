@@ -296,7 +296,7 @@ class SimWriter(Generic[Item]):
         self.written = 0
         self.last_seconds = 0.0
 
-    def commit(self, batch: Item, done: Done) -> None:
+    def submit(self, batch: Item, done: Done) -> None:
         assert self._batch is None, "the last batch is still being written"
         self._batch = (batch, done)
         self._process.run_in_thread(self._dice.random() * 1e-4, self._write)

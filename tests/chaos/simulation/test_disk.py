@@ -46,7 +46,7 @@ class Machine(Process):
 
     def put(self, value: bytes) -> None:
         batch = Record(1, [], {"x": value}) if self.what == "log" else Checkpoint({"x": value})
-        self.writer.commit(batch, self.done.append)
+        self.writer.submit(batch, self.done.append)
 
     @property
     def value(self) -> bytes | None:
@@ -97,7 +97,7 @@ def test_a_crash_during_a_checkpoint_leaves_the_old_tables_or_the_new_ones(tmp_p
         for segment in segments:
             segment.touch()
         tables = {bytes([number]): bytes(1000) for number in range(50)}
-        machine.writer.commit(Checkpoint({"x": b"new"}, tables, segments), machine.done.append)
+        machine.writer.submit(Checkpoint({"x": b"new"}, tables, segments), machine.done.append)
         machine.scheduler.run(0.101)  # the writer's thread has begun
         machine.crash()
         machine.disk.cut_power(machine.scheduler.rng_for("power"))
