@@ -1,0 +1,73 @@
+"""Reference model of the commands that delete, cancel, make ready or redrive messages by their ids.
+
+The state machine implements this in `queues/features/bulk_actions.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from raftq.chaos.simulation.reference.queue_model.redrives import is_invalid_target, redrive_one
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
+from raftq.queues import commands, replies, retries
+from raftq.queues.commands import Redrive
+from raftq.queues.features.message_history import Cancel
+from raftq.queues.replies import DONE, GONE, Refused, Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def remove_message(
+    model: Model, meta: Meta, command: commands.DeleteMessage | commands.CancelMessage, queue: Queue
+) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    message_id = command.queue_number, command.priority, command.number
+    message = next((message for message in queue.messages if queue.id_of(message) == message_id), None)
+    if message is None:
+        return Refused("unknown_message")
+    leased = message.state == "leased"
+    if isinstance(command, commands.CancelMessageBy) and not any(
+        isinstance(event, Cancel) for event in message.history
+    ):
+        message.history.append(Cancel(meta.wall_ms, command.by))
+    if isinstance(command, commands.CancelMessage):
+        message.cancelled = True
+        if not leased:
+            queue.drop(message)
+        return replies.Cancelled(leased=leased)
+    if leased:
+        return Refused("leased")
+    queue.remove(message, "deleted")
+    return replies.MessageDeleted()
+
+
+def manage_messages(model: Model, meta: Meta, command: commands.ManageMessages, queue: Queue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    if is_invalid_target(model, command.target, queue):
+        return INVALID
+    named = {queue.id_of(message): message for message in queue.messages}
+    found = [named.get(message_id) for message_id in command.messages]
+    free = [message for message in found if message is not None and message.state != "leased"]
+    if command.action == "redrive" and len(free) > 1 and size_of(free) > retries.MOVED_BYTES_MAX:
+        return Refused("too_large")
+    return replies.Managed(bytes(_manage_one(model, meta, command, queue, message) for message in found))
+
+
+def _manage_one(
+    model: Model, meta: Meta, command: commands.ManageMessages, queue: Queue, message: Message | None
+) -> int:
+    if message is None or message.state == "leased":
+        return GONE if message is None else replies.LEASED
+    if command.action == "make_ready":
+        if message.state == "delayed":
+            queue.end_delay(message, meta.wall_ms, model.version)
+    elif command.action == "delete":
+        queue.remove(message, "deleted")
+    elif not redrive_one(model, meta, queue, Redrive(queue.key, command.target), message):
+        return replies.NO_TARGET
+    return DONE

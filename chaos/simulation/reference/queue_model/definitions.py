@@ -1,0 +1,133 @@
+"""Reference model of the commands that define or pause a queue, with its settings, metadata and options.
+
+The state machine implements this in `queues/definitions.py`, and in `metadata.py`, `queue_options.py` and `pauses.py`
+of `queues/features/`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
+    apply_settings,
+    create_queue,
+    has_invalid_group_limit,
+    new_settings,
+    toggles_group_limit,
+)
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_state import Queue
+from raftq.queues import commands, replies
+from raftq.queues.commands import DefineQueue
+from raftq.queues.features.queue_options import OPTIONS, OPTIONS_SINCE, RATE_MS
+from raftq.queues.replies import QueueDefined, Refused, Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def define_queue(model: Model, meta: Meta, command: DefineQueue, queue: Queue | None) -> Reply:
+    if queue is None and not command.create:
+        return UNKNOWN_QUEUE
+    if command.partitions is not None:
+        return create_partitions(model, meta, command, command.partitions)
+    settings = new_settings(command, queue)
+    if settings.dead_letter_queue == command.queue or has_invalid_group_limit(settings):
+        return INVALID
+    if queue is None:
+        queue = create_queue(model, meta, command.queue, settings)
+        return QueueDefined(queue.number, created=True, settings=settings)
+    if toggles_group_limit(queue, settings):
+        return Refused("not_empty")
+    if settings.max_leased_per_group is None and "group_rate" in queue.options:
+        return INVALID
+    apply_settings(queue, settings)
+    return QueueDefined(queue.number, created=False, settings=settings)
+
+
+def pause_queue(model: Model, meta: Meta, command: commands.PauseQueue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    reply = model.dispatch(meta, DefineQueue(*msgspec.structs.astuple(command)))
+    if isinstance(reply, QueueDefined):
+        partitioned = model.partitioned.get(command.queue)
+        for key in partitioned.keys if partitioned else [command.queue]:
+            model.queues[key].keeps_pause = model.queues[key].settings.paused
+    return reply
+
+
+def define_with_metadata(model: Model, meta: Meta, command: commands.DefineQueueWithMetadata) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    key = command.queue
+    before, only = model.metadata.get(key, {}), command.only
+    metadata: dict[str, str] | None = before
+    if command.only_new and (key in model.queues or key in model.partitioned):
+        only = []
+    else:
+        metadata = merge_metadata(before, command.metadata)
+    if metadata is None:
+        return Refused("too_large")
+    reply = model.dispatch(meta, DefineQueue(key, command.settings, command.create, only, command.partitions))
+    if not isinstance(reply, QueueDefined):
+        return reply
+    assert reply.settings is not None
+    model.metadata[key] = metadata
+    if isinstance(command, commands.DefineQueueWithInitialOptions) and reply.created and command.partitions is None:
+        model.queues[key].options = command.options
+    return replies.QueueDefinedWithMetadata(reply.queue_number, reply.created, reply.settings, metadata)
+
+
+def define_with_options(model: Model, meta: Meta, command: commands.DefineQueueWithOptions) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    key = command.queue
+    owner = model.partitioned.get(key) or model.queues.get(key)
+    before = {} if owner is None else owner.options
+    changes = {} if owner is not None and command.create and command.only is not None else command.options
+    options = {name: value for name, value in sorted((before | changes).items()) if value is not None}
+    for name, value in options.items():
+        if model.version < OPTIONS_SINCE.get(name, 0):
+            return TOO_EARLY
+        least, most = OPTIONS.get(name, (0, -1))
+        if not least <= value <= most:
+            return INVALID
+    if "fair" in options and (command.partitions is not None or key in model.partitioned):
+        return INVALID
+    if "rate" in options or "group_rate" in options:
+        if command.partitions is not None or key in model.partitioned:
+            return INVALID
+        if "group_rate" in options and new_settings(command, model.queues.get(key)).max_leased_per_group is None:
+            return INVALID
+    if owner is not None:
+        owner.options = options
+    define = DefineQueue(key, command.settings, command.create, command.only, command.partitions)
+    reply = model.dispatch(meta, define)
+    if not isinstance(reply, QueueDefined):
+        if owner is not None:
+            owner.options = before
+        return reply
+    partitioned = model.partitioned.get(key)
+    for queue in [model.queues[queue_key] for queue_key in (partitioned.keys if partitioned else [key])]:
+        queue.announce_all = _rates(before) != _rates(options) or ("fair" in before) != ("fair" in options)
+        queue.options = options
+        queue.update_round_robin()
+    if partitioned is not None:
+        partitioned.options = options
+    return replies.QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options)
+
+
+def merge_metadata(before: dict[str, str], changes: dict[str, str | None]) -> dict[str, str] | None:
+    """Return the metadata after applying `changes`, or None if the result is too large."""
+    merged = {name: text for name, text in sorted((before | changes).items()) if text is not None}
+    return merged if len(msgspec.msgpack.encode(merged)) <= 64 * 1024 else None
+
+
+def _rates(options: dict[str, int]) -> Any:
+    """Return the rate limits in these queue options, for comparison. `rate_ms` is ignored unless a rate is set."""
+    limited = options.get("rate"), options.get("group_rate")
+    return limited, options.get("rate_ms", RATE_MS) if any(limited) else None

@@ -1,0 +1,184 @@
+"""Reference model of storing new messages: queue limits, deduplication, message options and follow-up messages.
+
+The state machine implements this in `queues/enqueue.py` and `queues/dedup.py`, and in `message_options.py` and
+`batches/` of `queues/features/`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from raftq.chaos.simulation.reference import queue_state
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
+from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
+from raftq.queues import commands, message_format
+from raftq.queues.commands import Enqueue, EnqueuePart, InBatch, QueueSettings
+from raftq.queues.features import message_options, redrives
+from raftq.queues.features.message_history import Move
+from raftq.queues.features.unique_jobs import HELD_PREFIX
+from raftq.queues.replies import Enqueued, Refused
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def check_limits(model: Model, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
+    """Return a refusal if the new messages, without duplicates, would exceed the queue's `max_messages` or
+    `max_bytes`.
+    """
+    settings = queue.settings
+    sizes, known = list[int](), set[str]()
+    for _, part in queue_state.split_into_singles(parts):
+        dedup_id = part.dedup_ids[0] if part.dedup_ids else None
+        if dedup_id is None or (dedup_id not in known and _find_duplicate(model, queue, dedup_id) is None):
+            sizes.append(len(message_format.unpack(part.blob)[0]))
+        known |= {dedup_id} if dedup_id is not None and _dedup_applies(queue, dedup_id) else set()
+    most = settings.max_messages, settings.max_bytes
+    has = len(queue.messages), size_of(queue.messages)
+    for limit, before, new in zip(most, has, (len(sizes), sum(sizes)), strict=True):
+        if new and limit is not None and before + new > limit:
+            return Refused("full")
+    return None
+
+
+def store_messages(model: Model, meta: Meta, parts: list[EnqueuePart], queue: Queue) -> Enqueued:
+    stored = [
+        (position, *_store_one(model, meta, queue, part)) for position, part in queue_state.split_into_singles(parts)
+    ]
+    if len(parts) == 1 and parts[0].dedup_ids is None:
+        priority, number, _ = stored[0][1]
+        return Enqueued(queue.number, [(priority, number, len(stored))])
+    if any(part.request_indexes for part in parts):
+        stored.sort()
+    positions, numbers = (
+        [position_in_queue for _, position_in_queue, _ in stored],
+        [number for *_, number in stored],
+    )
+    return Enqueued(queue.number, None, positions, queue_numbers=None if set(numbers) == {queue.number} else numbers)
+
+
+def _store_one(model: Model, meta: Meta, queue: Queue, part: EnqueuePart) -> tuple[tuple[int, int, bool], int]:
+    """Store one message. Return (priority, sequence number, is duplicate) and the queue number, which for a
+    duplicate are the original's.
+    """
+    [data], settings = message_format.unpack(part.blob), queue.settings
+    dedup_id = part.dedup_ids[0] if part.dedup_ids else None
+    replace_key = part.replace_keys[0] if part.replace_keys else None
+    if dedup_id is not None and _dedup_applies(queue, dedup_id):
+        if (first := _find_duplicate(model, queue, dedup_id)) is not None:
+            queue.counts["duplicates"] += 1
+            return (first[0], first[1], True), first[2]
+        if not dedup_id.startswith(HELD_PREFIX):
+            expires_ms = meta.wall_ms + settings.dedup_window_ms
+            queue.dedup[dedup_id] = (expires_ms, part.priority, queue.next_number, queue.number)
+    if replace_key is not None:
+        queue.replace(replace_key)
+    message = Message(part.priority, queue.next_number, data, meta.wall_ms, replace_key=replace_key)
+    delay_ms = settings.delay_ms if part.delay_ms is None else part.delay_ms
+    if delay_ms > 0:
+        message.state, message.due_ms = "delayed", meta.wall_ms + delay_ms
+    queue.add(message)
+    model.message_options.hold(queue, dedup_id, message)
+    return (message.priority, message.number, False), queue.number
+
+
+def _dedup_applies(queue: Queue, dedup_id: str) -> bool:
+    return queue.settings.dedup_window_ms > 0 or dedup_id.startswith(HELD_PREFIX)
+
+
+def _find_duplicate(model: Model, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
+    """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None."""
+    if not dedup_id.startswith(HELD_PREFIX):
+        return queue.find_duplicate(dedup_id) if _dedup_applies(queue, dedup_id) else None
+    message = model.message_options.holder(queue, dedup_id)
+    return None if message is None else (message.priority, message.number, queue.number)
+
+
+def add_moved(
+    model: Model, meta: Meta, queue: Queue, data: bytes, origin: tuple[Queue, Message], move: message_format.DeadLetter
+) -> None:
+    """Add a dead letter or a redriven message to `queue`. `move` records its previous position, and why it left."""
+    (before, older), is_redrive = origin, move.reason == redrives.REDRIVEN
+    message = Message(older.priority, queue.next_number, data, meta.wall_ms)
+    first, message_id = older.original_id or before.id_of(older), queue.id_of(message)
+    message.original_id = model.outcomes.record_move(
+        before.options.get("result_ms"), first, message_id, meta.wall_ms, is_redrive=is_redrive
+    )
+    message.part = older.part and older.part.on_move(is_redrive=is_redrive)
+    message.progress = older.progress if model.version >= 10 else b""
+    message.history = [*older.history, Move(move)] if model.version >= 10 else []
+    queue.add(message)
+
+
+def check_options(model: Model, command: Enqueue | commands.Publish) -> Refused | None:
+    if not isinstance(command, commands.EnqueueWithOptions | commands.PublishWithOptions):
+        return None
+    if model.version < command.since:
+        return TOO_EARLY
+    refusals = (
+        model.batches.refusal(option) if isinstance(option, InBatch) else model.message_options.refusal(option)
+        for option, _ in options_of(command)
+    )
+    return next((refused for refused in refusals if refused is not None), None)
+
+
+def store_with_options(model: Model, meta: Meta, command: Enqueue, queue: Queue) -> Enqueued:
+    return attach_options_of_reply(model, command, store_messages(model, meta, command.parts, queue))
+
+
+def attach_options_of_reply(model: Model, command: Any, reply: Enqueued) -> Enqueued:
+    attach_options(model, command, reply.messages())
+    return reply
+
+
+def attach_options(
+    model: Model, command: Enqueue | commands.Publish, messages: list[tuple[int, int, int, bool]]
+) -> None:
+    """Apply the command's options to its new messages, except those that the same command has replaced.
+
+    `messages` has the form of `Enqueued.messages()`.
+    """
+    by_id = [(queue.id_of(message), message) for queue in model.queues.values() for message in queue.messages]
+    live: dict[tuple[int, ...], Message] = dict(by_id)
+    found = [None if duplicate else live.get((queue, *message_id)) for queue, *message_id, duplicate in messages]
+    for option, positions in options_of(command):
+        selected = found if positions is None else [found[position] for position in positions]
+        new = [message for message in selected if message is not None]
+        if isinstance(option, InBatch):
+            model.batches.join(option, new)
+        else:
+            model.message_options.attach(
+                option, {message_id: message for message_id, message in by_id if message in new}
+            )
+
+
+def send_follow_up(model: Model, meta: Meta, key: str, part: EnqueuePart) -> Message:
+    """Enqueue a follow-up message of a batch or chain.
+
+    Queue limits do not apply, and a missing queue is created.
+    """
+    partitioned = model.partitioned.get(key)
+    if partitioned is not None:
+        shares, uses_round_robin = partitioned.split([part], partitioned.next_enqueue_partition)
+        [key], partitioned.next_enqueue_partition = (
+            shares,
+            (partitioned.next_enqueue_partition + uses_round_robin) % len(partitioned.keys),
+        )
+    queue = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
+    before = len(queue.leasable())
+    _store_one(model, meta, queue, part)
+    queue.announce_all = queue.announce_all or len(queue.leasable()) > before
+    return queue.messages[-1]
+
+
+def options_of(command: Any) -> Iterator[tuple[commands.MessageOption, list[int] | None]]:
+    """Yield each message option of an enqueue or publish, with the request indexes of the messages that it applies to
+    (None: all).
+    """
+    for chosen in (
+        command.options if isinstance(command, commands.EnqueueWithOptions | commands.PublishWithOptions) else ()
+    ):
+        yield message_options.decode(chosen.option), chosen.request_indexes

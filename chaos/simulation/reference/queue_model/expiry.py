@@ -1,0 +1,184 @@
+"""Reference model of timers: which are due, and how the command `Expire` processes them in bounded steps.
+
+The state machine implements this in `queues/expiry.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from raftq.chaos.simulation.reference.batch_model import Batch
+from raftq.chaos.simulation.reference.message_options import ExpiringMessages, HeldDedupId
+from raftq.chaos.simulation.reference.queue_model.leases import (
+    dead_letter,
+    is_last_failure,
+    record_attempt,
+    requeue,
+    requeue_delay_ms,
+)
+from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
+from raftq.queues import replies, retries
+from raftq.queues.expiry import OVERDUE_COST
+from raftq.queues.features import tokens
+from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
+from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
+from raftq.queues.replies import Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def expire(model: Model, meta: Meta, limit: int) -> Reply:
+    budget, done = limit, replies.Expired(0, 0, 0, more=False)
+    bytes_left = retries.MOVED_BYTES_MAX
+    for _, queue, which in due_by_lease_time(model, meta):
+        if budget <= 0 or bytes_left <= 0:
+            break
+        if isinstance(which, str):
+            moved = queue.windows[which].slide(meta.lease_ms)
+            if not queue.windows[which].leased:
+                del queue.windows[which]
+            queue.announce_all = queue.announce_all or not which
+            budget -= 1 + (moved if which else 0)
+            continue
+        dead: list[Message] = []
+        returned = _expire_lease(model, meta, queue, which, budget, dead)
+        budget -= max(returned, 1)
+        done.leases += returned
+        done.dead += len(dead)
+        bytes_left -= size_of(dead) if queue.settings.dead_letter_queue else 0
+        dead_letter(model, meta, queue, dead, "max_failures")
+    while budget > 0 and bytes_left > 0 and (found := due_by_wall_time(model, meta)):
+        _, owner, record = min(found, key=lambda due: due[0])
+        budget -= 1
+        if record is model.batches.backlog:
+            budget -= FOLLOW_UP_COST * model.batches.send_next(meta) - 1
+        elif isinstance(record, Batch):
+            done.records_removed += owner.on_due(meta, record)
+        elif isinstance(record, RedriveState):
+            scanned, size = step_redrive(model, meta, owner, record, budget + 1)
+            budget -= max(scanned - 1, 0)
+            bytes_left -= size
+        elif isinstance(record, Message) and model.message_options.is_overdue(owner, record, model.version):
+            budget -= OVERDUE_COST - 1
+            done.dead += 1
+            bytes_left -= size_of([record])
+            dead_letter(model, meta, owner, [record], "retention")
+        elif isinstance(record, Message):
+            owner.end_delay(record, record.due_ms, model.version)
+            done.delays += 1
+        elif isinstance(record, HeldDedupId):
+            done.records_removed += model.message_options.check_held_id(owner, record)
+        elif isinstance(record, Queue | ExpiringMessages):
+            dead = _select_expired(owner, record, budget + 1, bytes_left)
+            budget -= max(len(dead) - 1, 0)
+            if isinstance(record, ExpiringMessages) and model.version >= RECORD_COST_VERSION:
+                budget -= RECORD_COST
+            done.dead += len(dead)
+            bytes_left -= size_of(dead)
+            dead_letter(model, meta, owner, dead, "retention")
+            if isinstance(record, Queue):
+                record.reschedule_retention_check()
+        else:
+            del owner[record]
+            done.records_removed += 1
+    model.batches.expire()
+    done.more = model.due(meta)
+    return done
+
+
+def _select_expired(queue: Queue, which: Queue | ExpiringMessages, count: int, bytes_max: int) -> list[Message]:
+    """Return the ready messages that are past the queue's retention or past their TTL, up to `count` and
+    `bytes_max`.
+    """
+    if isinstance(which, ExpiringMessages):
+        found = [message for message in queue.in_state("ready") if message in which.messages]
+    else:
+        found = queue.past_retention()
+    taken: list[Message] = []
+    for message in found[:count]:
+        if taken and size_of([*taken, message]) > bytes_max:
+            break
+        taken.append(message)
+    if isinstance(which, ExpiringMessages) and len(taken) == len(found):
+        which.check_ms = None
+    return taken
+
+
+def due_by_lease_time(model: Model, meta: Meta) -> list[tuple[Any, Queue, int | str]]:
+    """Return the timers that are due by lease time: lease deadlines, and windows of rate limits.
+
+    Each item is (sort key, queue, lease id or group key). The sort key begins with the due time.
+    """
+    found: list[tuple[Any, Queue, int | str]] = []
+    for queue in model.queues.values():
+        for group, window in queue.windows.items():
+            name = group.encode()
+            found.append(((window.slides_ms, 0, queue.first_queue_number, len(name), name), queue, group))
+        for lease_id, lease in queue.leases.items():
+            ms = min(slot.deadline_ms for slot in lease)
+            found.append(((ms, 1, queue.number, lease_id), queue, lease_id))
+    return sorted((item for item in found if item[0][0] <= meta.lease_ms), key=lambda item: item[0])
+
+
+def _expire_lease(model: Model, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]) -> int:
+    lease = queue.leases[lease_id]
+    passed = [slot for slot in lease if slot.deadline_ms <= meta.lease_ms]
+    held = [slot for slot in passed if slot.state == "held"]
+    for slot in held[:limit]:
+        slot.state = "gone"
+        record_attempt(model, meta, queue, slot.message, lease_id, "expired")
+        last = is_last_failure(queue, slot.message)
+        slot.message.failures += 1
+        slot.message.reason = ""
+        queue.counts["expired"] += 1
+        if last and not queue.drop(slot.message):
+            dead.append(slot.message)
+        elif not last:
+            requeue(meta, queue, slot.message, requeue_delay_ms(model, queue, slot.message, 0))
+    later = [slot.deadline_ms for slot in lease if slot.deadline_ms > meta.lease_ms]
+    if len(held) > limit:
+        return limit
+    if not later:
+        del queue.leases[lease_id]
+    for slot in passed if later else []:
+        slot.deadline_ms = min(later)
+    return len(held)
+
+
+def due_by_wall_time(model: Model, meta: Meta) -> list[tuple[Any, Any, Any]]:
+    """Return the timers that are due by wall time, as (sort key, owner, record). The sort key begins with the due
+    time.
+
+    The record is a batch, a redrive, a delayed message, a queue with messages past retention, a record of
+    `message_options`, or a key to delete from its owner, which is then a dict.
+    """
+    until = meta.wall_ms
+    batches = [(ms, batch) for ms, batch in model.batches.due() if ms <= until]
+    found: list[tuple[Any, Any, Any]] = [((ms, -3, batch.number), model.batches, batch) for ms, batch in batches]
+    found += [((ms, 4), model.batches, model.batches.backlog) for ms, _ in model.batches.backlog[:1] if ms <= until]
+    for queue in model.queues.values():
+        for dedup_id, (ms, *_) in queue.dedup.items():
+            if ms <= until:
+                found.append(((ms, 0, queue.first_queue_number, dedup_id.encode()), queue.dedup, dedup_id))
+        if queue.redrive is not None and queue.redrive.due_ms is not None and queue.redrive.due_ms <= until:
+            found.append(((queue.redrive.due_ms, -1, queue.number), queue, queue.redrive))
+        if queue.retention_check_ms is not None and queue.retention_check_ms <= until:
+            found.append(((queue.retention_check_ms, 1, queue.number), queue, queue))
+        found += [(order, queue, option) for order, option in model.message_options.due(queue) if order[0] <= until]
+        delayed = [(m.due_ms, m) for m in queue.messages if m.state == "delayed" and m.due_ms is not None]
+        found += [((ms, 2, queue.number, m.sort_key), queue, m) for ms, m in delayed if ms <= until]
+    caches = [(0, model.requests), *((queue.first_queue_number, queue.requests) for queue in model.queues.values())]
+    caches += [(topic.number, topic.requests) for topic in model.topics.values()]
+    caches += [(name.number, name.requests) for name in model.partitioned.values()]
+    for number, requests in caches:
+        for (kind, request_id), (ms, _, shares) in requests.items():
+            if ms <= until and not shares:
+                order = ms, 3, number, kind.__struct_config__.tag, request_id.encode()  # type: ignore[attr-defined]
+                found.append((order, requests, (kind, request_id)))
+    for token, _, _ in model.tokens.values():
+        if token.expires_ms is not None and (ms := token.expires_ms + tokens.EXPIRED_KEPT_MS) <= until:
+            found.append(((ms, -2, token.id), model.tokens, token.id))
+    return found

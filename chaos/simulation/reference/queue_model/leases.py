@@ -1,0 +1,259 @@
+"""Reference model of leasing, settling and extending messages, and of retries and dead letters.
+
+The state machine implements this in `queues/leases.py` and `queues/retries.py`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from raftq.chaos.simulation.reference import message_history_audit, queue_state
+from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
+from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
+from raftq.queues import commands, message_format, replies, retries
+from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Reject
+from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+#: Settling command -> the outcome that it records in the message history.
+_OUTCOMES: Final = {Ack: "acked", Nack: "failed", commands.Release: "released", Reject: "rejected"}
+
+
+def lease_messages(model: Model, meta: Meta, command: Lease, queue: Queue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    if command.groups is not None and queue.settings.max_leased_per_group is None:
+        return INVALID
+    candidates = [m for m in queue.leasable() if command.groups is None or (m.group in command.groups and m.group)]
+    uses_round_robin = queue.is_fair and command.groups is None
+    candidates = queue.round_robin.order(candidates) if uses_round_robin else candidates
+    before_leased = {}
+    if isinstance(command, commands.LeaseGroups):
+        before_leased = queue.before_leased() if command.groups is None else {}
+        candidates = queue.with_groups(candidates, before_leased)
+    taken: list[Message] = []
+    for message in candidates[: min(command.max, queue.rate_allowance())]:
+        if taken and size_of([*taken, message]) > command.max_bytes:
+            break
+        taken.append(message)
+    if not taken or queue.settings.paused or command.replay_only:
+        return Leased(queue.number, 0, [], 0)
+    model.last_lease += 1
+    model.last_leased = taken
+    lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
+    groups = Counter(message.group for message in taken)
+    several = {group for group, count in groups.items() if count > 1}
+    whole = isinstance(command, commands.LeaseGroups) and model.version >= 7
+    for message in taken:
+        message.state, message.position = "leased", None
+        message.deliveries += 1
+        message.leased_with_group = whole and queue.settings.max_leased_per_group == 1
+        message.leased_with_group = message.leased_with_group and message.group in several | before_leased.keys()
+    queue.counts["delivered"] += len(taken)
+    del groups[""]
+    for group, count in [("", len(taken)), *groups.items()]:
+        queue.count_leased(group, meta.lease_ms, count)
+    queue.round_robin.mark_served(taken if uses_round_robin else [])
+    queue.update_round_robin()
+    if command.settle:
+        for message in taken:
+            record_attempt(model, meta, queue, message, 0, "acked")
+            queue.end(message, "acked")
+            # With auto-ack, the state machine deletes progress and batch membership before the delivery is read.
+            message.progress, message.part = b"", None
+        queue.counts["acked"] += len(taken)
+    else:
+        queue.leases[model.last_lease] = [Slot(message, meta.lease_ms + lease_ms) for message in taken]
+        if isinstance(command, commands.WorkerLease):
+            queue.workers[model.last_lease] = queue_state.Worker(command.worker, meta.wall_ms, meta.wall_ms)
+    return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
+
+
+def settle_messages(model: Model, meta: Meta, command: Ack | Nack | commands.Release | Reject, queue: Queue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    named = list(named_slots(command, queue))
+    dead_letters = dead_letters_of(
+        command, queue, {slot for slots in named for slot in slots if slot and slot.state == "held"}
+    )
+    if size_of(dead_letters) > retries.MOVED_BYTES_MAX:
+        return Refused("too_large")
+    results: list[bytes] = []
+    dead: list[Message] = []
+    texts = command.results if isinstance(command, commands.AckWithResults) else []
+    for at, slots in enumerate(named):
+        good = ("held", "acked") if isinstance(command, Ack) else ("held",)
+        results.append(bytes(DONE if slot is not None and slot.state in good else GONE for slot in slots))
+        for slot in queue.leases.get(command.leases[at].lease_id, []):
+            if slot in slots and slot.state == "held":
+                slot.state = "acked" if isinstance(command, Ack) else "gone"
+                result = texts[at][slots.index(slot)] if texts else b""
+                outcome = next(name for kind, name in _OUTCOMES.items() if isinstance(command, kind))
+                error = getattr(command, "reason", "")
+                record_attempt(model, meta, queue, slot.message, command.leases[at].lease_id, outcome, error)
+                if _settle_one(model, meta, command, queue, slot.message, result):
+                    dead.append(slot.message)
+    reason = "max_failures" if isinstance(command, Nack) else "rejected"
+    text = command.reason if isinstance(command, Reject) else ""
+    dead_letter(model, meta, queue, dead, f"{reason}: {text}" if text else reason)
+    return Settled(results)
+
+
+def record_attempt(
+    model: Model, meta: Meta, queue: Queue, message: Message, lease_id: int, outcome: str, error: str = ""
+) -> None:
+    if model.version >= 10:
+        message.history.append(
+            message_history_audit.make_attempt(outcome, meta.wall_ms, queue.workers.get(lease_id), error)
+        )
+
+
+def _settle_one(model: Model, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
+    """Settle one message. Return whether the caller must dead-letter it."""
+    match command:
+        case Ack():
+            queue.end(message, "acked", result=result)
+            queue.counts["acked"] += 1
+            return False
+        case Reject():
+            queue.counts["rejected"] += 1
+            return not queue.drop(message)
+        case commands.Release():
+            queue.counts["released"] += 1
+            requeue(meta, queue, message, requeue_delay_ms(model, queue, message, getattr(command, "delay_ms", 0)))
+            return False
+    queue.counts["nacked"] += 1
+    last = is_last_failure(queue, message)
+    message.failures += 1
+    message.reason = getattr(command, "reason", "")
+    delay_ms, backoff = command.delay_ms, queue.settings.backoff
+    if delay_ms is None and backoff is not None:
+        delay_ms = backoff.initial_ms
+        for _ in range(message.failures - 1):
+            delay_ms = min(delay_ms * backoff.factor_milli // 1000, backoff.max_ms)
+        delay_ms = min(delay_ms, backoff.max_ms)
+    if queue.drop(message):
+        return False
+    delay_ms = requeue_delay_ms(model, queue, message, delay_ms)
+    if isinstance(command, commands.NackToTail) and not last and not delay_ms:
+        queue.put_behind(message)
+    if not last:
+        requeue(meta, queue, message, delay_ms)
+    return last
+
+
+def extend_leases(model: Model, meta: Meta, command: Extend, queue: Queue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
+    results, cancelled = [], []
+    if isinstance(command, commands.ExtendLate) and command.queue_number == queue.number:
+        _resume_expired_leases(model, meta, command, queue)
+    for named, slots in zip(command.leases, named_slots(command, queue), strict=True):
+        held = [slot for slot in slots if slot is not None and slot.state == "held"]
+        results.append(bytes(DONE if slot in held else GONE for slot in slots))
+        cancelled.append(bytes(slot is not None and slot in held and slot.message.cancelled for slot in slots))
+        for slot in held:
+            slot.message.progress = getattr(command, "progress", b"") or slot.message.progress
+        # A settled slot is remembered until the deadline of the slot that was extended last.
+        for slot in queue.leases[named.lease_id] if held else []:
+            if slot in held or slot.state != "held":
+                slot.deadline_ms = meta.lease_ms + lease_ms
+        if held and named.lease_id in queue.workers:
+            queue.workers[named.lease_id].seen_ms = meta.wall_ms
+    if isinstance(command, commands.ExtendAndReport):
+        return replies.Extended(results, meta.wall_ms + lease_ms, cancelled if any(map(any, cancelled)) else [])
+    return Settled(results, meta.wall_ms + lease_ms)
+
+
+def _resume_expired_leases(model: Model, meta: Meta, command: commands.ExtendLate, queue: Queue) -> None:
+    """For a late extension, give ready messages back to the expired lease that delivered them last."""
+    if queue.settings.max_leased_per_group is not None:
+        return
+    for named, delivered in zip(command.leases, command.messages, strict=False):
+        for at, identity in zip(named.slots, delivered, strict=False):
+            ready = [m for m in queue.messages if m.state == "ready" and m.deliveries]
+            message = next((m for m in ready if (m.priority, m.number, m.deliveries) == identity), None)
+            if message is not None and at >= 0 and 0 < named.lease_id <= model.last_lease:
+                _resume_lease(meta, command.worker, queue, named.lease_id, at, message)
+
+
+def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int, message: Message) -> None:
+    lease, unknown = queue.leases.get(lease_id), Message(0, 0, b"", 0)
+    if lease is None:
+        lease, queue.workers[lease_id] = [], queue_state.Worker(worker, meta.wall_ms, meta.wall_ms)
+    if all(slot.state != "held" for slot in lease):
+        lease = [Slot(unknown, slot.deadline_ms, slot.state) for slot in lease]
+        if lease_id in queue.workers:
+            queue.workers[lease_id].name = worker
+    lease += [Slot(unknown, meta.lease_ms, "gone") for _ in range(at + 1 - len(lease))]
+    if lease[at].message.number not in (0, message.number):
+        return
+    lease[at] = Slot(message, meta.lease_ms)
+    queue.leases[lease_id] = lease
+    queue.leases = dict(sorted(queue.leases.items()))
+    message.state, message.position = "leased", None
+    message.failures, message.reason = max(message.failures - 1, 0), ""
+
+
+def dead_letter(model: Model, meta: Meta, queue: Queue, dead: list[Message], reason: str) -> None:
+    """Move the messages to the dead-letter queue in this order, or discard them if there is none.
+
+    They must not be leased.
+    """
+    key = queue.settings.dead_letter_queue
+    for m in dead:
+        queue.end(m, "dead", reason, is_dead_letter=key is not None)
+        if key is None:
+            queue.counts["discarded"] += 1
+            continue
+        queue.counts["dead_lettered"] += 1
+        key = model.partitioned[key].keys[0] if key in model.partitioned else key
+        target = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
+        counted = m.failures, m.deliveries, m.enqueued_at_ms, meta.wall_ms
+        origin = message_format.DeadLetter(queue.key, queue.number, m.priority, m.number, reason, *counted)
+        data = message_format.for_move(m.data, origin, message_format.extension_of(m.data).redriven, m.nack_reason)
+        add_moved(model, meta, target, data, (queue, m), origin)
+
+
+def requeue_delay_ms(model: Model, queue: Queue, message: Message, requested_ms: int | None) -> int:
+    """Return the delay of a message that returns from a lease.
+
+    A message past its TTL waits 1 ms, for the next `Expire` to discard it.
+    """
+    return requested_ms or int(model.message_options.is_overdue(queue, message, model.version))
+
+
+def named_slots(command: Ack | Nack | commands.Release | Reject | Extend, queue: Queue) -> Iterator[list[Slot | None]]:
+    """For each lease in the command, yield the slots that the command names. An unknown lease or slot gives None."""
+    for named in command.leases:
+        lease = queue.leases.get(named.lease_id, []) if command.queue_number == queue.number else []
+        yield [lease[at] if 0 <= at < len(lease) else None for at in named.slots]
+
+
+def requeue(meta: Meta, queue: Queue, message: Message, delay_ms: int | None) -> None:
+    """Make a message ready or delayed after its lease, or remove it if it was cancelled or replaced."""
+    if not delay_ms:
+        queue.make_ready(message)
+    elif not queue.drop(message):
+        message.state, message.due_ms = "delayed", meta.wall_ms + delay_ms
+
+
+def is_last_failure(queue: Queue, message: Message) -> bool:
+    settings = queue.settings
+    most = settings.max_failures or (20 if settings.dead_letter_queue else None)
+    return most is not None and message.failures + 1 >= most
+
+
+def dead_letters_of(command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
+    """Return the messages in the slots `held` that the command would move to the dead-letter queue."""
+    if queue.settings.dead_letter_queue is None or not isinstance(command, Nack | Reject):
+        return []
+    return [slot.message for slot in held if isinstance(command, Reject) or is_last_failure(queue, slot.message)]

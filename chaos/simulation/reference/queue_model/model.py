@@ -1,0 +1,266 @@
+"""The class `Model`: the reference model's state, its reply cache, and the dispatch of each command to its feature.
+
+The other modules of this package implement the commands, as functions that take the `Model`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+
+from raftq.chaos.simulation.reference import queue_state
+from raftq.chaos.simulation.reference.batch_model import Batches
+from raftq.chaos.simulation.reference.message_options import MessageOptions
+from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
+from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
+from raftq.chaos.simulation.reference.queue_model.definitions import (
+    define_queue,
+    define_with_metadata,
+    define_with_options,
+    pause_queue,
+)
+from raftq.chaos.simulation.reference.queue_model.enqueue import (
+    check_limits,
+    check_options,
+    send_follow_up,
+    store_with_options,
+)
+from raftq.chaos.simulation.reference.queue_model.expiry import due_by_lease_time, due_by_wall_time, expire
+from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, lease_messages, settle_messages
+from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
+from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
+from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_schedule, pause_or_resume_schedule
+from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
+from raftq.chaos.simulation.reference.queue_model.topics import apply_to_topic, publish
+from raftq.chaos.simulation.reference.queue_model.transactions import transact_partitioned
+from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
+from raftq.queues import commands, replies
+from raftq.queues.commands import Ack, DefineQueue, Enqueue, Extend, Lease, Nack, QueueSettings, Redrive, Reject
+from raftq.queues.replies import Enqueued, Leased, Refused, Reply
+from raftq.queues.reply_cache import SHARED_MS_MAX, SHARED_VERSION
+from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
+from raftq.replication.state_machine import Meta
+
+#: Base commands that share their reply cache entries with the commands that extend them.
+_BASE_COMMANDS: Final = (Ack, Nack, Extend, commands.Publish, commands.PurgeQueue, commands.LeaseGroups, Lease)
+
+
+class Model:
+    """The state of all queues, topics, schedules and tokens. `apply` changes it as the state machine would."""
+
+    def __init__(self) -> None:
+        self.queues: dict[str, Queue] = {}
+        self.topics: dict[str, Topic] = {}
+        self.partitioned: dict[str, Partitioned] = {}
+        self.outcomes = queue_state.Outcomes()
+        #: Queue key -> the metadata that clients have stored with the queue.
+        self.metadata: dict[str, dict[str, str]] = {}
+        #: Schedule key -> (definition, state).
+        self.schedules: dict[str, tuple[commands.Schedule, replies.ScheduleState]] = {}
+        #: Schedule key -> (total ticks, ticks left), for schedules with a repeat limit.
+        self.repeat_limits: dict[str, tuple[int, int]] = {}
+        #: Keys of the schedules that an operator has paused.
+        self.paused_schedules: set[str] = set()
+        #: Token id -> (the command that created the token, wall time and log index of its creation).
+        self.tokens: dict[str, tuple[commands.CreateToken, int, int]] = {}
+        self.first_tokens: set[str] = set()
+        #: The reply cache for transactions, which belong to no single queue.
+        self.requests: queue_state.ReplyCache = {}
+        self.batches = Batches(partial(send_follow_up, self), lambda: self.version)
+        self.message_options = MessageOptions()
+        self.last_queue = self.last_lease = self.incarnation = 0
+        self.version = 1
+        #: Sequence number of a new queue's first message, and the log index after which a requested `SkipIds` takes
+        #: effect.
+        self.first_number = 1
+        self.skip_after: int | None = None
+        #: The messages that the most recent lease command delivered.
+        self.last_leased: list[Message] = []
+
+    def apply(self, meta: Meta, command: commands.Command) -> tuple[Reply, list[replies.Effect]]:
+        for queue in self.queues.values():
+            queue.announce_all = False
+        before = {
+            key: (queue.settings.paused, len(queue.leasable()), queue.first_before_leased())
+            for key, queue in self.queues.items()
+        }
+        return self.reply_to(meta, command), self._effects(before)
+
+    def _effects(self, before: dict[str, tuple[bool, int, set[Message]]]) -> list[replies.Effect]:
+        """Return a `QueueReady` effect for each queue that has new leasable messages, sorted by queue key.
+
+        A paused queue has no leasable messages, so all of its ready messages count as new when it is resumed.
+        """
+        effects: list[replies.Effect] = []
+        for key, queue in sorted(self.queues.items()):
+            was_paused, ready_before, first_before = before.get(key, (False, 0, set()))
+            announce_all = was_paused or queue.announce_all
+            more = len(queue.leasable()) > (0 if announce_all else ready_before)
+            more = more or bool(queue.first_before_leased() - (set() if announce_all else first_before))
+            if more and not queue.settings.paused and queue.rate_allowance():
+                effects.append(replies.QueueReady(key, queue.ready_now()))
+        return effects
+
+    def reply_to(self, meta: Meta, command: commands.Command) -> Reply:
+        """Apply the command like `apply` and return its reply, but do not compute the effects."""
+        if self.skip_after is not None and meta.index > self.skip_after:
+            skip_ids(self, meta)
+        for queue in self.queues.values():
+            queue.now_ms = meta.wall_ms
+        reply = self._apply_idempotently(meta, command)
+        self.batches.after_command(meta)
+        for queue in self.queues.values():
+            queue.update_round_robin()
+        self.message_options.after_command(self.queues.values())
+        return reply
+
+    def _apply_idempotently(self, meta: Meta, command: commands.Command) -> Reply:
+        request = getattr(command, "request", None)
+        if request is None:
+            return self.dispatch(meta, command)
+        kind = next((base for base in _BASE_COMMANDS if isinstance(command, base)), type(command))
+        request_id = request.id
+        if isinstance(command, commands.Transact):
+            request_id = f"{command.namespace}\0{request_id}"
+        if getattr(command, "queue", "") in self.partitioned and hasattr(command, "queue_number"):
+            request_id = f"{command.queue_number}\0{request_id}"
+        cached = (self._reply_cache_for(command) or {}).get((kind, request_id))
+        if cached is not None and cached.expires_ms > meta.wall_ms:
+            repeated = msgspec.structs.replace(cached.reply)
+            if isinstance(repeated, Enqueued | Leased | replies.Transacted | replies.Published):
+                repeated.repeated = True
+            return repeated
+        reply = self.dispatch(meta, command)
+        cache = self._reply_cache_for(command)
+        without_effect = (
+            isinstance(reply, Refused)
+            or (isinstance(reply, Leased) and not reply.ranges)
+            or (isinstance(reply, replies.Transacted) and reply.failures)
+        )
+        if cache is not None and not without_effect:
+            is_shared = self.version >= SHARED_VERSION and request.keep_ms <= SHARED_MS_MAX
+            cache[kind, request_id] = queue_state.CachedReply(meta.wall_ms + request.keep_ms, reply, is_shared)
+        return reply
+
+    def _reply_cache_for(self, command: Any) -> queue_state.ReplyCache | None:
+        """Return the reply cache of the command's queue, topic or cluster. None: the queue or topic does not exist."""
+        if isinstance(command, commands.Transact):
+            return self.requests
+        if isinstance(command, commands.Publish):
+            topic = self.topics.get(command.topic)
+            return None if topic is None else topic.requests
+        owner = self.partitioned.get(command.queue) or self.queues.get(command.queue)
+        return None if owner is None else owner.requests
+
+    def dispatch(self, meta: Meta, command: Any) -> Reply:
+        match command:
+            case TakeDigest():
+                return replies.DigestTaken(meta.index)
+            case SetVersion():
+                before, self.version = self.version, max(self.version, command.version)
+                self.outcomes.records_history = self.version >= 10
+                self.outcomes.dead_letter_stays_dead = self.version >= 11
+                return replies.VersionSet(self.version, changed=self.version > before)
+            case Incarnate():
+                return incarnate(self, meta)
+            case commands.SkipIds():
+                if self.version < command.since:
+                    return TOO_EARLY
+                self.skip_after = meta.index
+                return replies.IdSkipRequested()
+            case commands.Expire():
+                return expire(self, meta, command.limit)
+            case commands.Transact():
+                return transact_partitioned(self, meta, command)
+            case commands.DefineTopic() | commands.DeleteTopic() | commands.Subscribe() | commands.Unsubscribe():
+                return apply_to_topic(self, meta, command)
+            case commands.Publish():
+                topic = self.topics.get(command.topic)
+                if self.version < command.since:
+                    return TOO_EARLY
+                if refused := check_options(self, command):
+                    return refused
+                return Refused("unknown_topic") if topic is None else publish(self, meta, command, topic)
+            case commands.DefineSchedule() | commands.DeleteSchedule() | commands.Tick():
+                return apply_to_schedule(self, meta, command)
+            case commands.PauseSchedule() | commands.ResumeSchedule():
+                return pause_or_resume_schedule(self, command)
+            case commands.CreateToken() | commands.RevokeToken():
+                return apply_to_token(self, meta, command)
+            case commands.CreateBatch():
+                return TOO_EARLY if self.version < command.since else self.batches.create(meta, command)
+            case commands.CloseBatch():
+                return TOO_EARLY if self.version < command.since else self.batches.close(meta, command)
+            case commands.EnqueueWithOptions() if refused := check_options(self, command):
+                return refused
+            case DefineQueue() | commands.DeleteQueue() if is_partition(self, command.queue):
+                return Refused("partition")
+            case commands.DefineQueueWithMetadata():
+                return define_with_metadata(self, meta, command)
+            case commands.PauseQueue():
+                return pause_queue(self, meta, command)
+            case commands.DefineQueueWithOptions():
+                return define_with_options(self, meta, command)
+        partitioned, queue = self.partitioned.get(command.queue), self.queues.get(command.queue)
+        if partitioned is not None:
+            return apply_to_partitioned(self, meta, command, partitioned)
+        if isinstance(command, DefineQueue):
+            return define_queue(self, meta, command, queue)
+        if queue is None and getattr(command, "auto_create", False):
+            queue = create_queue(self, meta, command.queue, QueueSettings())
+        return UNKNOWN_QUEUE if queue is None else self.apply_to_queue(meta, command, queue)
+
+    def apply_to_queue(self, meta: Meta, command: Any, queue: Queue) -> Reply:
+        match command:
+            case Enqueue():
+                return check_limits(self, command.parts, queue) or store_with_options(self, meta, command, queue)
+            case Lease():
+                return lease_messages(self, meta, command, queue)
+            case Ack() | Nack() | commands.Release() | Reject():
+                return settle_messages(self, meta, command, queue)
+            case Extend():
+                return extend_leases(self, meta, command, queue)
+            case commands.DeleteQueue():
+                return delete_queue(self, queue)
+            case commands.PurgeQueue():
+                return purge_queue(self, command, queue)
+            case commands.DeleteMessage() | commands.CancelMessage():
+                return remove_message(self, meta, command, queue)
+            case commands.ManageMessages():
+                return manage_messages(self, meta, command, queue)
+            case Redrive():
+                return start_redrive(self, meta, command, queue)
+            case commands.CancelRedrive():
+                if queue.redrive is None:
+                    return Refused("unknown_redrive")
+                if queue.redrive.due_ms is not None:
+                    queue.redrive.end("cancelled", meta.wall_ms)
+                return queue.redrive.info()
+        raise AssertionError(command)
+
+    def due(self, meta: Meta) -> bool:
+        """Return whether any timer is due at the times in `meta`."""
+        return bool(due_by_lease_time(self, meta) or due_by_wall_time(self, meta))
+
+    def next_due(self) -> tuple[int | None, int | None]:
+        """Return the lease time and the wall time at which the next timer of each clock is due."""
+        for_ever = Meta(0, 0, 0, 1 << 63, 1 << 63)
+        leases, others = (
+            [due[0][0] for due in found]
+            for found in (due_by_lease_time(self, for_ever), due_by_wall_time(self, for_ever))
+        )
+        return min(leases, default=None), min(others, default=None)
+
+    def deliveries(self, leased: Leased) -> list[Message | None]:
+        """Return the leased messages by slot. For a retried request, a slot that the lease no longer holds is None."""
+        if not leased.repeated:
+            return list(self.last_leased) if leased.ranges else []
+        found = [queue for queue in self.queues.values() if queue.number == leased.queue_number]
+        lease = found[0].leases.get(leased.lease_id) if found else None
+        if lease is None:
+            return [None] * sum(taken.count for taken in leased.ranges)
+        return [slot.message if slot.state == "held" else None for slot in lease]

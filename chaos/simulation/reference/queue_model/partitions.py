@@ -1,0 +1,99 @@
+"""Reference model of partitioned queues: their creation, and the routing of commands to their partitions.
+
+The state machine implements this in `queues/features/partitions.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from raftq.chaos.simulation.reference.queue_model.leases import lease_messages
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
+    apply_settings,
+    create_queue,
+    delete_queue,
+    end_subscriptions,
+    has_invalid_group_limit,
+    new_settings,
+    purge_queue,
+    toggles_group_limit,
+)
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
+from raftq.chaos.simulation.reference.queue_model.transactions import enqueue_partitioned, partition_key
+from raftq.chaos.simulation.reference.queue_state import Partitioned, Queue
+from raftq.queues import commands, replies
+from raftq.queues.commands import DefineQueue, Enqueue, Lease, Redrive
+from raftq.queues.replies import Leased, QueueDefined, Refused, Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def is_partition(model: Model, key: str) -> bool:
+    return key not in model.partitioned and any(key in partitioned.keys for partitioned in model.partitioned.values())
+
+
+def apply_to_partitioned(model: Model, meta: Meta, command: Any, partitioned: Partitioned) -> Reply:
+    partitions = [model.queues[key] for key in partitioned.keys]
+    match command:
+        case Redrive() | commands.CancelRedrive() | commands.ManageMessages():
+            return Refused("partitioned")
+        case DefineQueue():
+            return _define_partitions(command, partitioned, partitions)
+        case commands.DeleteQueue():
+            count = sum(len(queue.messages) for queue in partitions)
+            for queue in partitions:
+                delete_queue(model, queue)
+            end_subscriptions(model, command.queue)
+            del model.partitioned[command.queue]
+            model.metadata.pop(command.queue, None)
+            return replies.QueueDeleted(count)
+        case commands.PurgeQueue():
+            count = sum(len(queue.messages) for queue in partitions)
+            purged = [purge_queue(model, command, queue) for queue in partitions]
+            return purged[0] if isinstance(purged[0], Refused) else replies.Purged(count)
+        case Enqueue():
+            return enqueue_partitioned(model, meta, command)
+        case Lease():
+            for at in range(partitioned.next_lease_partition, partitioned.next_lease_partition + len(partitions)):
+                reply = lease_messages(model, meta, command, partitions[at % len(partitions)])
+                if isinstance(reply, Refused):
+                    return reply
+                if isinstance(reply, Leased) and reply.ranges:
+                    partitioned.next_lease_partition = (at + 1) % len(partitions)
+                    return reply
+            return Leased(partitioned.number, 0, [], 0)
+    return model.apply_to_queue(meta, command, model.queues[partition_key(model, partitioned, command.queue_number)])
+
+
+def create_partitions(model: Model, meta: Meta, command: DefineQueue, count: int) -> Reply:
+    key = command.queue
+    if not 1 <= count <= 64:
+        return INVALID
+    partitions = [f"{key}.{at}" for at in range(count)]
+    if any(
+        queue_key in model.queues or (queue_key != key and queue_key in model.partitioned)
+        for queue_key in [key, *partitions]
+    ):
+        return Refused("partitions_fixed")
+    if command.settings.dead_letter_queue in [key, *partitions] or has_invalid_group_limit(command.settings):
+        return INVALID
+    model.last_queue += 1
+    model.partitioned[key] = Partitioned(model.last_queue, meta.index, partitions)
+    for queue_key in partitions:
+        create_queue(model, meta, queue_key, command.settings)
+    return QueueDefined(model.partitioned[key].number, created=True, settings=command.settings)
+
+
+def _define_partitions(command: DefineQueue, partitioned: Partitioned, partitions: list[Queue]) -> Reply:
+    if command.partitions not in (None, len(partitions)):
+        return Refused("partitions_fixed")
+    settings = new_settings(command, partitions[0])
+    if settings.dead_letter_queue in [command.queue, *partitioned.keys] or has_invalid_group_limit(settings):
+        return INVALID
+    if any(toggles_group_limit(queue, settings) for queue in partitions):
+        return Refused("not_empty")
+    for queue in partitions:
+        apply_settings(queue, settings)
+    return QueueDefined(partitioned.number, created=False, settings=settings)

@@ -1,0 +1,101 @@
+"""Reference model of creating, purging and deleting a queue, and of changing its settings.
+
+The state machine implements this in `queues/definitions.py` and `queues/features/purges.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
+from raftq.chaos.simulation.reference.queue_state import Queue
+from raftq.queues import commands, replies
+from raftq.queues.commands import DefineQueue, QueueSettings
+from raftq.queues.replies import Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def create_queue(model: Model, meta: Meta, key: str, settings: QueueSettings) -> Queue:
+    model.last_queue += 1
+    number = model.last_queue
+    queue = model.queues[key] = Queue(key, number, settings, meta.index, model.outcomes, number, meta.wall_ms)
+    queue.next_number = model.first_number
+    return queue
+
+
+def delete_queue(model: Model, queue: Queue) -> Reply:
+    _orphan_parts(model, queue)
+    del model.queues[queue.key]
+    model.metadata.pop(queue.key, None)
+    _forget_outcomes(model, queue.number)
+    end_subscriptions(model, queue.key)
+    return replies.QueueDeleted(len(queue.messages))
+
+
+def end_subscriptions(model: Model, key: str) -> None:
+    """Remove the subscriptions of a deleted queue, except for durable ones."""
+    for topic in model.topics.values():
+        if key not in topic.durable:
+            topic.subscriptions.pop(key, None)
+
+
+def purge_queue(model: Model, command: commands.PurgeQueue, queue: Queue) -> Reply:
+    if model.version < command.since:
+        return TOO_EARLY
+    if isinstance(command, commands.PurgeQueueAndIds):
+        queue.dedup_from_number = queue.next_number
+    count = len(queue.messages)
+    if count:
+        _orphan_parts(model, queue)
+        model.last_queue += 1
+        _forget_outcomes(model, queue.number)
+        queue.number = model.last_queue
+        queue.messages, queue.leases, queue.retention_check_ms = [], {}, None
+        queue.redrive, queue.redrives = None, []
+        queue.counts["removed"] += count
+    return replies.Purged(count)
+
+
+def _orphan_parts(model: Model, queue: Queue) -> None:
+    model.batches.orphaned_parts += [message.part for message in queue.messages if message.part is not None]
+
+
+def _forget_outcomes(model: Model, number: int) -> None:
+    """Stop tracking outcomes under the message ids of this queue number, which are invalid after a
+    purge or delete.
+    """
+    for message in [message for queue in model.queues.values() for message in queue.messages]:
+        if message.original_id is not None and message.original_id[0] == number:
+            message.original_id = None
+
+
+def new_settings(command: DefineQueue, queue: Queue | None) -> QueueSettings:
+    if queue is not None and queue.keeps_pause and command.only is None:
+        return msgspec.structs.replace(command.settings, paused=True)
+    """Return the settings that the queue will have after the command."""
+    if queue is None or command.only is None:
+        return command.settings
+    changes = {name: getattr(command.settings, name) for name in command.only}
+    return msgspec.structs.replace(queue.settings, **changes)
+
+
+def has_invalid_group_limit(settings: QueueSettings) -> bool:
+    return settings.max_leased_per_group not in (None, *range(1, 1_001))
+
+
+def toggles_group_limit(queue: Queue, settings: QueueSettings) -> bool:
+    """Return whether the new settings would turn `max_leased_per_group` on or off for a queue that has messages."""
+    limited = queue.settings.max_leased_per_group is None, settings.max_leased_per_group is None
+    return limited[0] != limited[1] and bool(queue.messages)
+
+
+def apply_settings(queue: Queue, settings: QueueSettings) -> None:
+    old_retention_ms, queue.settings = queue.settings.retention_ms, settings
+    queue.keeps_pause = queue.keeps_pause and settings.paused
+    if settings.retention_ms != old_retention_ms:
+        queue.reschedule_retention_check()

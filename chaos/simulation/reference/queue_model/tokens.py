@@ -1,0 +1,43 @@
+"""Reference model of the commands that create and revoke API tokens.
+
+The state machine implements this in `queues/features/tokens.py`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
+from raftq.queues import commands, replies
+from raftq.queues.features import tokens
+from raftq.queues.replies import Refused, Reply
+from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.chaos.simulation.reference.queue_model.model import Model
+
+
+def apply_to_token(model: Model, meta: Meta, command: commands.CreateToken | commands.RevokeToken) -> Reply:
+    existing = model.tokens.get(command.id)
+    if isinstance(command, commands.RevokeToken):
+        if existing is None:
+            return Refused("unknown_token")
+        del model.tokens[command.id]
+        return replies.TokenRevoked(command.id)
+    if model.version < (4 if any(grant.scope == "read" for grant in command.grants) else command.since):
+        return TOO_EARLY
+    is_repeat = existing is not None and msgspec.structs.replace(existing[0], first=command.first) == command
+    if is_repeat or (command.first and command.id in model.first_tokens):
+        return replies.TokenCreated(command.id, created=False)
+    if existing is not None:
+        return Refused("conflict")
+    if command.expires_ms is not None and command.expires_ms <= meta.wall_ms:
+        return INVALID
+    full = len(model.tokens) >= tokens.TOKENS_MAX
+    if full or (command.first and len(model.first_tokens) >= tokens.FIRST_TOKENS_MAX):
+        return Refused("conflict")
+    model.first_tokens |= {command.id} if command.first else set()
+    model.tokens[command.id] = command, meta.wall_ms, meta.index
+    return replies.TokenCreated(command.id)
