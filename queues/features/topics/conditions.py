@@ -105,8 +105,8 @@ class Conditions:
     """
 
     __slots__ = (
-        *("absent", "but", "but_prefixes", "but_tests", "edges", "equal"),
-        *("prefixes", "present", "since", "suffixes", "tests", "within"),
+        *("absent", "edges", "equal", "excluded", "excluded_prefixes", "excluded_tests"),
+        *("intervals", "prefixes", "present", "since", "suffixes", "tests"),
     )
 
     def __init__(self) -> None:
