@@ -136,14 +136,14 @@ async def _commit_large(
     """
     probe = _reply_cache_probe(command)
 
-    def is_known() -> bool:
+    def has_cached_reply() -> bool:
         return probe is not None and bool(read_before_change(ctx, lambda view: view.has_cached_reply(probe)))
 
     with ctx.suspended():
-        async with ctx.shared.admission.large_commands.turn(lambda: not (ctx.disconnected or is_known())):
+        async with ctx.shared.admission.large_commands.turn(lambda: not (ctx.disconnected or has_cached_reply())):
             if ctx.disconnected:
                 raise ConnectionResetError("the client closed the connection")
-            if probe is not None and is_known():
+            if probe is not None and has_cached_reply():
                 committed = await ctx.node.replica.propose(probe, ctx.client, ctx.token)
                 if not isinstance(committed.reply, replies.Refused):
                     return committed

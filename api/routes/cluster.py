@@ -11,8 +11,7 @@ import msgspec
 import structlog
 from aiohttp import hdrs
 
-from raftq.api.http import identifiers, problems, request_schemas
-from raftq.api.http import response_schemas as shown
+from raftq.api.http import identifiers, problems, request_schemas, response_schemas
 from raftq.api.http.problems import Problem
 from raftq.api.http.responses import Response, StreamedResponse
 from raftq.api.interfaces import BackupRefused
@@ -57,10 +56,10 @@ async def describe(ctx: RequestContext) -> Response:
     urls = [advertised_urls.url_for_client(peer.api_url, own, host) for peer in status.peers]
     nodes = [
         # `stopping` must be a boolean: released clients cannot decode null there.
-        shown.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
+        response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
-    return ctx.respond(shown.Cluster(status.cluster_id, status.leader, status.term, nodes))
+    return ctx.respond(response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes))
 
 
 async def transfer(ctx: RequestContext) -> Response:
@@ -71,7 +70,7 @@ async def transfer(ctx: RequestContext) -> Response:
         raise problems.invalid("node", f"is one of {', '.join(node_ids)}")
     leader = await _change_cluster(ctx, lambda: ctx.node.replica.transfer(payload.node, token=ctx.token))
     ctx.activity = RequestActivity(name=leader)
-    return ctx.respond(shown.TransferResponse(leader))
+    return ctx.respond(response_schemas.TransferResponse(leader))
 
 
 async def add(ctx: RequestContext) -> Response:
@@ -81,8 +80,8 @@ async def add(ctx: RequestContext) -> Response:
     replaces = None if payload.replaces is None else identifiers.checked_name("replaces", payload.replaces)
     index = await _change_cluster(ctx, lambda: ctx.node.replica.add(node, address, replaces=replaces, token=ctx.token))
     ctx.activity = RequestActivity(name=node, changes={} if replaces is None else {"replaces": replaces})
-    added = shown.Learner(node, address, role="learner", voter=False, replaces=replaces)
-    return ctx.respond(shown.AddNodeResponse(index, added), 202)
+    added = response_schemas.Learner(node, address, role="learner", voter=False, replaces=replaces)
+    return ctx.respond(response_schemas.AddNodeResponse(index, added), 202)
 
 
 async def remove(ctx: RequestContext) -> Response:
@@ -92,7 +91,9 @@ async def remove(ctx: RequestContext) -> Response:
     node_ids = [peer.id for peer in replica.status().peers]
     if node not in node_ids:
         raise problems.unknown_node(node, node_ids)
-    removed = shown.RemoveNodeResponse(await _change_cluster(ctx, lambda: replica.remove(node, token=ctx.token)))
+    removed = response_schemas.RemoveNodeResponse(
+        await _change_cluster(ctx, lambda: replica.remove(node, token=ctx.token))
+    )
     ctx.activity = RequestActivity()
     return ctx.respond(removed)
 
@@ -139,7 +140,7 @@ async def snapshot(ctx: RequestContext) -> Response:
                     async with asyncio.timeout(ctx.node.limits.read_seconds):
                         await response.send(chunk)
             except Exception as error:  # Part of the body was sent, so it is too late for an error response.
-                _log.warning("a backup was not sent whole", reason=str(error) or type(error).__name__)
+                _log.warning("a backup was not sent completely", reason=str(error) or type(error).__name__)
             return response
     except BackupRefused as error:
         raise Problem("conflict", f"{error}.") from error
@@ -169,7 +170,7 @@ async def _catch_up(ctx: RequestContext) -> None:
 async def digest(ctx: RequestContext) -> Response:
     """GET /v1/cluster/digest: Compute a digest of each node's tables at one index of the log."""
     index, digests = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.digest(token=ctx.token))
-    return ctx.respond(shown.Digests(index, digests))
+    return ctx.respond(response_schemas.Digests(index, digests))
 
 
 async def health(ctx: RequestContext) -> Response:

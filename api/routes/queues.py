@@ -10,8 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
-from raftq.api.http import identifiers, problems, request_schemas
-from raftq.api.http import response_schemas as shown
+from raftq.api.http import identifiers, problems, request_schemas, response_schemas
 from raftq.api.http.request_schemas import QueueRequest, milliseconds
 from raftq.api.http.responses import Response
 from raftq.api.request import auth
@@ -229,10 +228,10 @@ def queue_response(
     settings: QueueSettings,
     options: Mapping[str, int],
     partitions: int | None = None,
-    counts: shown.Counts | UnsetType = UNSET,
-) -> shown.QueueListItem:
+    counts: response_schemas.Counts | UnsetType = UNSET,
+) -> response_schemas.QueueListItem:
     target, backoff = settings.dead_letter_queue, settings.backoff
-    return shown.QueueListItem(
+    return response_schemas.QueueListItem(
         name=identifiers.queue_name(queue),
         lease_seconds=settings.lease_ms / 1000,
         delay_seconds=settings.delay_ms / 1000,
@@ -255,8 +254,8 @@ def queue_response(
     )
 
 
-def _backoff_response(backoff: Backoff) -> shown.Backoff:
-    return shown.Backoff(backoff.initial_ms / 1000, backoff.factor_milli / 1000, backoff.max_ms / 1000)
+def _backoff_response(backoff: Backoff) -> response_schemas.Backoff:
+    return response_schemas.Backoff(backoff.initial_ms / 1000, backoff.factor_milli / 1000, backoff.max_ms / 1000)
 
 
 async def read(ctx: RequestContext) -> Response:
@@ -273,7 +272,7 @@ async def purge(ctx: RequestContext) -> Response:
     request = request_key(payload.request_id, payload.request_seconds)
     reply, _ = await propose(ctx, commands.PurgeQueue(queue, request), replies.Purged, queue)
     ctx.activity = activity_for_messages(reply.messages)
-    return ctx.respond(shown.PurgeResponse(reply.messages))
+    return ctx.respond(response_schemas.PurgeResponse(reply.messages))
 
 
 async def remove(ctx: RequestContext) -> Response:
@@ -281,7 +280,7 @@ async def remove(ctx: RequestContext) -> Response:
     queue = ctx.queue
     reply, _ = await propose(ctx, commands.DeleteQueue(queue), replies.QueueDeleted, queue)
     ctx.activity = RequestActivity(changes={"messages": reply.messages})
-    return ctx.respond(shown.RemoveQueueResponse(reply.messages))
+    return ctx.respond(response_schemas.RemoveQueueResponse(reply.messages))
 
 
 async def list_all(ctx: RequestContext) -> Response:
@@ -291,7 +290,7 @@ async def list_all(ctx: RequestContext) -> Response:
     with_stats = bool_parameter(ctx, "stats")
     replica = ctx.node.replica
 
-    def read_page(count: int, cursor: str | None) -> tuple[list[shown.QueueListItem], str | None]:
+    def read_page(count: int, cursor: str | None) -> tuple[list[response_schemas.QueueListItem], str | None]:
         view, now_ms = replica.stale(), replica.wall_ms()
         infos, cursor = view.queues(identifiers.namespace(), prefix or "", count, cursor, oldest=with_stats)
         page = [
@@ -307,4 +306,4 @@ async def list_all(ctx: RequestContext) -> Response:
 
     await requested_view(ctx)
     queues, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read_page)
-    return ctx.respond(shown.QueuePage(queues, cursor))
+    return ctx.respond(response_schemas.QueuePage(queues, cursor))

@@ -1,7 +1,7 @@
 """Route handlers that define, read, pause, run, remove and list schedules.
 
 A tick is one firing of a schedule. The time of the first tick is computed here. The leader computes the times of later
-ticks (`queues/leader/schedule_ticks.py`).
+ticks (`queues/features/schedules/tick_proposer.py`).
 """
 
 from __future__ import annotations
@@ -296,7 +296,7 @@ async def list_all(ctx: RequestContext) -> Response:
     limit = int_parameter(ctx, "limit", 100, minimum=1, maximum=PAGE_MAX)
     replica = ctx.node.replica
 
-    def shown(view: View, item: ScheduleRecord) -> bytes:
+    def encode(view: View, item: ScheduleRecord) -> bytes:
         return ctx.respond(
             _to_response(ctx, item.key, item.definition, item.state, view.schedule_repeat_limit(item.key))
         ).body
@@ -306,7 +306,7 @@ async def list_all(ctx: RequestContext) -> Response:
         view = replica.stale()
         page, cursor = view.schedules(identifiers.namespace(), prefix or "", maximum, cursor)
         ctx.hold_response_bytes(sum([len(item.definition.part.blob) for item in page]))
-        return [shown(view, item) for item in page], cursor
+        return [encode(view, item) for item in page], cursor
 
     await requested_view(ctx)
     page, cursor = await ctx.shared.scanner.page(ctx, limit, cursor, read_page, PAGE_BYTES_MAX)

@@ -8,8 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from raftq.api.http import identifiers, problems
-from raftq.api.http import response_schemas as shown
+from raftq.api.http import identifiers, problems, response_schemas
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import (
@@ -35,7 +34,9 @@ async def of_queue(ctx: RequestContext) -> Response:
     view = await requested_view(ctx)
     info = require_queue(view, queue)
     counts = _fields(view, info.key, _values(info), info.oldest_ready_ms, ctx.node.replica.wall_ms())
-    return ctx.respond(shown.QueueStats(**counts, name=identifiers.queue_name(queue), paused=info.settings.paused))
+    return ctx.respond(
+        response_schemas.QueueStats(**counts, name=identifiers.queue_name(queue), paused=info.settings.paused)
+    )
 
 
 async def of_all(ctx: RequestContext) -> Response:
@@ -44,12 +45,12 @@ async def of_all(ctx: RequestContext) -> Response:
     return ctx.respond(await ctx.shared.scanner.step(partial(_total_stats, ctx)))
 
 
-def _total_stats(ctx: RequestContext) -> shown.AllStats:
+def _total_stats(ctx: RequestContext) -> response_schemas.AllStats:
     replica = ctx.node.replica
     view = replica.stale()
     sums = view.sums()
     counts = _fields(view, None, sums, ctx.shared.oldest.ready_ms(replica), replica.wall_ms())
-    return shown.AllStats(**counts, queues=sums["queues"])
+    return response_schemas.AllStats(**counts, queues=sums["queues"])
 
 
 async def queue_counts_page(ctx: RequestContext) -> Response:
@@ -70,8 +71,8 @@ async def queue_counts_page(ctx: RequestContext) -> Response:
     return ctx.respond({"status": "ok", "queues": queues, "cursor": cursor})
 
 
-def queue_counts(view: View, info: QueueInfo, now_ms: int) -> shown.Counts:
-    return shown.Counts(**_fields(view, info.key, _values(info), info.oldest_ready_ms, now_ms))
+def queue_counts(view: View, info: QueueInfo, now_ms: int) -> response_schemas.Counts:
+    return response_schemas.Counts(**_fields(view, info.key, _values(info), info.oldest_ready_ms, now_ms))
 
 
 def _values(info: QueueInfo) -> dict[str, int]:
@@ -82,16 +83,16 @@ def _fields(view: View, key: str | None, values: dict[str, int], oldest_ms: int 
     """Return the fields of `Counts`. `key` is None for all queues together."""
     return {name: values[name] for name in COUNTS} | {
         "oldest_ready_seconds": age_seconds(oldest_ms, now_ms),
-        "totals": shown.Totals(**{name: values[name] for name in TOTALS}),
-        "rates": shown.Rates(*(_rate(view, key, seconds, now_ms) for seconds in PERIODS)),
+        "totals": response_schemas.Totals(**{name: values[name] for name in TOTALS}),
+        "rates": response_schemas.Rates(*(_rate(view, key, seconds, now_ms) for seconds in PERIODS)),
     }
 
 
-def _rate(view: View, key: str | None, seconds: int, now_ms: int) -> shown.Rate:
+def _rate(view: View, key: str | None, seconds: int, now_ms: int) -> response_schemas.Rate:
     """Return the rates per second over roughly the last `seconds`, together with the exact period measured."""
     growth, took_ms = view.growth(key, seconds * 1000, now_ms)
     rates = {name: round(count * 1000 / took_ms, 3) if count else 0.0 for name, count in growth.items()}
-    return shown.Rate(seconds=took_ms / 1000, **rates)
+    return response_schemas.Rate(seconds=took_ms / 1000, **rates)
 
 
 def age_seconds(since_ms: int | None, now_ms: int) -> float | None:

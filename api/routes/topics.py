@@ -44,7 +44,7 @@ async def define(ctx: RequestContext) -> Response:
     """PUT /v1/topics/{topic}: Define a topic."""
     topic = _topic(ctx)
     payload = await ctx.decode(request_schemas.TOPIC)
-    previous_partitions = read_before_change(ctx, lambda view: (found := view.topic(topic)) and found.partitions)
+    previous_partitions = read_before_change(ctx, lambda view: (stored := view.topic(topic)) and stored.partitions)
     reply, _ = await propose(ctx, commands.DefineTopic(topic, payload.partitions), replies.TopicDefined, topic)
     changes = {} if reply.partitions == previous_partitions else {"partitions": reply.partitions}
     ctx.activity = RequestActivity("created" if reply.created else "changed" if changes else "", changes)
@@ -94,9 +94,9 @@ async def subscribe(ctx: RequestContext) -> Response:
     auth.require(ctx, "produce", ctx.parameters[1])
     payload = await ctx.decode(request_schemas.SUBSCRIPTION)
     if payload.filter is UNSET:
-        found = (await requested_view(ctx)).subscription(topic, queue)
-        if found is not None:
-            return ctx.respond(_subscription(queue, found.filter))
+        stored = (await requested_view(ctx)).subscription(topic, queue)
+        if stored is not None:
+            return ctx.respond(_subscription(queue, stored.filter))
     text = filter_text(ctx, {} if payload.filter is UNSET else payload.filter)
     previous = read_before_change(ctx, lambda view: view.subscription(topic, queue))
     reply, _ = await propose(ctx, commands.Subscribe(topic, queue, text), replies.TopicDefined, topic)
@@ -128,10 +128,10 @@ def _subscription(queue: QueueKey, text: bytes) -> Subscription:
 async def read_subscription(ctx: RequestContext) -> Response:
     """GET /v1/topics/{topic}/subscriptions/{queue}: Read the filter of a subscription."""
     topic, queue = _topic(ctx), _queue(ctx)
-    found = _with_topic(await requested_view(ctx), topic).subscription(topic, queue)
-    if found is None:
+    stored = _with_topic(await requested_view(ctx), topic).subscription(topic, queue)
+    if stored is None:
         raise problems.unknown_subscription(queue)
-    return ctx.respond(_subscription(queue, found.filter))
+    return ctx.respond(_subscription(queue, stored.filter))
 
 
 def _with_topic(view: View, topic: TopicKey) -> View:
@@ -153,14 +153,14 @@ async def subscriptions(ctx: RequestContext) -> Response:
     """GET /v1/topics/{topic}/subscriptions?attributes=: List the subscriptions of a topic, ordered by queue. With
     `attributes`, a JSON object, list those that would get a message with these attributes."""
     topic, attributes = _topic(ctx), _attributes(ctx)
-    found = _with_topic(await requested_view(ctx), topic).subscriptions(topic)
+    stored = _with_topic(await requested_view(ctx), topic).subscriptions(topic)
     if attributes is not None:
-        found = [
+        stored = [
             (queue, subscription)
-            for queue, subscription in found
+            for queue, subscription in stored
             if filters.parse(subscription.filter).matches(attributes)
         ]
-    return ctx.respond(SubscriptionList([_subscription(queue, subscription.filter) for queue, subscription in found]))
+    return ctx.respond(SubscriptionList([_subscription(queue, subscription.filter) for queue, subscription in stored]))
 
 
 def _attributes(ctx: RequestContext) -> bytes | None:

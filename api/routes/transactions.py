@@ -98,10 +98,10 @@ def _kind_of(
     operation: request_schemas.OperationRequest, field: str = ""
 ) -> tuple[str, EnqueueOperation | SettleOperation]:
     """Return the operation's type, such as `ack`, and its struct. Raises Problem 422 unless exactly one type is set."""
-    found = [(kind, item) for kind in request_schemas.OPERATIONS if (item := getattr(operation, kind)) is not None]
-    if len(found) != 1:
-        raise problems.invalid(field, f"give one of {', '.join(request_schemas.OPERATIONS)}, not {len(found)}")
-    return found[0]
+    present = [(kind, item) for kind in request_schemas.OPERATIONS if (item := getattr(operation, kind)) is not None]
+    if len(present) != 1:
+        raise problems.invalid(field, f"give one of {', '.join(request_schemas.OPERATIONS)}, not {len(present)}")
+    return present[0]
 
 
 def _lacks_partition(ctx: RequestContext, operations: list[request_schemas.OperationRequest]) -> bool:
@@ -178,8 +178,8 @@ def _operation_results(plans: list[_PlannedOperation], reply: replies.Transacted
         if not plan.messages:
             operations.append(OperationResult(results=[SettleResult(receipt, "done") for receipt in plan.receipts]))
             continue
-        found = next(enqueued, None)
-        stored = [] if found is None else found.messages()
+        enqueue_reply = next(enqueued, None)
+        stored = [] if enqueue_reply is None else enqueue_reply.messages()
         if len(stored) != plan.messages:
             detail = "This request_id was used before, with other operations: choose another."
             raise Problem("conflict", detail, applied="no")

@@ -56,7 +56,7 @@ class MonitoringFile(Generic[T]):
             return None
 
     def _ignore(self, reason: str) -> None:
-        _log.warning("what this file had is forgotten: it is not readable", file=str(self._path), reason=reason)
+        _log.warning("a monitoring file is not readable, and is ignored", file=str(self._path), reason=reason)
 
     def write(self, value: T) -> int:
         """Replace the file, and return the size of the encoded value. This blocks, so call it in a thread.

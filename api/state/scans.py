@@ -121,7 +121,7 @@ class Scanner:
         results: list[U] = []
         parts = iter(range(0, len(items), size))
 
-        def some() -> bool:
+        def run_step() -> bool:
             """Process chunks for the duration of one step. Return False after the last item."""
             until = monotonic() + _STEP_SECONDS
             for start in parts:
@@ -130,7 +130,7 @@ class Scanner:
                     return True
             return False
 
-        while await self.step(some):
+        while await self.step(run_step):
             pass
         return results
 

@@ -31,7 +31,7 @@ class Reply(NamedTuple):
 
 
 class Client:
-    """Sends requests to one node, and follows no redirect."""
+    """An HTTP client for one test node. It does not follow redirects."""
 
     def __init__(self, node: LocalNode, session: aiohttp.ClientSession) -> None:
         self.node, self.session = node, session
@@ -101,7 +101,7 @@ Connect = Callable[[Client], Awaitable[Raw]]
 
 @pytest.fixture
 async def connect() -> AsyncIterator[Connect]:
-    """Open connections to the node of a client, to send bytes."""
+    """Return a function that opens a raw connection to a client's node, for sending arbitrary bytes."""
     opened: list[Raw] = []
 
     async def connect(client: Client) -> Raw:

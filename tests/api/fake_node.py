@@ -1,6 +1,7 @@
-"""A node with one replica in this process: the real state machine over a table in memory, and no Raft.
+"""A fake node for the API tests: the real state machine over in-memory tables, without Raft.
 
-Each command is an entry of its own, and is applied in the next pass of the event loop. Time advances only with `later`.
+Each command is its own log entry, and is applied in the next iteration of the event loop. Time advances only through
+`later`.
 """
 
 from __future__ import annotations
@@ -38,16 +39,16 @@ class LocalReplica:
         self.machine = Machine(MemoryTxn())
         self.leading = True
         self.leader: str | None = node_id
-        #: `propose` raises `refuse`. Its future raises `unsure`.
+        #: Injected errors: `propose` raises `refuse` at once, and the future that it returns raises `unsure`.
         self.refuse: Exception | None = None
         self.unsure: Exception | None = None
-        #: How many of the next commands of a type no leader takes.
+        #: Command type -> how many of the next commands of that type fail with NotLeader.
         self.untaken: Counter[type] = Counter()
-        #: If there is a gate, proposals wait for it in `withheld`.
+        #: If set, proposals are held in `withheld` until this event is set.
         self.gate: asyncio.Event | None = None
         self.withheld: list[Any] = []
         self.applied: list[Any] = []
-        #: Other members, and the calls of `add` and `remove`.
+        #: The other cluster members, and a record of the calls of `add` and `remove`.
         self.members: list[PeerStatus] = []
         self.asked: list[tuple[Any, ...]] = []
         self.index, self.clock_ms = 0, 1_700_000_000_000
@@ -55,9 +56,9 @@ class LocalReplica:
         self.clocks_were_ahead_ms = 0
         self.stages = Stages()
         self._on_effects, self._on_ended = on_effects, on_ended
-        #: The node that leads, when this one follows and sends commands to it.
+        #: The leader, if this node is a follower that forwards its commands.
         self.above: LocalNode | None = None
-        #: Nodes that follow this one, by the names under which they send messages.
+        #: The followers of this node, by the node id under which they send peer messages.
         self.below: dict[str, LocalNode] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -102,11 +103,11 @@ class LocalReplica:
         return Committed(self.index, 0, reply, messages, self.clock_ms, size)
 
     def take_over(self, other: LocalReplica) -> None:
-        """Share the tables of another node, and go on at its time."""
+        """Share the tables of another replica, and continue at its clock time."""
         self.machine, self.index, self.clock_ms = other.machine, other.index, other.clock_ms
 
     def later(self, seconds: float) -> None:
-        """Time passes: what is due happens."""
+        """Advance the clock, and process the timers that become due."""
         self.clock_ms += round(seconds * 1000)
         self.apply(commands.Expire())
         while due := self.machine.schedules_due(self.clock_ms, 1):
@@ -133,7 +134,7 @@ class LocalReplica:
 
     def read(self) -> asyncio.Future[View]:
         if self.above is not None:
-            self.machine = self.above.replica.machine  # it has caught up
+            self.machine = self.above.replica.machine  # the read makes this follower catch up
             return self.above.replica.read()
         self._check()
         future = asyncio.get_running_loop().create_future()
@@ -211,7 +212,7 @@ class LocalReplica:
 
 
 class LocalBackup:
-    """Implements `api.ports.Backup`: `body`, in pieces; `fault` is raised before the second."""
+    """A fake `api.interfaces.Backup` that returns `body` in chunks. `fault` is raised before the second chunk."""
 
     cluster_id = "c1"
 
@@ -228,7 +229,7 @@ class LocalBackup:
 
 
 class LocalNode:
-    """Implements `api.ports.Node`, and serves on a free port."""
+    """Implements `api.interfaces.Node`, and serves on a free port."""
 
     version = "0"
 
@@ -238,13 +239,13 @@ class LocalNode:
         self.aws_key: bytes | None = b"k" * 32
         self.stopping = False
         self.url_of_leader: str | None = None
-        #: As advertised.
+        #: The URLs that the node advertises.
         self.api_url = ""
         self.folder = folder
-        #: The result of `leads`, when it must differ from what the replica knows.
+        #: Overrides the result of `leads`, for tests in which it must differ from the replica's role.
         self.believes: bool | None = None
         self.replica = LocalReplica(node_id, self._on_effects, self._on_ended)
-        #: Under way; what one holds; what it meets.
+        #: Number of backups in progress, the content of a backup, and the error to inject into it.
         self.backups, self.backup_body = 0, b"tables"
         self.backup_fault: Exception | None = None
         self.api = Api(self)
@@ -280,7 +281,7 @@ class LocalNode:
         return [NodeMetric("raftq_leaders_met_total", "Leaders.", "counter", 7.0)]
 
     def follow(self, url: str | None, above: LocalNode | None = None) -> None:
-        """Leadership is lost to the node at `url`. With `above`, that node takes commands of this one."""
+        """Become a follower of the node at `url`. If `above` is given, forward commands to that node."""
         self.replica.above = above
         if above is not None:
             above.replica.below[f"below{len(above.replica.below)}"] = self
@@ -290,7 +291,7 @@ class LocalNode:
         self.api.on_role("follower", self.replica.leader, 4)
 
     def lead(self) -> None:
-        """This node is elected."""
+        """Make this node the leader."""
         self.replica.leading, self.replica.leader, self.url_of_leader = True, self.replica.node_id, self.url
         self.api.on_role("leader", self.replica.leader, 5)
 

@@ -11,10 +11,10 @@ from tests.api.fake_node import LocalNode, LocalReplica
 
 class Lag:
     def __init__(self, follower: LocalNode, leader: LocalNode) -> None:
-        """The follower begins with empty tables."""
+        """The follower starts with empty tables."""
         self._follower, self._leader = follower.replica, leader.replica
         self._old = self._follower.machine
-        #: Linearizable reads of the follower.
+        #: Number of linearizable reads that the follower has done.
         self.reads = 0
         follower.follow(leader.url, leader)
         replica: Any = self._follower
@@ -35,5 +35,5 @@ class Lag:
         self._old = copy.machine
 
     def forget(self) -> None:
-        """Undo what reads have brought since `stop_here`, or since the beginning."""
+        """Reset the follower's tables to their state at `stop_here`, or to empty, undoing any catch-up by reads."""
         self._follower.machine = self._old

@@ -1,4 +1,4 @@
-"""Compares every answer in the tests of the API with the OpenAPI document."""
+"""Checks every response in the API tests against the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ROUTES = Router(ROUTES)
 
 
 def check(method: str, target: str, status: int, content_type: str, body: bytes) -> None:
-    """Fail when the table of routes, and so the document, does not allow this answer."""
+    """Fail if the route table, and therefore the document, does not allow this response."""
     try:
         route, _ = _ROUTES.find(method, target.partition("?")[0])
     except Problem:
@@ -30,7 +30,7 @@ def check(method: str, target: str, status: int, content_type: str, body: bytes)
             f"{where} answered {kind}: add it to the route's `problems`"
         )
         return
-    # test_openapi reports routes without `gives`.
+    # test_generator.py reports routes that declare no `responses`.
     if route.responses:
         assert status in route.responses, f"{where} answered {status}: add it to the route's `gives`"
         if method != "HEAD":

@@ -1,4 +1,4 @@
-"""A client that writes and reads HTTP as bytes, so that it can break the rules."""
+"""A test client that writes and reads HTTP as raw bytes, so that it can violate the protocol."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Answered(NamedTuple):
 
     @property
     def limit(self) -> str:
-        """The setting of the limit that the request met."""
+        """The setting name of the limit that the request exceeded."""
         problem = msgspec.json.decode(self.body)
         assert b"Content-Type: application/problem+json\r\n" in self.head
         assert problem["applied"] == "no"

@@ -1,9 +1,9 @@
-"""No request keeps the event loop from the rest of the node, however many queues there are and however large messages.
+"""No request blocks the event loop for long, however many queues there are and however large the messages are.
 
-Each test measures the passes of the loop: the callbacks that run before the loop looks at its sockets and timers again.
-It counts the CPU time of the loop's thread, without garbage collection. The limit is a part of what an undivided read
-takes on the same machine, so a slow one has a higher limit. A pass that is too long by accident is not too long again
-when the request is repeated on a new node.
+Each test measures the loop's iterations (passes): the callbacks that run before the loop polls its sockets and timers
+again. It counts the CPU time of the loop's thread, without garbage collection. The limit is a fraction of what an
+undivided read takes on the same machine, so a slow machine has a higher limit. To rule out chance, a request with a
+long iteration is repeated on a new node.
 """
 
 from __future__ import annotations
@@ -40,11 +40,11 @@ from tests.storage.data_folders import save
 
 T = TypeVar("T")
 
-#: A tenth of what a cluster may have.
+#: A tenth of the number of queues that a cluster may have.
 QUEUES = 10_000
 #: A body in which a search for TEXT takes long.
 LARGE = b'"%b"' % (b"n" * 8_000_000)
-#: Has three forms: as it is, and as two kinds of JSON may have it.
+#: A search text that has three forms to look for: verbatim, and in two kinds of JSON escaping.
 TEXT = "%22%C3%A9nothing"
 #: A value that takes long to convert.
 VALUES = [{"a": 1}] * 1_000_000
@@ -57,7 +57,7 @@ HANDSHAKE = (
 
 
 class Loop(asyncio.SelectorEventLoop):
-    """Measures the CPU time of its passes."""
+    """An event loop that measures the CPU time of its iterations."""
 
     longest_ms = total_ms = began = 0.0
 
@@ -69,13 +69,13 @@ class Loop(asyncio.SelectorEventLoop):
         self.total_ms += took_ms
 
     def begin_anew(self) -> None:
-        """Call it in a pass: it counts only what follows."""
+        """Restart the measurement, so that only the rest of the current iteration and later iterations count."""
         self.longest_ms = self.total_ms = 0.0
         self.began = thread_time()
 
 
 class Apart:
-    """An event loop in a thread of its own, without the clients of its nodes."""
+    """An event loop in its own thread, so that the work of the test's clients is not measured."""
 
     def __init__(self) -> None:
         self.loop = Loop()
@@ -93,9 +93,9 @@ class Apart:
 
 class Tables(NamedTuple):
     node: LocalNode
-    #: Returns a copy, which takes changes of its own.
+    #: Returns a copy of the tables that can be changed independently.
     copy: Callable[[], state_machine.Tables]
-    #: Maximum CPU time of a pass, in milliseconds.
+    #: Maximum CPU time of one loop iteration, in milliseconds.
     most_ms: float
 
 
@@ -117,7 +117,7 @@ def apart() -> Iterator[Apart]:
 
 
 def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[LocalReplica], object]) -> Tables:
-    """read: takes about eight times as long as a pass may take."""
+    """Build the tables with `fill`. `read` takes about eight times as long as one loop iteration may take."""
 
     async def filled() -> Tables:
         node = LocalNode()
@@ -128,7 +128,7 @@ def _filled(apart: Apart, fill: Callable[[LocalReplica], None], read: Callable[[
         replica.apply(commands.DefineQueue("default/jobs", QueueSettings(max_leased_per_group=1)))
         replica.apply(commands.DefineTopic("default/t000"))
         replica.apply(commands.CreateBatch("default/b000", [], 3_600_000, 86_400_000))
-        replica.apply(commands.CloseBatch("default/b000"))  # only a batch that has ended has results
+        replica.apply(commands.CloseBatch("default/b000"))  # only a completed batch has results
         replica.apply(commands.Subscribe("default/t000", "default/jobs"))
         replica.apply(commands.CreateToken(f"{0:012x}", b"d" * 32, "tests", "default", [Grant("read", "*")], None))
         fill(replica)
@@ -197,7 +197,7 @@ def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
     overlays: list[Overlay] = []
 
     def copy() -> Overlay:
-        while overlays:  # the node of the last test has ended, and a database has a limited number of readers
+        while overlays:  # the previous test's node has stopped, and LMDB allows only a limited number of readers
             overlays.pop().close()
         overlays.append(Overlay(database))
         return overlays[-1]
@@ -208,7 +208,7 @@ def large(apart: Apart, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ta
     database.close()
 
 
-#: Requests that ask for much: route -> query, and fields of the body. Without an entry: none.
+#: Route -> the query, and the body fields, that make the request expensive. Unlisted routes get neither.
 QUERIES = {
     "/v1/queues": "limit=500&stats=true",
     "/v1/queues/{queue}/messages": "limit=500&state=any&text=" + TEXT,
@@ -277,7 +277,7 @@ def _path(route: Route, held: Held) -> str:
 
 
 async def _started(tables: Tables) -> LocalNode:
-    """Start a node on a copy of the tables, so that it knows nothing yet."""
+    """Start a node on a copy of the tables, so that its caches are cold."""
     node = LocalNode(limits=Limits(body_bytes=16 << 20, batch_bytes=32 << 20))
     node.replica.take_over(tables.node.replica)
     node.replica.machine = Machine(tables.copy())
@@ -298,14 +298,15 @@ async def _held(node: LocalNode, body: bytes) -> Held:
 
 
 def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
-    """Return the CPU time of the longest pass while a new node answers the request, in milliseconds."""
+    """Return the CPU time in milliseconds of the longest loop iteration while a new node serves the request."""
     node = apart.run(_started(tables))
     try:
         held = apart.run(_held(node, body))
         given = None if route.request_schema is None else msgspec.json.encode(body_of(route, held))
         headers = {"Content-Type": "application/json"} if given else {}
         status, told = _ask(apart, node, route.method, _path(route, held), given, headers)
-        assert status < 400 or route.pattern == "/v1/token/aws", told  # it is refused where no token is required
+        # that route is refused on a node that requires no tokens
+        assert status < 400 or route.pattern == "/v1/token/aws", told
         return apart.loop.longest_ms
     finally:
         apart.run(node.api.stop())
@@ -314,7 +315,7 @@ def _longest(apart: Apart, tables: Tables, route: Route, body: bytes) -> float:
 def _ask(
     apart: Apart, node: LocalNode, method: str, path: str, given: bytes | None, headers: dict[str, str]
 ) -> tuple[int, bytes]:
-    """Return status and body of the answer. The loop counts from the request on."""
+    """Return status and body of the response. The measurement starts with the request."""
     client = http.client.HTTPConnection("127.0.0.1", node.port, timeout=60)
     try:
         gc.disable()
@@ -340,10 +341,10 @@ EACH_ROUTE = pytest.mark.parametrize(
 
 
 @EACH_ROUTE
-def test_no_pass_walks_through_many_records(
+def test_no_pass_scans_through_many_records(
     apart: Apart, many: Tables, route: Route, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)  # else the scrape does not wait for them
+    monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)  # otherwise the scrape does not wait for the causes
     monkeypatch.setattr(diagnosis_routes, "CAUSES_MAX", 1000, raising=False)
     _check(apart, many, route, b"1")
 
@@ -354,8 +355,10 @@ def test_no_pass_reads_several_large_messages(apart: Apart, large: Tables, route
 
 
 def _check_msgpack(apart: Apart, tables: Tables, method: str, path: str, given: bytes | None) -> None:
-    """Send a request in msgpack to a new node, whose queue `values` has a large message. The answer has many objects.
-    With `given`, it is the body, and the answer is not checked."""
+    """Send a msgpack request to a new node, whose queue `values` has a large message.
+
+    The response must have many objects. If `given` is set, it is the request body, and the response is not checked.
+    """
     most_ms = 3 * tables.most_ms  # msgspec reads or writes 8 MB in one call, and its oldest version takes longest
     took: list[float] = []
     while not took or (took[-1] > most_ms and len(took) < 6):
@@ -510,7 +513,9 @@ def test_no_pass_opens_or_ends_many_websockets(apart: Apart, large: Tables, path
 
 
 def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float, float]:
-    """Return the longest part of the work in one pass, when many clients come and when they leave."""
+    """Return the largest fraction of the work that one loop iteration does, when many clients connect
+    and disconnect.
+    """
     node = apart.run(_started(large))
     shared = node.api.shared
     clients = [socket.create_connection(("127.0.0.1", node.port)) for _ in range(300)]
@@ -534,8 +539,10 @@ def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float,
 
 
 def _longest_part(apart: Apart, act: Callable[[], None], is_done: Callable[[], bool]) -> float:
-    """Act while the loop stands still, so that it finds everything at once. Return the part of its work until `is_done`
-    that it did in the longest pass."""
+    """Run `act` while the loop is paused, so that the loop finds all its events at once.
+
+    Return the fraction of the work until `is_done` that the loop did in its longest iteration.
+    """
     goes_on = threading.Event()
     apart.loop.call_soon_threadsafe(lambda: (goes_on.wait(), apart.loop.begin_anew()))
     act()

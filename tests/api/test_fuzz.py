@@ -1,4 +1,4 @@
-"""Every request gets an answer in time, and never 500.
+"""Every request gets a response in time, and never 500.
 
 Some requests are nearly valid (every route, valid bodies with a few bytes changed), others are random. They are sent to
 a leader, and to a follower that redirects or proxies to it.
@@ -45,7 +45,7 @@ QUEUE = {
     "max_bytes": 5_000,
 }
 BATCH = {"messages": [MESSAGE, {"body": None}, {"body": "eA==", "encoding": "base64"}], "request_id": "e"}
-#: Bodies by the last segment of a route.
+#: Last segment of a route's path -> valid request bodies.
 VALID: dict[str, list[Any]] = {
     "messages": [MESSAGE, BATCH],
     "lease": [{"max": 3, "lease_seconds": 0.5, "wait_seconds": 0.01, "request_id": "l"}, {"max": 2}, {"groups": ["a"]}],
@@ -129,12 +129,12 @@ def requests(draw: st.DrawFn) -> bytes:
         lines.append(b"Transfer-Encoding: chunked")
         body = b"%x\r\n%b\r\n0\r\n\r\n" % (len(body), body) if body else b"0\r\n\r\n"
     else:
-        # Now and then it says that more is to come than does.
+        # Sometimes the Content-Length announces more bytes than are sent.
         lines.append(b"Content-Length: %d" % (len(body) + (5 if framing == 1 else 0)))
     return b"\r\n".join(lines) + b"\r\n\r\n" + body
 
 
-#: The head of an answer of raftq, with its content type.
+#: Matches the head of a raftq response, with its content type.
 _AS_ANSWERED = re.compile(rb"Server: raftq\r\nContent-Type: ([^\r]*)")
 
 

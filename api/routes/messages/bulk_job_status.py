@@ -44,18 +44,18 @@ async def read_many(ctx: RequestContext) -> Response:
             await completion_wait.wait(ctx, position, left, poll_seconds, partial(job_status.is_live, ctx))
     bytes_left = _RESULTS_BYTES
 
-    def look(ids: Sequence[str]) -> list[JobState | None]:
+    def read_job(ids: Sequence[str]) -> list[JobState | None]:
         nonlocal bytes_left
         [message_id] = ids
         if bytes_left <= 0:
             return [None]
-        found, size = _job_state(ctx, message_id, positions[message_id])
+        state, size = _job_state(ctx, message_id, positions[message_id])
         bytes_left -= size
-        return [found]
+        return [state]
 
-    found = await ctx.shared.scanner.map_in_steps(ids, look, 1)
+    states = await ctx.shared.scanner.map_in_steps(ids, read_job, 1)
     ctx.hold_response_bytes(_RESULTS_BYTES - bytes_left)
-    return ctx.respond(JobList([job for job in found if job is not None]))
+    return ctx.respond(JobList([job for job in states if job is not None]))
 
 
 def _belongs_to(view: View, queue: str, position: MessagePosition) -> bool:

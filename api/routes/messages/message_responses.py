@@ -20,7 +20,7 @@ from raftq.queues.commands import EnqueuePart
 from raftq.queues.features import unique_jobs
 from raftq.queues.replies import Leased
 from raftq.queues.views.view import Delivery
-from raftq.queues.views.view import PeekedMessage as Peeked
+from raftq.queues.views.view import PeekedMessage as PeekedRecord
 
 
 def leased_message(
@@ -37,7 +37,7 @@ def leased_message(
 
 
 def peeked_message(
-    queue_number: int, message: Peeked, response_type: str, body: dict[str, Any] | None = None
+    queue_number: int, message: PeekedRecord, response_type: str, body: dict[str, Any] | None = None
 ) -> PeekedMessage:
     """Return a peeked message for the response. `body` has the body fields if they were already converted."""
     fields = message._asdict()

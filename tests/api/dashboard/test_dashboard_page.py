@@ -1,4 +1,4 @@
-"""The page for browsers, its files, and what the API has for it: rights, consumers and nodes."""
+"""The dashboard page and its files, and the API routes that it uses: permissions, consumers and nodes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def test_only_pages_of_the_cluster_sign_a_user_in(serve: Serve) -> None:
         return reply.status, token.encode() in reply.data
 
     assert await arrive(token, {"Origin": "http://y:1"}) == (200, True)
-    client.node.follow("http://y:1")  # without a leader, too: the token is not sent on
+    client.node.follow("http://y:1")  # also without a leader: the token is not forwarded
     assert await arrive(token, {"Origin": "http://y:1"}) == (200, True)
     for origin in ({"Origin": "http://evil"}, {"Origin": "null"}, {}):
         assert await arrive(token, origin) == (303, False)
@@ -71,7 +71,7 @@ async def test_only_pages_of_the_cluster_sign_a_user_in(serve: Serve) -> None:
 
 
 def test_no_script_writes_markup() -> None:
-    """Texts of users must stay texts."""
+    """User-supplied text must never be interpreted as HTML."""
     for module in FOLDER.glob("*.js"):
         code = module.read_text()
         assert (

@@ -1,4 +1,4 @@
-"""`Cache-Control`: a cache never repeats an answer of the API, and asks whether its copy of a page is still right."""
+"""`Cache-Control`: caches never store an API response, and always revalidate their copy of a page."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ NO_STORE = b"\r\nCache-Control: no-store\r\n"
 FILES = {"/docs/{asset}": "/docs/swagger-ui.css", "/dashboard/{asset}": "/dashboard/live.js"}
 
 
-async def test_no_answer_of_any_route_is_stored(client: Client) -> None:
+async def test_no_response_of_any_route_is_stored(client: Client) -> None:
     await client.enqueue("x")
     stored = []
     for route in ROUTES:
@@ -76,7 +76,7 @@ async def test_refusals_of_connections_are_not_stored(serve: Serve, connect: Con
 
 
 async def test_defects_are_not_stored(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """aiohttp answers when the dispatch itself fails."""
+    """If the dispatcher itself fails, aiohttp generates the response."""
     monkeypatch.setattr(client.node.api.shared.audit, "record", None)
     async with client.session.put(f"{client.node.url}/v1/queues/jobs", json={}, expect100=True) as answer:
         assert (answer.status, answer.headers["Cache-Control"]) == (500, "no-store")

@@ -1,4 +1,4 @@
-"""The details of problems for requests that cannot be decoded: what is wrong, and what to send instead."""
+"""The error messages for requests that cannot be decoded say what is wrong, and what to send instead."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests that arrive whole are read without aiohttp, and mean the same as with it."""
+"""The HTTP fast path parses common requests without aiohttp, and gives the same result as aiohttp's parser."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ LINES = (
         b"",
         b"Sec-WebSocket-Key1: 1",
     ),
-    # Lines that are read apart from the rest of the head.
+    # The varying headers, which the fast path parses separately from the cached rest of the head.
     *(
         b"Authorization: AWS4 a",
         b"authorization: b",
@@ -100,7 +100,7 @@ def test_what_is_read_whole_is_what_aiohttp_reads(
     assert content.is_eof()
     found = request.method, request.raw_path, request.keep_alive, request.body
     assert found == (message.method, message.path, not message.should_close, content.read_nowait())
-    # The order of headers matters only among those of one name, and sorting keeps it.
+    # Header order matters only among headers of the same name, and the stable sort preserves that order.
     here, there = (
         sorted([(name.lower(), value) for name, value in each.headers.items()], key=itemgetter(0))
         for each in (request, message)
@@ -159,7 +159,7 @@ async def test_a_body_that_does_not_come_is_408(serve: Serve, connect: Connect) 
     assert (await raw.ask(POST[:-1])).limit == "body_seconds_max"
 
 
-async def test_answers_keep_the_order_of_requests_of_any_kind(client: Client, connect: Connect) -> None:
+async def test_responses_keep_the_order_of_requests_of_any_kind(client: Client, connect: Connect) -> None:
     raw = await connect(client)
     chunked = b"POST /q/jobs HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n"
     for data, statuses in ((GET, [200]), (POST + GET, [201, 200]), (chunked, [201]), (GET, [200]), (POST, [201])):

@@ -92,7 +92,7 @@ async def test_a_compressed_body_is_refused(client: Client) -> None:
 
 
 async def exchange(client: Client, data: bytes, *, whole: bool = False) -> bytes:
-    """Send these bytes. Return the head of the answer, or all of it when the node closes the connection."""
+    """Send these bytes. Return the head of the response, or all of it if the node closes the connection."""
     reader, writer = await asyncio.open_connection("127.0.0.1", client.node.port)
     writer.write(data)
     head = await (reader.read() if whole else reader.readuntil(b"\r\n\r\n"))
@@ -161,7 +161,9 @@ async def test_a_broken_chunk_is_400(client: Client) -> None:
     ],
 )
 async def test_ambiguous_ends_of_requests_are_refused(client: Client, head: str) -> None:
-    """A proxy and a node that follow different headers would disagree about where the request ends."""
+    """Request smuggling: a proxy and a node that trust different headers would disagree about where the
+    request ends.
+    """
     reader, writer = await asyncio.open_connection("127.0.0.1", client.node.port)
     inner = f"POST {MESSAGES} HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"
     writer.write(f"{head.format(MESSAGES)}\r\n\r\n0\r\n\r\n{inner}".encode())
@@ -176,7 +178,7 @@ async def test_http_0_9_is_refused(client: Client) -> None:
     assert (await exchange(client, b"GET /healthz\r\nHost: x\r\n\r\n")).startswith(b"HTTP/1.1 400 Bad Request\r\n")
 
 
-async def test_a_path_that_is_not_text_gets_an_answer(client: Client) -> None:
+async def test_a_path_that_is_not_text_gets_a_response(client: Client) -> None:
     for path in (b"/v1/queues/\xff\xfe", b"/\xff", b"/v1/queues?prefix=\xff", b"/v1/queues/%ff", b"/v1/queues?a=%ff"):
         answer = await exchange(client, b"GET %b HTTP/1.1\r\nHost: x\r\n\r\n" % path)
         assert answer[9:12] in (b"400", b"404", b"422"), path

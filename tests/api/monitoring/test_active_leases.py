@@ -36,7 +36,7 @@ async def test_a_message_without_a_lease_has_no_worker(eight: Client) -> None:
 
 
 async def test_no_worker_is_kept_while_older_nodes_are_in_the_cluster(client: Client) -> None:
-    """They would stop at the newer command."""
+    """Older nodes would exit on the newer lease command that records the worker."""
     client.replica.apply(SetVersion(7))
     [message_id] = await client.enqueue(1)
     await client.lease()

@@ -1,4 +1,4 @@
-"""Tests of the activity: which requests are remembered, in which words, for how long, and by which nodes."""
+"""The activity log: which requests are recorded, with which wording, for how long, and by which nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Done = list[tuple[str, str, str, dict[str, Any]]]
 
 
 async def done(client: Client, query: str = "") -> Done:
-    """Return what the activity shows, the oldest first."""
+    """Return the entries of the activity log, the oldest first."""
     reply = await client("GET", f"/v1/activity{query}")
     assert reply.status == 200, reply
     return [(one["did"], one["kind"], one["name"], one["changes"]) for one in reversed(reply.json["actions"])]
@@ -183,7 +183,7 @@ async def test_a_node_that_lags_takes_no_repeated_definition_for_a_change(serve:
         await leader("PUT", path, body)
     known = await done(follower)
     for path, body in definitions:
-        follower.replica.machine = Machine(MemoryTxn())  # it has not applied anything yet
+        follower.replica.machine = Machine(MemoryTxn())  # the follower has not applied anything yet
         assert (await follower("PUT", path, body, headers={"Raftq-Forward": "proxy"})).status == 200
     assert await done(follower) == [*known, ("paused", "queue", "jobs", {"paused": True})]
 
@@ -231,7 +231,7 @@ async def test_a_node_joins_the_actions_of_all_and_names_the_silent_ones(serve: 
     reply = (await follower("GET", "/v1/activity")).json
     assert [one["name"] for one in reply["actions"]] == ["third", "second", "first"]
     assert reply["silent_nodes"] == ["n3"]
-    leader.replica.members = members  # it cannot ask anyone, as if all others ran an older version
+    leader.replica.members = members  # no peer responds, as if all others ran an older version
     reply = (await leader("GET", "/v1/activity")).json
     assert [one["name"] for one in reply["actions"]] == ["third", "first"]
     assert reply["silent_nodes"] == ["n2", "n3"]
@@ -325,7 +325,7 @@ async def test_actions_are_known_after_a_restart_except_damaged_lines(tmp_path: 
     await known.close()
     assert path.stat().st_mode & 0o077 == 0
     whole = path.read_bytes()
-    path.write_bytes(b"\0\0\xff\n[[\n{}\n" + whole + whole[: len(whole) // 3])  # a crash cut the last line
+    path.write_bytes(b"\0\0\xff\n[[\n{}\n" + whole + whole[: len(whole) // 3])  # a crash has truncated the last line
     known = ActivityLog(tmp_path)
     assert known.all() == [purged("a"), purged("b")]
     known.add(purged("c"))

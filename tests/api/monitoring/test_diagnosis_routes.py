@@ -1,4 +1,4 @@
-"""Why work is stuck, as the API says it."""
+"""The routes behind `raftq why`, which report the causes of stuck work."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def test_a_queue_without_consumers_is_stuck_after_5_minutes(client: Client
 
 
 async def test_causes_of_queues_that_only_wait_are_found_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With thousands of queues, finding them for each request would keep the leader busy."""
+    """With thousands of queues, evaluating their causes for each request would keep the leader busy."""
     found: list[str] = []
     find = queue_rules.find
 
@@ -88,7 +88,7 @@ async def test_causes_are_not_looked_for_while_no_queue_changes(
 async def test_a_follower_waits_while_the_leader_looks_for_causes(
     client: Client, serve: Serve, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
-    """Otherwise, it would do the same work."""
+    """Otherwise, the node would do the same work again."""
     monkeypatch.setattr(metrics, "_CAUSES_TIMEOUT_SECONDS", 60.0)
     follower, search_seconds = await serve(), 300.0
     await follower("PUT", "/v1/queues/jobs", {})
@@ -303,7 +303,7 @@ async def test_a_worker_that_hangs_is_silent_until_it_extends(client: Client) ->
 
 
 async def test_a_worker_that_is_alive_and_takes_much_longer_than_others_is_named(client: Client) -> None:
-    """Its handler may hang, while its client extends the lease."""
+    """The worker's handler may hang while its client library keeps extending the lease."""
     client.replica.apply(SetVersion(VERSION_MAX))
     for _ in range(3):
         await client.enqueue("short")

@@ -28,7 +28,7 @@ class Watching:
             self.events += msgspec.msgpack.decode(message.data) if binary else msgspec.json.decode(message.data)
 
     async def wait(self, kind: str, **fields: Any) -> Any:
-        """The first event of that kind with those fields; those before it are forgotten."""
+        """Wait for the first event of this kind with these fields, discarding earlier events."""
 
         def found() -> list[Any]:
             return [one for one in self.events if one["event"] == kind and fields.items() <= one.items()]
@@ -221,7 +221,7 @@ async def test_without_queues_the_list_is_empty(client: Client, watch: Any) -> N
 
 
 async def test_many_changes_at_once_are_all_seen(client: Client, watch: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """More queues change than the state machine remembers."""
+    """More queues change than the state machine's change tracking can hold."""
     monkeypatch.setattr(counters, "_CHANGED_MAX", 3)
     seen = await watch(client)
     await seen.wait("cluster")
@@ -247,7 +247,7 @@ async def test_a_watcher_that_comes_back_gets_no_events_from_before(client: Clie
 async def test_a_node_has_the_url_that_the_watcher_can_reach(
     client: Client, watch: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The dashboard goes on there when its node dies."""
+    """The dashboard switches to these URLs when its node dies."""
     status = client.replica.status()
     own = msgspec.structs.replace(status.peers[0], api_url="http://n1:7701,http://127.0.0.1:7701")
     other = PeerStatus("n2", "http://n2:7702,http://10.0.0.2:7702", "y:1", "follower", True, True, 0, 0, "0")

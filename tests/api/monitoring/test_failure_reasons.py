@@ -1,4 +1,4 @@
-"""Reasons of failed messages are counted, whatever numbers and ids their texts have."""
+"""Failure reasons of messages are grouped and counted, ignoring the numbers and ids in their texts."""
 
 from __future__ import annotations
 
@@ -113,7 +113,9 @@ async def test_messages_that_will_be_retried_count_too_and_others_have_no_reason
     assert (found["messages"], found["more"]) == (2, False)
 
 
-async def test_the_answer_says_if_the_queue_has_more_messages(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_response_says_if_the_queue_has_more_messages(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(failure_reasons.count_reasons, "__defaults__", (50,))
     await client.enqueue(*range(50))
     assert (await counted(client, "jobs"))["more"] is False
@@ -150,7 +152,7 @@ async def test_messages_are_found_by_their_reason(client: Client) -> None:
 
 @pytest.mark.parametrize("reason", ["", "x" * 1025])
 async def test_a_search_for_an_invalid_reason_is_refused(client: Client, reason: str) -> None:
-    """An empty one must not find all messages, since a client may delete what it finds."""
+    """An empty reason must not match all messages, since a client may delete what it finds."""
     reply = await client("GET", f"{JOBS}/messages?reason={reason}")
     assert (reply.status, reply.json["field"]) == (422, "query.reason")
 

@@ -1,4 +1,4 @@
-"""What has happened to one message: its sender, attempts, dead letters, redrives, and its end."""
+"""The history of one message: its sender, attempts, dead letters, redrives and final outcome."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Someone:
         return reply.json if reply.data else None
 
     async def work(self, end: str, queue: str = "jobs", **fields: Any) -> None:
-        """Lease a message, and end its lease."""
+        """Lease a message, and settle it with the operation `end`."""
         [message] = (await self("POST", f"/v1/queues/{queue}/lease", {"max": 1}))["messages"]
         [done] = (await self("POST", f"/v1/queues/{queue}/{end}", {"receipts": [message["receipt"]], **fields}))[
             "results"
@@ -50,7 +50,7 @@ def texts(story: Any) -> list[str]:
     return [f"{one['queue']}: {one['text']}" for one in story["events"]]
 
 
-async def test_a_message_that_failed_and_was_redriven_tells_its_whole_story(client: Client) -> None:
+async def test_a_message_that_failed_and_was_redriven_tells_its_whole_history(client: Client) -> None:
     ops, ada, bob = Someone(client), Someone(client, name="ada"), Someone(client, name="bob")
     await ops("PUT", JOBS, {"dead_letter_queue": "dead", "max_failures": 2})
     sent = await ops("POST", f"{JOBS}/messages", {"body": 1})
@@ -76,7 +76,7 @@ async def test_a_message_that_failed_and_was_redriven_tells_its_whole_story(clie
         assert await ops.story(other) == story | {"id": other}
 
 
-async def test_a_queue_that_keeps_results_keeps_the_stories_too(client: Client) -> None:
+async def test_a_queue_that_keeps_results_keeps_the_message_history_too(client: Client) -> None:
     ops, ada = Someone(client), Someone(client, name="ada")
     await ops("PUT", JOBS, {"result_seconds": 60})
     sent = await ops("POST", f"{JOBS}/messages", {"messages": [{"body": 1}, {"body": 2}, {"body": 3}]})
@@ -94,7 +94,7 @@ async def test_a_queue_that_keeps_results_keeps_the_stories_too(client: Client) 
     assert texts(cancelled) == ["jobs: enqueued by tests", "jobs: cancelled by tests"]
 
 
-async def test_the_story_of_a_leased_message_says_who_cancelled_it(client: Client) -> None:
+async def test_the_history_of_a_leased_message_says_who_cancelled_it(client: Client) -> None:
     ops, ada = Someone(client), Someone(client, name="ada")
     sent = await ops("POST", f"{JOBS}/messages", {"body": 1})
     await ada("POST", f"{JOBS}/lease", {"max": 1})
@@ -110,7 +110,7 @@ async def test_the_story_of_a_leased_message_says_who_cancelled_it(client: Clien
     ]
 
 
-async def test_a_story_needs_the_right_to_read_the_queue_that_has_the_message(client: Client) -> None:
+async def test_a_history_needs_the_right_to_read_the_queue_that_has_the_message(client: Client) -> None:
     ops, reader = Someone(client), bearer(client, "read:jobs")
     await ops("PUT", JOBS, {"dead_letter_queue": "dead"})
     sent = await ops("POST", f"{JOBS}/messages", {"body": 1})
@@ -123,7 +123,7 @@ async def test_a_story_needs_the_right_to_read_the_queue_that_has_the_message(cl
         assert (await client("GET", path, headers=other)).status == 404
 
 
-async def test_an_unknown_message_has_no_story(client: Client) -> None:
+async def test_an_unknown_message_has_no_history(client: Client) -> None:
     ops = Someone(client)
     await ops("PUT", JOBS, {})
     await ops("POST", f"{JOBS}/messages", {"body": 1})
@@ -133,8 +133,8 @@ async def test_an_unknown_message_has_no_story(client: Client) -> None:
         assert reply.status == 404, reply
 
 
-async def test_messages_name_no_sender_until_every_node_knows_stories(serve: Serve) -> None:
-    """Older nodes would not keep the name when they move a message."""
+async def test_messages_name_no_sender_until_every_node_knows_message_history(serve: Serve) -> None:
+    """Older nodes would drop the sender's name when they move a message."""
     client = await guarded(serve)
     ops = Someone(client)
     for version, sender in ((message_history.VERSION - 1, None), (message_history.VERSION, "tests")):

@@ -1,4 +1,4 @@
-"""Messages are found in all queues, as `GET /v1/messages` searches them."""
+"""`GET /v1/messages` searches for messages in all queues."""
 
 from __future__ import annotations
 

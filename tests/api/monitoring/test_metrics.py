@@ -75,7 +75,7 @@ async def test_the_sums_of_all_queues(client: Client) -> None:
     assert value(found, "raftq_queue_messages_leased") == 2
     assert value(found, "raftq_queue_messages_enqueued_total") == 4
     assert value(found, "raftq_queue_messages_delivered_total") == 2
-    # Time goes on though nothing is done.
+    # The age grows even though no command is applied.
     assert value(found, "raftq_queue_oldest_ready_age_seconds") == 1.5
 
 
@@ -119,7 +119,7 @@ async def test_histograms(client: Client) -> None:
         "commit",
         "apply",
     }
-    # Only of requests that propose a command.
+    # The parse stage is measured only for requests that propose a command.
     assert value(found, f"{name}_count", stage="parse") == 1
     assert 0 < value(found, f"{name}_sum", stage="parse") < 5
     assert [value(found, f"{name}_bucket", stage="commit", le=le) for le in ("0.0001", "0.0025", "0.005", "+Inf")] == [
@@ -140,7 +140,7 @@ async def test_the_wait_of_a_lease_does_not_count_as_parsing(client: Client) -> 
     await until(client.node.api.shared.waiters.waiting)
     await client.enqueue("a")
     assert len(await waiting) == 1
-    # The definition and the enqueue.
+    # Two requests: the queue definition and the enqueue.
     assert value(await scraped(client), "raftq_request_stage_seconds_count", stage="parse") == 2
 
 
@@ -173,7 +173,7 @@ async def test_causes_are_counted_by_type_and_level(client: Client) -> None:
 
 
 async def test_a_scrape_does_not_wait_for_a_slow_search_for_causes(client: Client, serve: Serve) -> None:
-    """The next scrape shows what the search has found."""
+    """The next scrape shows the result of the background search."""
     follower, answered = await serve(), asyncio.Event()
     await client.enqueue("a")
     client.replica.later(300)
@@ -196,7 +196,7 @@ async def test_two_nodes_in_a_process_have_their_own_metrics(client: Client, ser
     assert value(await scraped(other), "raftq_queue_messages_ready") == 0
 
 
-# Detailed
+# /metrics/detailed
 
 
 async def test_details_of_each_queue(client: Client) -> None:
@@ -273,7 +273,7 @@ def rules() -> list[dict[str, Any]]:
 
 
 def scrape_jobs() -> dict[str, str]:
-    """Return the path of each job."""
+    """Return the metrics path of each Prometheus scrape job."""
     given = yaml.safe_load((DEPLOY / "prometheus" / "prometheus.yml").read_text())
     return {job["job_name"]: job.get("metrics_path", "/metrics") for job in given["scrape_configs"]}
 
@@ -306,7 +306,7 @@ def triggers() -> list[dict[str, str]]:
 async def test_the_keda_manifest_names_an_existing_number(client: Client, metadata: dict[str, str]) -> None:
     await client.enqueue("a", "b", "c")
     await client.lease(max=1)
-    # KEDA asks any node, and gets no redirect.
+    # KEDA may query any node, and must not be redirected.
     client.node.follow("http://x")
     path = re.sub(r"^http://[^/]+", "", metadata["url"])
     reply = await client("GET", path)

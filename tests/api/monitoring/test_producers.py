@@ -1,4 +1,4 @@
-"""Which program enqueues most."""
+"""The list of producers, which shows which programs enqueue the most messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whether a node can be restarted without a pause of the cluster."""
+"""The check whether a node can be restarted without making the cluster unavailable."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ async def test_the_api_says_which_nodes_can_be_restarted(client: Client) -> None
     assert [one["safe"] for one in others] == [False, True]
 
 
-async def test_a_follower_gives_the_answer_of_the_leader(serve: Serve) -> None:
-    """Only the leader knows which entries each node has."""
+async def test_a_follower_gives_the_response_of_the_leader(serve: Serve) -> None:
+    """Only the leader knows which log entries each node has."""
     follower, leader = await serve(), await serve()
     leader.replica.members = [following("n2"), following("n3")]
     follower.node.follow(leader.node.url, leader.node)

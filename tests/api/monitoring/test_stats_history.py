@@ -1,4 +1,4 @@
-"""The figures of the last day: of one queue and of all, and how they survive the restart of a node."""
+"""The statistics of the last day, for one queue and for all queues, and how they survive a restart of the node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def read(client: Client, path: str = QUEUE) -> Any:
 
 
 async def note(client: Client) -> None:
-    """Note everything, as the node does at the beginning of a minute."""
+    """Take all samples, as the node does at the start of each minute."""
     client.replica.later(-client.replica.clock_ms / 1000 % 60)
     client.node.api.shared.history.sample_cluster()
     await client.node.api.shared.history.sample_queues()
@@ -221,7 +221,7 @@ async def test_a_node_notes_nothing_before_it_has_caught_up(
     status = before.replica.status()
     late = msgspec.structs.replace(status, applied_index=status.commit_index - 1)
     monkeypatch.setattr(LocalReplica, "status", lambda replica: late)
-    after = await serve(folder=tmp_path)  # its tables are empty
+    after = await serve(folder=tmp_path)  # the restarted node has empty tables
     after.replica.clock_ms = before.replica.clock_ms
     assert (await read(after, "/v1/history"))["ready"][-1] == 2
     monkeypatch.setattr(LocalReplica, "status", lambda replica: status)

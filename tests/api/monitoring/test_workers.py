@@ -1,4 +1,4 @@
-"""The workers of all queues, as `GET /v1/consumers` joins them."""
+"""`GET /v1/consumers` lists the workers of all queues."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_silent_workers_come_first(eight: Client) -> None:
     await eight.enqueue(1, queue="mail")
     await eight.enqueue(1, queue="slow")
     await eight.enqueue(1, queue="fresh")
-    await take(eight, "slow", "careful", lease_seconds=3600)  # it extends its lease only after 20 minutes
+    await take(eight, "slow", "careful", lease_seconds=3600)  # this worker extends its lease only after 20 minutes
     await take(eight, "mail", "hung", lease_seconds=700)
     eight.replica.clock_ms += 400_000
     await take(eight, "fresh", "busy")

@@ -1,7 +1,8 @@
 """The OpenAPI document is valid, complete, and matches the node.
 
-`conformance.check` compares every answer in the tests of the API with the document, and so does schemathesis in
-tests/cluster."""
+`openapi_conformance.check` compares every response in the API tests with the document, and so does schemathesis in
+tests/cluster.
+"""
 
 from __future__ import annotations
 
@@ -66,8 +67,9 @@ def component(name: str) -> dict[str, Any]:
 
 @each_route
 def test_every_route_is_documented(route: Route) -> None:
-    """A route in `route_table.py` says what it `gives` and `takes`, its handler's docstring what it does,
-    `described.QUERY` what its query parameters are."""
+    """`route_table.py` must give a route's request and response, its handler's docstring a summary, and
+    `route_metadata.QUERY` its query parameters.
+    """
     summary, _ = generator.summary_and_description(route.handler)
     missing = [name for name in route.query if name not in route_metadata.QUERY]
     assert route.responses, "it lacks `gives`: {status: a struct of answer_schemas, or a Media}"
@@ -139,8 +141,8 @@ def test_an_enqueue_is_one_message_or_many() -> None:
 
 
 @pytest.mark.parametrize("accept", ["application/json", "application/msgpack"])
-async def test_answers_written_as_bytes_match_the_document(client: Client, accept: str) -> None:
-    """The fixture `client` compares the answers to enqueues, leases and settlements with their structs."""
+async def test_responses_written_as_bytes_match_the_document(client: Client, accept: str) -> None:
+    """The fixture `client` checks the responses to enqueues, leases and settlements against their structs."""
     headers = {"Accept": accept}
     queue = "/v1/queues/jobs"
     messages = [
@@ -185,7 +187,7 @@ async def test_the_document_has_the_limits_of_the_node(serve: Serve) -> None:
 
 
 async def test_the_document_is_made_once_and_in_a_thread(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the event loop it would delay heartbeats, and cost a leader its leadership."""
+    """In the event loop, generating the document would delay heartbeats, and could cost a leader its leadership."""
     client = await serve(Limits(lease_messages=8))
     made = generator.document
     threads = []

@@ -30,13 +30,13 @@ BODIES: dict[str, Any] = {
     "POST /v1/transactions": {"operations": [{"enqueue": {"queue": "jobs", "messages": [{"body": 1}]}}]},
     "POST /v1/tokens": {"name": "t", "grants": [{"scope": "admin", "names": "*"}]},
 }
-#: Grants that a route needs beside those in the table of routes.
+#: Grants that a route needs in addition to the permission in the route table.
 BESIDE = {
     "PUT /v1/topics/{topic}/subscriptions/{queue}": ["produce:jobs"],
     "PUT /v1/schedules/{schedule}": ["produce:jobs"],
     "POST /v1/transactions": ["produce:jobs"],
 }
-#: Need -> (grants that are enough, their namespace), for the name `jobs`.
+#: Permission -> (grants that are sufficient, their namespace), for the name `jobs`.
 ENOUGH: dict[Permission, tuple[tuple[str, ...], str]] = {
     Permission.TOKEN: (("consume:other",), "default"),
     Permission.PRODUCE: (("produce:jobs",), "default"),
@@ -50,7 +50,7 @@ ENOUGH: dict[Permission, tuple[tuple[str, ...], str]] = {
     Permission.CLUSTER: (("admin:*",), "*"),
     Permission.EACH: (("produce:other",), "default"),
 }
-#: Need -> grants that are not enough.
+#: Permission -> grants that are not sufficient.
 LACKING: dict[Permission, list[tuple[tuple[str, ...], str]]] = {
     Permission.PRODUCE: [
         (("consume:jobs", "read:*", "admin:jobs"), "default"),
@@ -319,7 +319,7 @@ async def test_each_operation_of_a_transaction_needs_its_own_grant(client: Clien
 
 
 async def test_a_request_id_of_a_transaction_belongs_to_its_queues(client: Client) -> None:
-    """Otherwise a client that guesses the id could block another's transaction, or read its answer."""
+    """Otherwise a client that guesses the id could block another client's transaction, or read its response."""
     mine, theirs = bearer(client, "produce:mine"), bearer(client, "produce:theirs")
 
     async def transact(queue: str, headers: dict[str, str]) -> Reply:
@@ -506,12 +506,12 @@ async def test_tokens_are_not_checked_while_no_stream_is_open(client: Client) ->
     assert sockets._timer is None
 
 
-# A node that does not lead
+# Followers
 
 
 @pytest.fixture
 async def pair(serve: Serve) -> tuple[Client, Client]:
-    """Return a follower and its leader, which has applied more. Both know an older token."""
+    """Return a follower and its leader, which has applied more entries. Both know an older token."""
     follower, leader = await guarded(serve), await guarded(serve)
     for client in (follower, leader):
         made(client, *ALL)
@@ -557,7 +557,7 @@ async def test_a_follower_refuses_invalid_tokens_itself(pair: tuple[Client, Clie
 async def test_a_follower_refuses_a_token_that_was_revoked_a_moment_ago(
     pair: tuple[Client, Client], method: str, path: str, body: Any
 ) -> None:
-    """The follower does not know that yet."""
+    """The follower has not applied that change yet."""
     follower, leader = pair
     await leader("PUT", "/v1/queues/jobs", {}, headers=bearer(leader, *ALL))
     assert (await follower(method, path, body, headers=bearer(follower, *ALL))).status == 401
@@ -575,7 +575,7 @@ async def test_a_proxied_stream_ends_with_its_token(pair: tuple[Client, Client])
 # Browsers
 
 
-async def test_no_answer_allows_another_origin(client: Client) -> None:
+async def test_no_response_allows_another_origin(client: Client) -> None:
     origin = {"Origin": "https://elsewhere.example"}
     asked = origin | {"Access-Control-Request-Method": "POST", "Access-Control-Request-Headers": "authorization"}
     for method, headers in (("OPTIONS", asked), ("GET", origin), ("GET", origin | bearer(client, *ALL))):

@@ -1,4 +1,4 @@
-"""Connections of clients: request heads, slow and silent clients, pipelining, TLS."""
+"""Client connections: request heads, slow and silent clients, pipelining and TLS."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_only_public_members_of_aiohttp_are_used() -> None:
     assert ours == {"handle_error"}
 
 
-# Heads
+# Request heads
 
 
 def head(*, target: int = 0, field: int = 0, fields: int = 1) -> bytes:
@@ -179,7 +179,7 @@ async def test_a_full_node_answers_health_checks_only_and_then_nothing(serve: Se
     await until(lambda: opened(client) == 2)
     held = [await connect(client) for _ in range(HEALTH_CHECK_CONNECTIONS)]
     await until(lambda: opened(client) == 2 + len(held))
-    # The node answers without reading the request.
+    # The node responds without reading the request.
     answered = await (await connect(client)).answer()
     assert (answered.status, answered.limit, answered.is_last) == (503, "connections_max", True)
     assert (await first.ask(GET)).status == 200
@@ -241,7 +241,7 @@ async def test_without_file_descriptors_clients_wait_until_there_are_some(
     front._bound = Empty()  # type: ignore[assignment]
     raws = [await connect(client) for _ in range(3)]
     assert [(await raw.ask(GET)).status for raw in raws] == [200] * 3
-    assert asked >= 3 + 3  # one at a time while there are none
+    assert asked >= 3 + 3  # one attempt at a time while no file descriptor is free
 
 
 async def test_a_client_that_leaves_at_once_leaves_nothing_behind(client: Client) -> None:
@@ -274,8 +274,8 @@ async def test_a_client_that_leaves_as_its_request_arrives_causes_no_error(serve
     assert errors == []
 
 
-async def test_an_answer_to_a_client_that_has_left_is_no_defect(client: Client) -> None:
-    """Restarting a node under load closes sockets before their answers are written."""
+async def test_a_response_to_a_client_that_has_left_is_no_defect(client: Client) -> None:
+    """Restarting a node under load closes sockets before their responses are written."""
     connection = Connection(client.node.api.listener.open, "x", spare=False)
     for transport in (None, MagicMock(asyncio.Transport, is_closing=lambda: True)):
         connection.transport = transport
@@ -294,7 +294,7 @@ async def test_a_connection_that_says_nothing_is_closed(serve: Serve, connect: C
 
 
 async def let_heads_expire(client: Client) -> None:
-    """Once a part of a head has arrived, let all the time pass that it has."""
+    """Wait until a partial request head has arrived, and then make its timeout expire."""
     opened = client.node.api.listener.open
     await until(lambda: any(one._head for one in opened.all))
     for one in opened.all:
@@ -306,7 +306,7 @@ async def let_heads_expire(client: Client) -> None:
 async def test_what_was_answered_or_refused_takes_no_memory(
     client: Client, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Thousands of connections are idle, or wait for the answer that the node is overloaded."""
+    """Thousands of connections may be idle, or be waiting for a delayed 429 response."""
     await client.enqueue("a")
     request = LEASE % (50_000, b"{}".ljust(50_000))
     answered, refused = [await connect(client) for _ in range(20)], [await connect(client) for _ in range(20)]
@@ -347,7 +347,7 @@ async def test_a_head_that_does_not_arrive_in_time_is_408(client: Client, connec
     assert met(client) == {"head_seconds_max": 1}
 
 
-async def test_a_slow_head_behind_a_waiting_request_is_refused_after_its_answer(
+async def test_a_slow_head_behind_a_waiting_request_is_refused_after_its_response(
     client: Client, connect: Connect
 ) -> None:
     await client("PUT", "/v1/queues/jobs", {})
@@ -402,7 +402,7 @@ async def test_the_rest_of_a_refused_body_is_read_for_a_while(serve: Serve, conn
 
 
 async def small_window(client: Client) -> Raw:
-    """A connection whose client takes little, and reads nothing yet."""
+    """Return a connection whose client has a small receive buffer, and is not reading yet."""
     own = socket.socket()
     own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     own.setblocking(False)
@@ -419,7 +419,7 @@ needs_user_timeout = pytest.mark.skipif(
 
 @needs_user_timeout
 @pytest.mark.parametrize("last", [b"", b"Connection: close\r\n"])
-async def test_a_client_that_does_not_read_its_answer_is_cut(serve: Serve, last: bytes) -> None:
+async def test_a_client_that_does_not_read_its_response_is_cut(serve: Serve, last: bytes) -> None:
     client = await serve(Limits(write_seconds=0.3))
     await client.enqueue(*["x" * 900_000] * 8)
     raw = await small_window(client)
@@ -451,7 +451,7 @@ async def test_a_client_that_does_not_read_its_websocket_is_cut(serve: Serve) ->
 # Pipelining
 
 
-async def test_answers_that_are_not_read_do_not_pile_up(client: Client) -> None:
+async def test_responses_that_are_not_read_do_not_pile_up(client: Client) -> None:
     await client("PUT", "/v1/queues/jobs", {})
     await client.enqueue(*["x" * 1000] * 50)
     raw = await small_window(client)
@@ -462,12 +462,12 @@ async def test_answers_that_are_not_read_do_not_pile_up(client: Client) -> None:
         await asyncio.sleep(0.005)
         still = still + 1 if counts.responses[key] == answered else 0
         answered = counts.responses[key]
-    # The kernel takes some MiB. Most of the 23 MiB of answers were not even made.
+    # The kernel buffers a few MiB. Most of the 23 MiB of responses were not even generated.
     assert 0 < answered < 200
     transport = connection_of(client, raw).transport
     assert transport is not None
     assert transport.get_write_buffer_size() < 256 * 1024
-    # Once they are read, all requests are answered.
+    # Once the client reads the responses, all requests are served.
     own = raw.writer.get_extra_info("socket")
     own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
     raw.writer.transport.resume_reading()  # type: ignore[attr-defined]
@@ -495,7 +495,7 @@ async def test_requests_behind_one_that_waits_are_not_all_read(client: Client, c
     assert [(await raw.answer()).status for _ in range(100)] == [201] * 100
 
 
-async def test_a_request_that_arrives_around_an_answer_keeps_its_order(
+async def test_a_request_that_arrives_around_a_response_keeps_its_order(
     client: Client, connect: Connect, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await client("PUT", "/v1/queues/jobs", {})
@@ -509,7 +509,7 @@ async def test_a_request_that_arrives_around_an_answer_keeps_its_order(
     pass_on = Connection._process_pipelined
 
     def later(self: Connection) -> None:
-        self.data_received(GET[20:])  # arrives after the answer has left, and before the first part is passed on
+        self.data_received(GET[20:])  # arrives after the response is sent, and before the buffered bytes are processed
         pass_on(self)
 
     monkeypatch.setattr(Connection, "_process_pipelined", later)
@@ -567,7 +567,7 @@ async def test_a_client_without_tls_takes_no_place(secure: Secure) -> None:
     assert b"HTTP" not in await plain.rest()
     await until(lambda: not node.api.shared.counters.connections)
     assert (await (await connect(tls=True)).ask(GET)).status == 200
-    # A refused client gets no plain text where TLS is spoken.
+    # On a TLS port, a refused client gets no plain-text response.
     assert await (await connect(tls=False)).rest() == b""
     assert node.api.shared.counters.limit_hits == {"connections_per_client_max": 1}
 
@@ -579,7 +579,9 @@ async def test_many_clients_can_begin_tls_at_once(secure: Secure) -> None:
 
 
 async def test_clients_that_leave_are_no_work_for_the_garbage_collector(client: Client, connect: Connect) -> None:
-    """When thousands leave at once, a collection would stop the leader for longer than an election takes."""
+    """When thousands of clients disconnect at once, garbage collection would pause the leader beyond the election
+    timeout.
+    """
     await client("PUT", "/v1/queues/jobs")
     gc.collect()
     gc.disable()

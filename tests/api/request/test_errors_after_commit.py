@@ -66,7 +66,7 @@ OF_MEMBERS = {"POST /v1/cluster/leader", "POST /v1/cluster/nodes", "DELETE /v1/c
 
 
 def fail_after_commit(client: Client, monkeypatch: pytest.MonkeyPatch, error: ReplicaError) -> None:
-    """Once a command is committed, the replica raises `error` whatever it is asked, like that of a node that ends."""
+    """Once a command is committed, make every call of the replica raise `error`, as on a node that is shutting down."""
     replica = client.replica
     apply = replica.apply
 
@@ -83,7 +83,7 @@ def fail_after_commit(client: Client, monkeypatch: pytest.MonkeyPatch, error: Re
 
 
 def filled(given: Any, values: dict[str, str]) -> Any:
-    """Replace texts such as `{id}`."""
+    """Replace placeholders such as `{id}`."""
     if isinstance(given, dict):
         return {name: filled(value, values) for name, value in given.items()}
     if isinstance(given, list):

@@ -174,7 +174,7 @@ async def test_no_route_redirects_a_client_to_where_it_is(pair):
         assert reply.status < 500, route
 
 
-async def test_a_proxied_answer_names_the_leader(pair):
+async def test_a_proxied_response_names_the_leader(pair):
     """The client can send its next request directly to the leader."""
     follower, leader = pair
     for method, path in (("POST", MESSAGES), ("GET", "/v1/queues/none")):

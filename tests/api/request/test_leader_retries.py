@@ -1,4 +1,4 @@
-"""A command that no leader took is proposed again. The handler does not run again."""
+"""A command that no leader accepted is proposed again, without running the handler again."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ PROXY = {"Raftq-Forward": "proxy"}
 
 
 async def ack_in_two_partitions(client):
-    """Return the answer to an ack that needs two commands."""
+    """Return the response to an ack that needs two commands."""
     await client("PUT", "/v1/queues/jobs", {"partitions": 2})
     for body in range(4):
         await client.enqueue(body)

@@ -1,4 +1,4 @@
-"""Commands of a later machine version than the cluster runs: in the log, they would stop its older nodes."""
+"""Commands that are newer than the cluster's machine version never reach the log, where they would stop older nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits on requests in work, waiting leases, WebSockets, and requests that are passed on to the leader."""
+"""Limits on requests in flight, long polls, WebSockets, and requests that are forwarded to the leader."""
 
 from __future__ import annotations
 

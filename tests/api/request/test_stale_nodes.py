@@ -1,4 +1,4 @@
-"""A node that has not applied all acknowledged changes answers like one that has."""
+"""A node that has not applied all acknowledged changes responds like a node that has."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ async def work(client: Client, queue: str = "jobs", **fields: Any) -> list[dict[
 
 
 def chain(length: int) -> list[dict[str, Any]]:
-    """Return what begins a chain of messages."""
+    """Return the `then` list that starts a chain of `length` messages."""
     then: list[dict[str, Any]] = []
     for _ in range(length):
         then = [{"queue": "next", "body": 1, "then": then}]

@@ -123,7 +123,7 @@ async def test_a_removed_leader_redirects_the_client_to_its_successor(
 
 
 async def asking_for_a_backup(client: Client) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Return a connection that has asked for a backup, and has read nothing yet."""
+    """Return a connection that has requested a backup, and has read nothing yet."""
     reader, writer = await asyncio.open_connection("127.0.0.1", client.node.port)
     writer.write(b"GET /v1/cluster/snapshot HTTP/1.1\r\nHost: x\r\n\r\n")
     await writer.drain()
@@ -135,7 +135,7 @@ async def test_a_backup_is_streamed_by_any_node(client: Client, monkeypatch: pyt
     client.node.backup_body = os.urandom(1_234_567)
     await client.enqueue("a")
     client.node.follow(None)
-    for _ in range(2):  # the connection is of use afterwards
+    for _ in range(2):  # the connection can be reused afterwards
         reply = await client("GET", "/v1/cluster/snapshot")
         assert (reply.status, reply.headers["Raftq-Index"], reply.headers["Content-Length"]) == (200, "1", "1234567")
         assert reply.headers["Content-Type"] == "application/octet-stream"
@@ -145,13 +145,13 @@ async def test_a_backup_is_streamed_by_any_node(client: Client, monkeypatch: pyt
 
 
 async def test_one_backup_runs_at_a_time_and_ends_with_its_client(client: Client) -> None:
-    client.node.backup_body = bytes(50_000_000)  # more than sockets take in
+    client.node.backup_body = bytes(50_000_000)  # more than the socket buffers hold
     _, writer = await asking_for_a_backup(client)
     await until(lambda: client.node.backups == 1)
     reply = await client("GET", "/v1/cluster/snapshot")
     assert (reply.status, reply.json["applied"]) == (409, "no")
     assert reply.json["detail"] == "there is one already: wait."
-    assert (await client("GET", "/v1/cluster")).status == 200  # nothing waits for it
+    assert (await client("GET", "/v1/cluster")).status == 200  # the stalled download blocks no other request
     writer.close()
     await until(lambda: client.node.backups == 0)
 
@@ -177,7 +177,7 @@ async def test_a_node_that_still_copies_the_data_is_not_ready(client: Client) ->
     status = client.replica.status()
     status.peers[0].voter = False
     client.replica.status = lambda: status
-    for known in (status.peers, []):  # it learns the members only with the data
+    for known in (status.peers, []):  # a new node learns the members only with the data
         status.peers = known
         reply = await client("GET", "/readyz")
         assert (reply.status, reply.json["type"].rpartition("/")[2]) == (503, "catching-up")

@@ -233,7 +233,7 @@ async def test_transactions_and_curl_use_partitions(four: Client) -> None:
 
 
 async def test_a_receipt_of_no_possible_queue_is_gone(four: Client) -> None:
-    """In the log, such a number must not end a node."""
+    """An impossible queue number in the log must not crash a node."""
     receipt = f"{1 << 32}.1.0"
     for operation, fields in (("ack", {}), ("nack", {}), ("extend", {"lease_seconds": 5})):
         reply = await four("POST", f"{QUEUE}/{operation}", {"receipts": [receipt], **fields})

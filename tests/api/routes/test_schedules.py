@@ -125,7 +125,7 @@ async def test_a_run_is_published_to_the_topic(client: Client) -> None:
 
 
 async def test_a_repeated_run_sends_one_message(client: Client) -> None:
-    """The ids of two schedules do not collide, nor with those of enqueues, though all have the same queue."""
+    """The request ids of two schedules and of plain enqueues do not collide, although all use the same queue."""
     await put(client)
     await client("PUT", "/v1/schedules/other", GIVEN)
     once = {"request_id": "r", "request_seconds": 60}
@@ -251,7 +251,10 @@ async def test_an_invalid_schedule_names_the_field(client: Client, fields: Any, 
 
 
 async def test_a_stored_schedule_can_be_defined_again_as_it_is(client: Client) -> None:
-    """An older version accepted more. Programs define their schedules at each start, and the dashboard to pause one."""
+    """An older version accepted more.
+
+    Programs redefine their schedules at each start, and the dashboard does so to pause one.
+    """
     stored = Schedule("*/90 * * * *", "UTC", None, "default/jobs", None, EnqueuePart(0, None, blob(b"1")))
     client.replica.apply(DefineSchedule("default/minutely", stored, 1))
     same = {"interval_seconds": None, "cron": stored.cron, "time_zone": stored.time_zone}

@@ -28,7 +28,7 @@ async def test_rates_of_a_queue(client: Client) -> None:
     client.replica.clock_ms += 10_000
     near, far = await rates(client)
     assert near == {"seconds": 10, "enqueued": 2, "delivered": 1}
-    # Over 60 seconds: the machine was new, so that all is known of the time before.
+    # The 60-second rate covers the whole period, because the state machine is new and all earlier counts are 0.
     assert far == {"seconds": 60, "enqueued": 1.333, "delivered": 0.167}
     assert await rates(client, "/v1/stats") == (near, far)
     client.replica.clock_ms += 100_000
@@ -61,7 +61,7 @@ async def test_the_age_grows_without_new_entries(client: Client) -> None:
     assert listed[0]["stats"]["rates"]["last_10_seconds"]["enqueued"] > 0
 
 
-# Health with the messages of each queue
+# The health check with message counts
 
 
 async def test_health_shows_the_messages_of_each_queue(client: Client) -> None:

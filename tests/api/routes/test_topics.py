@@ -86,7 +86,7 @@ async def test_one_message_is_published_without_a_list(news: Client) -> None:
     assert reply.json["messages"] == [{"queues": 0, "duplicates": 1}]
 
 
-async def test_a_retried_publish_gets_the_first_answer(news: Client) -> None:
+async def test_a_retried_publish_gets_the_first_response(news: Client) -> None:
     replies = [await news("POST", f"{TOPIC}/messages", {"body": 1, "request_id": "r"}) for _ in range(2)]
     assert replies[0].json["messages"] == replies[1].json["messages"] == [{"queues": 1, "duplicates": 0}]
     assert len(await news.lease("all", max=9)) == 1

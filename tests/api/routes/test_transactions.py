@@ -77,7 +77,7 @@ async def test_a_receipt_given_twice_in_an_operation_counts_once(client: Client,
     assert reply.json["operations"][0]["results"] == [{"receipt": receipts[0], "status": "done"}] * 2
 
 
-async def test_a_retried_transaction_gets_the_first_answer(client: Client, receipts: list[str]) -> None:
+async def test_a_retried_transaction_gets_the_first_response(client: Client, receipts: list[str]) -> None:
     operations = [settle("ack", receipts[0]), put("next", 1)]
     first, again = [await transact(client, *operations, request_id="r") for _ in range(2)]
     assert first.json["operations"] == again.json["operations"]

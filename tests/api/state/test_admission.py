@@ -1,4 +1,4 @@
-"""Budgets that clients share: requests in work, and bytes held for clients."""
+"""Admission control: the budgets for requests in flight and for bytes held in memory, which clients share."""
 
 from __future__ import annotations
 
@@ -29,12 +29,13 @@ def large(size: int) -> bytes:
 
 @pytest.fixture
 async def connect() -> AsyncIterator[Open]:
-    """From an address: each is a client of its own."""
+    """Return a function that connects from a given source address. Each address counts as a separate client."""
     opened: list[Raw] = []
 
     async def connect(client: Client, source: str) -> Raw:
         own = socket.socket()
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)  # so that the node sees what is not read
+        # a small buffer, so that unread bytes stay on the node
+        own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         own.bind((source, 0))
         own.setblocking(False)
         await asyncio.get_running_loop().sock_connect(own, ("127.0.0.1", client.node.port))
@@ -71,9 +72,9 @@ def test_an_unused_budget_has_room_for_any_amount() -> None:
     assert not budget.try_acquire("b")
 
 
-def test_a_client_that_reads_no_answers_gets_no_more() -> None:
+def test_a_client_that_reads_no_responses_gets_no_more() -> None:
     budget = Budget(100)
-    budget.force_acquire("a", 120)  # answers are added without a check
+    budget.force_acquire("a", 120)  # responses are charged even beyond the limit
     assert not budget.has_room("a")
     budget.release("a", 70)
     assert budget.has_room("a")
@@ -95,7 +96,7 @@ async def test_a_flood_of_refusals_is_answered_at_a_bounded_rate(monkeypatch: py
     assert delays[-1] == REFUSAL_SECONDS_MAX
 
 
-# Bytes held
+# The memory budget
 
 
 async def test_bodies_in_memory_have_one_budget(serve: Serve, connect: Open) -> None:
@@ -131,7 +132,7 @@ async def test_a_body_that_stops_in_the_middle_gives_its_bytes_back(serve: Serve
     assert client.node.api.shared.admission.held_bytes.used == 0
 
 
-async def test_answers_that_nobody_reads_count_as_well(serve: Serve, connect: Open) -> None:
+async def test_responses_that_nobody_reads_count_as_well(serve: Serve, connect: Open) -> None:
     client = await serve(Limits(held_bytes=15 * MIB))
     for _ in range(3):
         await client.enqueue(*["x" * (MIB - 1000)] * 7)
@@ -172,7 +173,8 @@ async def test_leases_count_with_the_next_messages_before_they_are_proposed(serv
     replica.gate.set()
     assert [len(await small), len(await large)] == [10, 7]
     await until(lambda: held_bytes.used == 0)
-    assert [message["deliveries"] for message in await client.lease(max=7)] == [1] * 7  # the refusal made no lease
+    # the refused request leased nothing
+    assert [message["deliveries"] for message in await client.lease(max=7)] == [1] * 7
 
 
 async def test_parallel_leases_of_large_messages_count_although_each_asks_for_many(serve: Serve) -> None:
@@ -220,7 +222,8 @@ async def test_a_follower_counts_the_leases_of_its_clients(serve: Serve) -> None
     follower, leader = await serve(Limits(held_bytes=2 * MIB)), await serve()
     follower.node.follow(leader.node.url, leader.node)
     await leader.enqueue("x" * (MIB - 1000))
-    await follower("GET", "/v1/queues/jobs", headers={"Raftq-Forward": "proxy"})  # now it has the message
+    # now the follower has applied the message
+    await follower("GET", "/v1/queues/jobs", headers={"Raftq-Forward": "proxy"})
     follower.node.api.shared.admission.held_bytes.force_acquire("other", 3 * MIB // 2)
     assert (await follower("POST", "/q/jobs/take")).status == 429
     assert (await leader("POST", "/q/jobs/take")).status == 200

@@ -1,4 +1,4 @@
-"""Clients take turns, and small commands pass between large ones."""
+"""Admission control serves clients round robin, and lets small commands pass between large commands."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.api.routes.messages.test_leases import until
 
 
 class Requests:
-    """Requests of several clients. `begun` has their clients in the order in which their turn came."""
+    """Requests of several clients. `begun` lists their clients in the order in which the requests were admitted."""
 
     def __init__(self, room: int) -> None:
         self.turns, self.begun = FairRequestBudget(100 * SOLE_CLIENT_REQUESTS), list[str]()
@@ -108,7 +108,7 @@ async def test_large_commands_enter_the_log_one_at_a_time() -> None:
 
 
 class Loop:
-    """A clock that moves by 0.25 s with each look. Timers end at once."""
+    """A fake event loop whose clock advances by 0.25 s with each reading, and whose timers fire at once."""
 
     def __init__(self) -> None:
         self.now, self.pauses = 0.0, list[float]()

@@ -1,4 +1,4 @@
-"""Leases that wait on several nodes."""
+"""Long polls that wait for the same queue on several nodes."""
 
 import asyncio
 import random
@@ -23,7 +23,7 @@ async def nodes(serve):
 
 
 async def polls(client, count=1):
-    """Return leases that wait at this node."""
+    """Start long polls on this node, and return their tasks."""
     waiters = client.node.api.shared.waiters
     before = waiters.waiting()
     found = [asyncio.create_task(client("POST", LEASE, {"wait_seconds": 30}, headers=PROXY)) for _ in range(count)]
@@ -34,7 +34,7 @@ async def polls(client, count=1):
 
 
 def told(follower):
-    """Return the number of this node's waiting leases that its leader knows."""
+    """Return how many of this follower's long polls the leader knows about."""
     leader = follower.replica.above
     [name] = [name for name, node in leader.replica.below.items() if node is follower.node]
     line = leader.api.shared.waiters._wait_queues.get("default/jobs")
@@ -83,7 +83,7 @@ async def test_the_waiters_of_a_node_that_is_gone_hold_up_no_others(nodes):
     [lost] = await polls(follower)
     [poll] = await polls(other)
     follower.replica.notify = lambda *_: None
-    follower.node.api.on_peer_message = lambda *_: None  # wake-ups do not reach it
+    follower.node.api.on_peer_message = lambda *_: None  # drop all wake-ups for this follower
     await leader.enqueue("a")
     leader.node.api.on_peer_message("below0", {"type": "disconnected"})
     assert await served([poll]) == ["a"]
@@ -110,7 +110,7 @@ async def test_a_short_loss_of_the_connection_to_the_leader_delays_no_waiter(nod
 
 
 async def test_a_wake_up_that_comes_too_late_delays_no_later_lease(nodes):
-    """The lease that it was for has ended."""
+    """The long poll that the wake-up was meant for has already completed."""
     leader, follower, _ = nodes
     follower.node.api.on_peer_message("n1", {"type": "wake", "queues": {"default/jobs": 1}})
     await asyncio.sleep(0)

@@ -1,4 +1,4 @@
-"""The calls of one pass of the event loop are bounded, and keep their order."""
+"""`LoopThrottle` limits the calls in one iteration of the event loop, and keeps their order."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The file with what a node remembers for people."""
+"""The file in which a node saves its monitoring data."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from raftq.api.state.monitoring_file import MonitoringFile
 
 
 def test_a_node_that_stops_during_a_write_keeps_the_newer_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The thread of the first write goes on although its task was cancelled."""
+    """The thread of the first write keeps running although its task was cancelled."""
     file, digest = MonitoringFile(tmp_path / "kept", SavedConsumers), monitoring_file.xxh3_64_digest
     begun, proceed = Event(), Event()
 
@@ -28,7 +28,7 @@ def test_a_node_that_stops_during_a_write_keeps_the_newer_data(tmp_path: Path, m
     writes[0].start()
     assert begun.wait(30)
     writes[1].start()
-    writes[1].join(0.2)  # it has to wait for the first
+    writes[1].join(0.2)  # the second write must wait for the first
     proceed.set()
     for write in writes:
         write.join(30)

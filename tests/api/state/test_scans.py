@@ -1,4 +1,4 @@
-"""Reads of many records take bounded steps, end with their last client, and are shared only by equal requests."""
+"""Scans take bounded steps, stop when their last client disconnects, and are shared only by equal requests."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def fill(client: Client, count: int, namespace: str = "default") -> None:
 
 @pytest.fixture
 def looks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Return the number of queues that each call of `View.tallies` read."""
+    """Return a list that records how many queues each read of the queue counters returns."""
     found: list[int] = []
     tallies = View.counters_page
 
@@ -48,13 +48,13 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @asynccontextmanager
 async def held(client: Client) -> AsyncIterator[None]:
-    """Keep all walks of the node from taking a step within the block."""
+    """Block all scan steps of the node during the `with` block."""
     async with client.node.api.shared.scanner._step_lock:
         yield
 
 
 async def fill_and_explain(client: Client, looks: list[int]) -> None:
-    """Create 60 queues, and look for their causes first: from then on, only queues that change are read for these."""
+    """Create 60 queues and evaluate their causes once. After that, the cause finder reads only queues that change."""
     fill(client, 60)
     await client("GET", "/v1/causes")
     looks.clear()
@@ -144,7 +144,7 @@ async def test_a_list_shows_changes_between_its_steps(client: Client) -> None:
     assert [queue["name"] for queue in (await listed).json["queues"]] == [f"q{n:03}" for n in range(60) if n != 30]
 
 
-# Clients that leave
+# Clients that disconnect
 
 
 @pytest.mark.parametrize("path", [DETAILED, "/v1/queues?limit=500&stats=true", "/healthz?limit=500"])

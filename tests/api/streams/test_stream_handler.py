@@ -30,7 +30,7 @@ JSON, MSGPACK = "raftq.v1.json", "raftq.v1.msgpack"
 
 
 class Sent:
-    """A stream that sorts answers, pushes and ended subscriptions."""
+    """A stream client that sorts incoming items into responses, pushes and ended subscriptions."""
 
     def __init__(self, socket: aiohttp.ClientWebSocketResponse) -> None:
         self.socket = socket
@@ -66,7 +66,7 @@ class Sent:
         await self.socket.send_str(text)
 
     async def ask(self, *operations: dict[str, Any]) -> list[Any]:
-        """The answers to operations of one frame."""
+        """Send the operations in one frame, and return their responses."""
         named = [{"id": self._name + place, **one} for place, one in enumerate(operations, 1)]
         self._name += len(named)
         await self.send(named if len(named) != 1 else named[0])
@@ -556,7 +556,7 @@ async def test_messages_that_were_leased_but_not_sent_are_released(client: Clien
     client.replica.gate = asyncio.Event()
     gate.set()
     await enqueueing
-    await until(lambda: client.replica.withheld)  # its lease is on the way
+    await until(lambda: client.replica.withheld)  # the subscription's lease is in flight
     await stream.socket.close()
     await until(lambda: not client.node.api.shared.websockets)
     client.replica.gate.set()
@@ -612,7 +612,7 @@ async def test_few_leases_of_a_stream_run_at_once(client: Client, connect: Open)
 
 
 async def test_no_lease_of_a_closed_stream_waits(client: Client, connect: Open) -> None:
-    """More leases are in flight than run at once."""
+    """The stream has more leases in flight than it runs concurrently."""
     stream = await connect(client)
     await client("PUT", "/v1/queues/jobs", {})
     await stream.send([{"id": name, **take(wait_seconds=30)} for name in range(60)])
@@ -765,7 +765,7 @@ async def test_a_deposed_leader_ends_proxied_streams(pair: tuple[Client, Client]
 
 
 async def test_a_stream_ends_when_an_outcome_is_unknown(client: Client, connect: Open) -> None:
-    """The client may repeat the operation: a later one must not overtake it."""
+    """The client may retry the operation, and a later operation must not overtake it."""
     stream = await connect(client)
     client.replica.unsure = OutcomeUnknown("the connection to the leader broke")
     await stream.send({"id": 1, **put(1)})
@@ -818,7 +818,7 @@ async def test_a_follower_passes_on_the_reason_for_a_refused_frame(pair: tuple[C
 async def test_msgpack_text_that_is_not_utf_8_closes_the_connection(
     pair: tuple[Client, Client], connect: Open, node: int, bad: bytes
 ) -> None:
-    """The code is 1007 for an invalid frame, and not 1011 for a defect of the node."""
+    """The close code is 1007 (invalid frame), not 1011 (internal error)."""
     stream = await connect(pair[node], MSGPACK)
     await stream.socket.send_bytes(bad)
     assert await stream.ended_with() == 1007

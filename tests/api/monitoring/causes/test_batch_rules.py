@@ -1,4 +1,4 @@
-"""Which batches need a person, as `raftq why` says it."""
+"""The causes that `raftq why` reports for batches that need an operator's attention."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_a_batch_that_is_closed_in_time_is_no_cause(client: Client) -> Non
 
 
 async def test_many_batches_are_not_read_again_at_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With 10,000 of them, reading all for each request would keep the leader busy."""
+    """With 10,000 batches, reading all of them for each request would keep the leader busy."""
     monkeypatch.setattr(cause_finder, "_CACHE_SECONDS", 0)
     monkeypatch.setattr(cause_finder, "_BATCH_SCAN_PAUSE_FACTOR", 1e9)
     await client("PUT", BATCH, {"then": []})

@@ -1,4 +1,4 @@
-"""What was wrong at an earlier time: which causes are remembered, for how long, and by which nodes."""
+"""The history of `raftq why` findings: which causes are recorded, for how long, and by which nodes."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ MINUTE = 60_000
 
 
 def cause(minute: int, name: str = "mails", what: str = "no-consumer", **given: Any) -> PastCause:
-    """Return a cause that is seen at this minute, and has begun then."""
+    """Return a cause that is first observed at this minute."""
     at_ms = minute * MINUTE
     known = {"type": what, "stuck": True, "kind": "queue", "namespace": "default", "text": "", "name": name}
     return PastCause(**{**known, "since_ms": at_ms, "until_ms": at_ms, **given})
 
 
 def seen(known: CauseHistory, since: int = 0, until: int = 10**6, queue: str | None = None) -> list[tuple[Any, ...]]:
-    """Return name, first and last minute, and how often it began, of the causes between two minutes."""
+    """Return (name, first minute, last minute, occurrences) for each recorded cause between two minutes."""
     found = known.between(since * MINUTE, until * MINUTE, queue)
     return [
         (one.name, one.since_ms // MINUTE, one.until_ms // MINUTE if one.is_over else None, one.times) for one in found

@@ -1,4 +1,4 @@
-"""Nodes in trouble are named, and a cluster that is upgraded or elects a leader is silent."""
+"""`raftq why` names unhealthy nodes, but reports nothing during a normal upgrade or election."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who may add parts to a batch."""
+"""Which tokens may add parts to a batch."""
 
 from __future__ import annotations
 
@@ -34,7 +34,10 @@ async def with_batch(serve: Serve, version: int = VERSION_MAX, **part: Any) -> C
 
 
 async def add(client: Client, route: str, *grants: str) -> int:
-    """Add a part in the queue `own`, with a token that has these further grants. Return the status, 200 for success."""
+    """Add a part in the queue `own`, with a token that has these additional grants.
+
+    Return the status, 200 for success.
+    """
     headers = bearer(client, "produce:own", "consume:own", *grants)
     if route == "stream":
         async with opener() as connect:

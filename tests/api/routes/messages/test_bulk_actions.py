@@ -1,4 +1,4 @@
-"""Actions on chosen messages, and the search for messages."""
+"""Operator actions on messages selected by id, and the search for messages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_large_messages_are_deleted_in_several_commands(client: Client, mo
     index = client.replica.status().applied_index
     assert await manage(client, "delete", ids[:4], request_id="a") == ["done"] * 4
     assert client.replica.status().applied_index == index + 2
-    # Now the queue is small, and the same request would be one command.
+    # The queue is small now, so the retried request would fit into one command instead of several.
     assert await manage(client, "delete", ids[:4], request_id="a") == ["done"] * 4
     assert await manage(client, "delete", ids) == ["gone"] * 4 + ["done"]
 

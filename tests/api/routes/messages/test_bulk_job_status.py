@@ -38,7 +38,7 @@ async def test_each_id_has_its_state_in_the_order_of_the_request(client: Client)
     await client("POST", f"{JOBS}/ack", {"receipts": receipts[:1], "results": [{"pages": 3}]})
     await client("POST", f"{JOBS}/reject", {"receipts": receipts[1:2], "reason": "no letter"})
     await client("POST", f"{JOBS}/extend", {"receipts": receipts[2:], "progress": 0.5})
-    unknown, other = "1-0-99", "2-0-1"  # the second one is in the dead-letter queue
+    unknown, other = "1-0-99", "2-0-1"  # the second id belongs to the dead-letter queue
     found = await jobs(client, ready, unknown, acked, dead, leased, late, other, acked)
     states = ["ready", "unknown", "acked", "dead", "leased", "delayed", "unknown", "acked"]
     assert [job["state"] for job in found] == states
@@ -62,7 +62,7 @@ async def test_it_waits_until_all_have_ended_or_the_time_is_over(client: Client)
     assert [job.get("result") for job in await waiting] == [None, *receipts]
 
 
-async def test_the_results_of_an_answer_are_bounded(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_results_of_a_response_are_bounded(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bulk_job_status, "_RESULTS_BYTES", 100)
     ids = await client.enqueue(*"abcd")
     receipts = [message["receipt"] for message in await client.lease(max=4)]

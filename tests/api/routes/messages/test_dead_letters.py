@@ -1,4 +1,4 @@
-"""Dead letters and full queues, as a client meets them."""
+"""Dead letters and full queues, as a client sees them."""
 
 from __future__ import annotations
 

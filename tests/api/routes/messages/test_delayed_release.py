@@ -1,4 +1,4 @@
-"""A release with a delay returns messages later without a failure, whichever way it comes."""
+"""A release with a delay makes messages ready later without counting a failure, in a route, stream or transaction."""
 
 from __future__ import annotations
 

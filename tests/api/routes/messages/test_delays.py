@@ -1,4 +1,4 @@
-"""A delay may be up to 366 days, wherever one is given."""
+"""Every request that accepts a delay accepts up to 366 days."""
 
 from __future__ import annotations
 

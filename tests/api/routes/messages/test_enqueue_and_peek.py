@@ -72,7 +72,7 @@ async def test_a_msgpack_body_is_stored_as_json(client: Client) -> None:
     assert [m["body"] for m in await client.lease(max=9)] == [*values[:4], {"1": 2}, ["2024-01-31T12:00:00Z", "YQ=="]]
 
 
-async def test_the_answer_is_in_the_accepted_encoding(client: Client) -> None:
+async def test_the_response_is_in_the_accepted_encoding(client: Client) -> None:
     data = b'{"body":1,"dedup_id":"a"}'
     reply = await send(client, data, Accept="application/msgpack")
     assert reply.headers["Content-Type"] == "application/msgpack"

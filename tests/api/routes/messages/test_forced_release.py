@@ -1,4 +1,4 @@
-"""An operator ends leases of workers that hang."""
+"""An operator can end the leases of workers that hang."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def lease(client: Client, worker: str, count: int = 1) -> list[Any]:
 
 
 async def end(client: Client, **wanted: Any) -> list[str]:
-    """Return the ids of the messages that are ready again."""
+    """End the selected leases, and return the ids of the messages that are ready again."""
     reply = await client("POST", f"{QUEUE}/leases/end", wanted)
     assert reply.status == 200, reply
     assert reply.json["messages"] == len(reply.json["ids"])
@@ -77,7 +77,7 @@ async def test_leases_end_in_all_partitions(eight: Client) -> None:
 async def test_a_lease_that_began_after_the_request_is_not_ended(
     eight: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Else a worker that takes its messages again at once would lose them again and again."""
+    """Otherwise a worker that leases the messages again at once would lose them again and again."""
     await eight.enqueue(*range(5))
     await lease(eight, "w", 5)
     propose, taken = eight.replica.propose, list[Any]()

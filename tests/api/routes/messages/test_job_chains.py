@@ -1,4 +1,4 @@
-"""`when` in requests, and what is shown of a job whose dead letter was acked."""
+"""Follow-up messages with `when`, and the status of a job whose dead letter was acked."""
 
 from __future__ import annotations
 

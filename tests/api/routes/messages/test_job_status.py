@@ -62,7 +62,7 @@ async def test_an_acked_message_has_its_result(client: Client, way: str) -> None
 
 
 async def test_without_wait_a_message_that_left_its_queue_is_unknown(client: Client) -> None:
-    """Programs of released versions ask so until the work is done, and know no other states."""
+    """Clients of released versions poll without `wait` until they get 404, and know no other states."""
     done, dead = await client.enqueue("a", "b")
     await client("PATCH", JOBS, {"dead_letter_queue": "dead"})
     assert (await status(client, done, ""))["state"] == "ready"
@@ -198,7 +198,7 @@ async def test_a_wait_never_answers_with_a_message_of_a_new_queue_of_that_name(c
     await client("DELETE", JOBS)
     await client("PUT", JOBS, {"result_seconds": 60})
     await client.enqueue("another message")
-    client.node.api.shared.completions.close()  # wakes the request
+    client.node.api.shared.completions.close()  # wakes the waiting request
     reply = await waiting
     assert (reply.status, reply.json["type"].rpartition("/")[2]) == (404, "unknown-message")
 

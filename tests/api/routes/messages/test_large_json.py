@@ -1,4 +1,4 @@
-"""Large JSON values are converted to msgpack in steps, with the result that msgspec has in one."""
+"""Large JSON values are converted to msgpack in steps, with the same result as msgspec's conversion in one call."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_the_last_value_of_a_repeated_key_counts(pairs: list[tuple[str, Any]], s
         patch.setattr(large_json, "STEP_BYTES", step)
         data = converted(b"[%b]" % text)
         assert msgspec.msgpack.decode(data) == [dict(pairs)]
-        assert len(data) == len(msgspec.msgpack.encode([dict(pairs)]))  # no key is there twice
+        assert len(data) == len(msgspec.msgpack.encode([dict(pairs)]))  # no duplicate key remains
 
 
 @pytest.mark.parametrize("count", [15, 16, 65_535, 65_536])

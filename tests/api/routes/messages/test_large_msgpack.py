@@ -1,4 +1,4 @@
-"""Large msgpack values are converted to JSON in steps, with the result that msgspec has in one."""
+"""Large msgpack values are converted to JSON in steps, with the same result as msgspec's conversion in one call."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ def waiting(client: Client) -> int:
 
 
 async def test_a_large_request_whose_client_left_does_not_enter_the_log(client: Client) -> None:
-    """It waited for others, and the client has sent it again."""
+    """The request was waiting behind others, and its client has timed out and sent it again."""
     client.replica.gate = asyncio.Event()
     first = asyncio.create_task(client("POST", MESSAGES, LARGE))
     await until(lambda: client.replica.withheld)
@@ -96,7 +96,7 @@ async def test_a_repeated_large_request_waits_for_the_first_and_brings_no_messag
     assert sorted(size > LARGE_BYTES for size in stored(client)) == [False, True, True]
 
 
-async def test_a_large_request_is_stored_if_the_first_answer_to_its_id_has_expired(client: Client) -> None:
+async def test_a_large_request_is_stored_if_the_first_response_to_its_id_has_expired(client: Client) -> None:
     given = {**LARGE, "request_id": "r", "request_seconds": 10}
     first = (await client("POST", MESSAGES, given)).json["messages"]
     client.replica.clock_ms += 11_000

@@ -58,7 +58,7 @@ async def test_small_and_large_messages_are_leased_together(client: Client) -> N
 
 
 async def test_deadlines_are_by_the_clocks_when_cluster_time_is_ahead(client: Client) -> None:
-    """A worker compares them with its own clock."""
+    """A worker compares lease deadlines with its own clock."""
     client.replica.clocks_were_ahead_ms = 3_600_000
     now_ms = client.replica.clock_ms - 3_600_000
     await client.enqueue("a")
@@ -258,7 +258,7 @@ async def test_waiters_are_redirected_to_a_new_leader(client: Client) -> None:
     assert (reply.status, reply.headers["Location"]) == (307, f"http://127.0.0.1:1{LEASE}")
 
 
-async def test_waiters_of_a_stopping_node_get_an_answer(client: Client) -> None:
+async def test_waiters_of_a_stopping_node_get_a_response(client: Client) -> None:
     await client("PUT", "/v1/queues/jobs", {})
     polling = asyncio.ensure_future(client("POST", LEASE, {"wait_seconds": 30}))
     await until(client.node.api.shared.waiters.waiting)
@@ -335,7 +335,7 @@ async def test_a_client_that_disconnects_before_it_waits_does_not_wait(client: C
     await raw.send(LEASE, {"wait_seconds": 30})
     await until(lambda: client.replica.withheld)
     await raw.vanish()
-    client.replica.unsure = NothingReady()  # another client has the message
+    client.replica.unsure = NothingReady()  # another client has leased the message first
     client.replica.gate.set()
     await until(lambda: not client.node.api.shared.counters.in_flight)
 

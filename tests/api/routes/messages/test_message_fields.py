@@ -1,4 +1,4 @@
-"""No field of a message is lost: however it was enqueued, wherever it moved, every answer shows it."""
+"""No field of a message is lost: however it was enqueued and wherever it has moved, every response shows the field."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from raftq.api.http.request_schemas import MessageRequest
 from raftq.api.http.responses import JSON, MSGPACK
 from tests.api.conftest import Client
 
-#: A value for each field that answers show.
+#: A sample value for each message field that responses show.
 SHOWN: dict[str, Any] = {"body": {"a": [1]}, "attributes": {"kind": "x"}, "group": "ada", "priority": 3}
-#: These say how to read or to store the message.
+#: Fields that responses do not show, because they only control how the message is decoded or stored.
 NOT_SHOWN = {"encoding", "delay_seconds", "dedup_id", "replace_key", "batch", "then", "expires_seconds", "dedup_until"}
 
 PAGE = Path(__file__).parents[4] / "docs/api.md"
@@ -31,7 +31,7 @@ def test_every_field_of_a_message_is_documented() -> None:
 
 
 async def enqueue_in_every_way(client: Client, message: dict[str, Any]) -> int:
-    """Enqueue the message into `jobs`. Return how often."""
+    """Enqueue the message into `jobs` in every possible way, and return the number of copies."""
     await client("PUT", "/v1/topics/all", {})
     await client("PUT", "/v1/topics/all/subscriptions/jobs", {})
     await client("PUT", "/v1/schedules/often", {"interval_seconds": 1, "queue": "jobs", "message": message})
@@ -51,7 +51,7 @@ async def enqueue_in_every_way(client: Client, message: dict[str, Any]) -> int:
 
 
 async def shown(client: Client, method: str, path: str, request: Any = None) -> list[dict[str, Any]]:
-    """Return the messages of the answer in JSON and in msgpack, without "another"."""
+    """Return the messages of the response in JSON and in msgpack, without the message "another"."""
     packed = await client(method, path, request, headers={"Accept": MSGPACK})
     plain = await client(method, path, request, headers={"Accept": JSON})
     found = [answer.get("messages", [answer]) for answer in (packed.msgpack, plain.json)]
@@ -65,14 +65,14 @@ def check(messages: list[dict[str, Any]], count: int, name: str) -> None:
             f"{name} was lost, perhaps in `packed` or `plain` of api/routes/messages/message_content.py: {message}"
         )
         value = message[name]
-        if name == "attributes":  # a tick adds some
+        if name == "attributes":  # a schedule's tick adds attributes of its own
             value = {key: one for key, one in value.items() if key in SHOWN[name]}
         assert value == SHOWN[name], message
 
 
 @each_field
-async def test_every_answer_shows_the_field(client: Client, name: str) -> None:
-    """Only this field is given next to the body: messages with a body alone take a shorter way."""
+async def test_every_response_shows_the_field(client: Client, name: str) -> None:
+    """Only this field is given next to the body, because messages with only a body take a fast path."""
     await client("PUT", "/v1/queues/jobs", {"dead_letter_queue": "dead"})
     count = await enqueue_in_every_way(client, {"body": 1, name: SHOWN[name]})
     schedule = (await client("GET", "/v1/schedules/often")).json
@@ -93,7 +93,7 @@ async def test_every_answer_shows_the_field(client: Client, name: str) -> None:
 
 
 async def test_of_messages_with_one_key_the_last_stays_and_with_one_id_the_first(client: Client) -> None:
-    """Also when another priority stands between them."""
+    """This also holds if a message of another priority is between them."""
     for name, kept in (("replace_key", 3), ("dedup_id", 1)):
         messages = [{"body": body, "priority": priority, name: "k"} for body, priority in ((1, 0), (2, 5), (3, 0))]
         assert (await client("POST", f"/v1/queues/{name}/messages", {"messages": messages})).status == 201

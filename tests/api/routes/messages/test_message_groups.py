@@ -1,4 +1,4 @@
-"""Message groups, as a client meets them."""
+"""Message groups, as a client sees them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def limited(client: Client, limit: int | None, method: str = "PUT") -> Any
 
 
 async def put(client: Client, *names: str) -> None:
-    """Of the group that the first letter names, "-" for none."""
+    """Enqueue a message for each name. Its first letter is the group key, and "-" means no group."""
     messages = [{"body": name} | ({} if name[0] == "-" else {"group": name[0]}) for name in names]
     assert (await client("POST", f"{JOBS}/messages", {"messages": messages})).status == 201
 

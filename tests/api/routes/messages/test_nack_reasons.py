@@ -1,4 +1,4 @@
-"""A nack says why the work failed, whichever way it comes, and every answer with the message shows it."""
+"""A nack can give a reason, in a route, stream or transaction, and every response with the message shows it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def client(client: Client) -> Client:
 
 
 async def nack(client: Client, way: str, *messages: Any, verb: str = "nack", **fields: Any) -> Any:
-    """Return the answer, or the problem."""
+    """Nack the messages, and return the response or the problem."""
     given = {"queue": "jobs", "receipts": [message["receipt"] for message in messages], **fields}
     if way == "stream":
         async with opener(JSON) as connect:
