@@ -262,9 +262,9 @@ chaos-teeth: $(DEVELOP)
 
 # Write the generated tables of docs/, and client/sync.py.
 docs: $(DEVELOP)
-	.venv/bin/python -m raftq.node.docs_tables docs
-	.venv/bin/python -m raftq.cli.command_table docs
-	.venv/bin/python -m raftq.client.sync_generator
+	.venv/bin/python -m tools.docs_tables docs
+	.venv/bin/python -m tools.command_table docs
+	.venv/bin/python -m tools.sync_client_generator
 
 # The program that draws the diagrams of the manual.
 MERMAID := build/mermaid

@@ -1,9 +1,10 @@
-"""Name the packages of raftq. Most of them are folders in the root, and `src/raftq/` has a link to each.
+"""Lists the packages of raftq for setuptools. Most are folders in the root, and `src/raftq/` has a symlink to each.
 
-Zip archives and some systems have no links. Then the build takes these folders from the root.
+Zip archives and some systems have no symlinks. In that case the build takes these folders from the root. `bench/` is
+not packaged: it runs from a checkout, whose editable install finds it through its symlink.
 
-A package index shows README.md, where links to files of the repository lead nowhere. If the variable REPOSITORY has the
-repository's URL, as in `make publish`, they lead there.
+A package index shows README.md, where relative links to the repository's files would be broken. If the variable
+REPOSITORY has the repository's URL, as in `make publish`, these links are rewritten to point there.
 """
 
 import os
@@ -12,10 +13,10 @@ from pathlib import Path
 
 from setuptools import find_packages, setup
 
-PARTS = ("api", "bench", "chaos", "cli", "client", "node", "queues", "replication", "storage")
+PARTS = ("api", "chaos", "cli", "client", "node", "queues", "replication", "storage")
 
 without_link = [part for part in PARTS if not Path("src", "raftq", part).is_dir()]
-packages = find_packages("src")
+packages = find_packages("src", exclude=["raftq.bench", "raftq.bench.*"])
 for part in without_link:
     packages += [f"raftq.{part}", *(f"raftq.{part}.{name}" for name in find_packages(part))]
 
@@ -24,7 +25,7 @@ def readme(url: str) -> str:
     text = Path("README.md").read_text(encoding="utf-8")
     if not url:
         return text
-    to = {"!": f"{url}/raw/HEAD/", "": f"{url}/blob/HEAD/"}  # pictures, and pages
+    to = {"!": f"{url}/raw/HEAD/", "": f"{url}/blob/HEAD/"}  # link prefixes for pictures and for pages
     return re.sub(r"(!?)(\[[^\]]*\]\()(?!https?:|#)", lambda link: link[0] + to[link[1]], text)
 
 

@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
-from raftq.bench import cluster, request_scripts, system_stats
+from raftq.bench import cluster, request_scripts
 from raftq.bench.connection import BenchmarkError, Connection
 from raftq.bench.report import BenchmarkResult, print_progress
 from raftq.bench.thresholds import at_most, format_number
+from raftq.percentiles import percentile
 
 QUEUE = "failover"
 RETRY_SECONDS = 0.005
@@ -87,7 +88,7 @@ def measure_failover(nodes: cluster.Cluster, client: Client) -> float:
 
 def build_result(milliseconds: list[float]) -> BenchmarkResult:
     ordered = sorted(milliseconds)
-    median, p90, worst = (system_stats.percentile(ordered, share) for share in (0.5, 0.9, 1))
+    median, p90, worst = (percentile(ordered, share) for share in (0.5, 0.9, 1))
     thresholds = [
         at_most(f"median of {len(ordered)}", median, 300, "ms"),
         at_most(f"worst of {len(ordered)}", worst, 1500, "ms"),

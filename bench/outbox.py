@@ -15,10 +15,11 @@ from uuid import uuid4
 from raftq import outbox
 from raftq.bench import cluster, temporary_postgres
 from raftq.bench.report import BenchmarkResult, Table, print_progress
-from raftq.bench.system_stats import median, medians, percentile
+from raftq.bench.system_stats import median, medians
 from raftq.bench.thresholds import at_least, at_most
 from raftq.client.sync import Client
 from raftq.outbox.schema import TABLE, insert_statement
+from raftq.percentiles import percentile
 
 CONNECTIONS = 16
 #: Artificial delays added to each commit, to simulate a standby in another zone.

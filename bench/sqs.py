@@ -21,6 +21,7 @@ from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.system_stats import medians
 from raftq.bench.thresholds import at_most
 from raftq.free_ports import free_port
+from raftq.percentiles import percentile
 
 _WORKERS: Final = 8
 _CONNECTIONS: Final = (1, 8, 32)
@@ -130,7 +131,7 @@ def _measure_workers(url: str, pids: Sequence[int], queue: str, seconds: float) 
         cpu = sum(map(system_stats.cpu_seconds, pids)) - before
     messages = sum(count for count, _ in done)
     durations = sorted(ms for _, requests in done for ms in requests)
-    return messages / seconds, system_stats.percentile(durations, 0.99), cpu / messages * 1e6
+    return messages / seconds, percentile(durations, 0.99), cpu / messages * 1e6
 
 
 def _client(url: str) -> Any:

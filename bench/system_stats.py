@@ -12,11 +12,13 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
+
+from raftq.percentiles import percentile
 
 #: Metric that counts commits to the Raft log, with one fdatasync each. It excludes checkpoints of the tables, of which
 #: there are at most five a second.
@@ -27,14 +29,6 @@ COMMIT_SECONDS_METRIC = "raftq_commit_seconds_sum"
 MIB = 1 << 20
 
 _TICKS = os.sysconf("SC_CLK_TCK")
-
-
-def percentile(ordered: Sequence[float], share: float) -> float:
-    """Return the nearest-rank percentile of sorted values. `share` is between 0 and 1."""
-    if not ordered:
-        raise ValueError("no values")
-    rank = -int(-share * len(ordered) // 1)
-    return ordered[max(rank, 1) - 1]
 
 
 def median(values: Iterable[float]) -> float:

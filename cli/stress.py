@@ -18,7 +18,6 @@ from typing import Any, NamedTuple, TypeVar
 
 import click
 
-from raftq.bench.system_stats import percentile
 from raftq.cli import progress
 from raftq.cli.connection import call_cluster, print_if_json, queue_options
 from raftq.cli.option_types import Duration, Number, Rate, Size
@@ -27,6 +26,7 @@ from raftq.client.client import AsyncClient
 from raftq.client.errors import RaftqError
 from raftq.client.models import NewMessage
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.percentiles import percentile
 
 T = TypeVar("T")
 

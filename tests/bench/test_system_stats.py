@@ -6,22 +6,8 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from raftq.bench import system_stats
-
-
-@given(st.lists(st.integers(), min_size=1).map(sorted), st.floats(0.01, 1))
-def test_percentile_is_the_least_value_that_covers_the_share(ordered: list[int], share: float) -> None:
-    value = system_stats.percentile(ordered, share)
-    assert sum(other <= value for other in ordered) >= share * len(ordered) - 1e-9
-    assert sum(other < value for other in ordered) < share * len(ordered) + 1e-9
-
-
-def test_percentile_of_nothing_is_refused() -> None:
-    with pytest.raises(ValueError, match="no values"):
-        system_stats.percentile([], 0.5)
 
 
 def test_median_of_an_even_number_is_one_of_them() -> None:

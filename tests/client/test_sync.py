@@ -16,23 +16,11 @@ from typing import Any
 
 import pytest
 
-from raftq.client import sync_generator
 from raftq.client.client import AsyncClient
 from raftq.client.errors import NotFound
 from raftq.client.models import NewMessage
 from raftq.client.sync import Client
 from tests.client.fake_nodes import Node, without_delays
-
-
-def test_the_generated_file_is_up_to_date() -> None:
-    assert sync_generator.FILE.read_text(encoding="utf-8") == sync_generator.source(), "run make docs"
-
-
-def test_the_sync_client_has_every_operation() -> None:
-    def public(kind: type) -> set[str]:
-        return {name for name in dir(kind) if not name.startswith("_") and name not in sync_generator.INTERNAL}
-
-    assert public(AsyncClient) == public(Client)
 
 
 async def test_a_message_from_enqueue_to_ack(node: Node) -> None:

@@ -17,7 +17,7 @@ PROSE = {page: _FENCED.sub("", text) for page, text in TEXTS.items()}
 CODE = {page: [*re.findall(r"`([^`\n]+)`", PROSE[page]), *_FENCED.findall(text)] for page, text in TEXTS.items()}
 #: A path in backticks is one of this repository if it begins with one of these.
 _PATH = re.compile(
-    r"(?:api|bench|chaos|cli|client|deploy|docs|examples|node|queues|replication|src|storage|tests)/[\w./-]*"
+    r"(?:api|bench|chaos|cli|client|deploy|docs|examples|node|queues|replication|src|storage|tests|tools)/[\w./-]*"
 )
 #: Name of a queue in a program, in a command, or in a URL.
 _QUEUE = re.compile(

@@ -10,6 +10,8 @@ from pathlib import Path, PurePath
 
 from tests.release.lock import ROOT
 
+#: Suffixes of files that only a checkout needs: documents and Go programs.
+_NOT_INSTALLED = {".md", ".go", ".mod"}
 #: Program of a project that does not have raftq's server.
 _CLIENT = "from raftq import *; from raftq.testing import Recorder; Client('http://127.0.0.1:1').close()"
 #: One message on a node of its own.
@@ -47,14 +49,19 @@ def installed(source: str | Path) -> set[str]:
         return {str(file.relative_to(package)) for file in package.rglob("*") if file.is_file()}
 
 
-def missing(names: set[str]) -> set[str]:
-    """Return the other files that `raftq` has in the last commit, except documents and what only a clone can run."""
+def shipped() -> set[str]:
+    """Return the files of `raftq` in the last commit that an install must contain. bench/ is not installed."""
     package = ROOT / "src" / "raftq"
     folders = [link.readlink().name for link in package.iterdir() if link.is_symlink()]
     command = ["git", "ls-tree", "-r", "--name-only", "HEAD", *folders, "src/raftq"]
     found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout.split()
-    wanted = {name.removeprefix("src/raftq/") for name in found} - set(folders) - names
-    return {name for name in wanted if PurePath(name).suffix not in {".md", ".lua", ".go", ".mod"}}
+    names = {name.removeprefix("src/raftq/") for name in found} - set(folders)
+    return {name for name in names if not name.startswith("bench/") and PurePath(name).suffix not in _NOT_INSTALLED}
+
+
+def missing(names: set[str]) -> set[str]:
+    """Return the files that an install must contain, but that are not in `names`."""
+    return shipped() - names
 
 
 class Environment:

@@ -13,10 +13,13 @@ from raftq.free_ports import free_port_range
 from raftq.node.exit_codes import Exit
 from raftq.node.local_cluster import PEER_PORT_OFFSET
 from tests.cluster.up import READY, Up
-from tests.release.build import Environment, build, installed, missing, sources, use
+from tests.release.build import Environment, build, installed, missing, shipped, sources, use
 from tests.release.lock import ROOT
 
 pytestmark = pytest.mark.cluster
+
+#: The subpackages of `raftq` in the wheel.
+PACKAGES = {"api", "chaos", "cli", "client", "django", "node", "outbox", "queues", "replication", "storage"}
 
 
 def metadata(wheel: Path) -> str:
@@ -38,10 +41,18 @@ def test_the_wheel_is_complete_and_works_in_an_empty_environment(
     assert use(wheel) == "hello"
 
 
-def test_a_zip_archive_and_a_git_url_install_every_file(tmp_path: Path) -> None:
+def test_the_wheel_contains_neither_benchmarks_nor_generators(tmp_path: Path) -> None:
+    with zipfile.ZipFile(build(tmp_path)) as wheel:
+        names = {name for name in wheel.namelist() if ".dist-info/" not in name}
+    assert {name.partition("/")[0] for name in names} == {"raftq"}
+    assert {name.split("/")[1] for name in names if name.count("/") > 1} == PACKAGES
+    assert {Path(name).name for name in names} & {file.name for file in ROOT.glob("tools/[a-z]*.py")} == set()
+
+
+def test_a_zip_archive_and_a_git_url_install_exactly_the_shipped_files(tmp_path: Path) -> None:
     archive, url = sources(tmp_path)
-    assert missing(installed(archive)) == set()
-    assert missing(installed(url)) == set()
+    assert installed(archive) == shipped()
+    assert installed(url) == shipped()
 
 
 def test_raftq_up_starts_after_an_install_from_a_git_url(tmp_path: Path) -> None:

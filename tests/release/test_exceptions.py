@@ -8,7 +8,20 @@ import pytest
 
 from tests.release.lock import ROOT
 
-FOLDERS = ("api", "bench", "chaos", "cli", "client", "examples", "node", "queues", "replication", "storage", "tests")
+FOLDERS = (
+    "api",
+    "bench",
+    "chaos",
+    "cli",
+    "client",
+    "examples",
+    "node",
+    "queues",
+    "replication",
+    "storage",
+    "tests",
+    "tools",
+)
 _EXCEPTION = re.compile(r"# noqa: *[A-Z0-9, ]*\bS\d{3}(?P<why>.*)")
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftq.node.docs_tables import TABLES, replace_table
+from tools.docs_tables import TABLES, replace_table
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from raftq.cli.commands import raftq, sections
-from raftq.node.docs_tables import replace_table
+from tools.docs_tables import replace_table
 
 PAGE, MARK = "cli.md", "commands"
 

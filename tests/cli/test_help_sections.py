@@ -1,25 +1,17 @@
-"""The table in docs/cli.md, the sections of the help, and the examples of command groups are correct."""
+"""The sections of `raftq --help` and the examples of command groups are correct."""
 
 from __future__ import annotations
 
 import shlex
-from pathlib import Path
 
 import click
 import pytest
 
 from raftq.cli.command_group import CommandGroup
-from raftq.cli.command_table import MARK, PAGE, commands_table
 from raftq.cli.commands import COMMANDS, SECTIONS, raftq, sections
-from raftq.node.docs_tables import replace_table
 
 ROOT = click.Context(raftq, info_name="raftq")
 GROUPS = [found for name in COMMANDS if isinstance(found := raftq.get_command(ROOT, name), CommandGroup)]
-
-
-def test_the_table_of_commands_is_up_to_date() -> None:
-    text = (Path(__file__).parents[2] / "docs" / PAGE).read_text(encoding="utf-8")
-    assert text == replace_table(text, MARK, commands_table()), f"docs/{PAGE} is behind the code: make docs"
 
 
 def test_each_command_is_in_one_section() -> None:
