@@ -209,12 +209,12 @@ class CatchupBenchmark:
 def common_digest(nodes: cluster.Cluster) -> str:
     """Return the digest that all nodes have at one log index. Raises BenchmarkError if their digests differ."""
 
-    def told() -> dict[str, Any]:
+    def read_digests() -> dict[str, Any]:
         """Return node -> digest, or {} until every node has responded."""
         found: dict[str, Any] = nodes.request("GET", "/v1/cluster/digest")["nodes"]
         return {} if None in found.values() else found
 
-    digests = cluster.wait_until(told, "every node tells its digest", timeout_seconds=DIGEST_SECONDS_MAX)
+    digests = cluster.wait_until(read_digests, "every node tells its digest", timeout_seconds=DIGEST_SECONDS_MAX)
     if set(digests) != {node.id for node in nodes.nodes()} or len(set(digests.values())) != 1:
         raise BenchmarkError(f"the nodes do not hold the same: {digests}")
     return str(next(iter(digests.values())))

@@ -121,17 +121,17 @@ def _serve(
 class Connection:
     """State of one connection, which runs at most one operation at a time."""
 
-    __slots__ = ("answer", "due", "left", "place", "sent", "socket", "talk")
+    __slots__ = ("conversation", "due", "index", "received", "sent", "socket", "unsent")
 
     def __init__(self, connection_index: int, script: Script) -> None:
-        self.place, self.talk = connection_index, script(connection_index)
+        self.index, self.conversation = connection_index, script(connection_index)
         self.socket: socket.socket
         #: When the current operation was due. None while the connection is free.
         self.due: float | None = None
         #: When the current operation was sent. It is later than `due` if no connection was free.
         self.sent = 0.0
         #: Unsent bytes of the request, and received bytes of the response.
-        self.left, self.answer = memoryview(b""), b""
+        self.unsent, self.received = memoryview(b""), b""
 
 
 class LoadGenerator:
@@ -185,11 +185,11 @@ class LoadGenerator:
         return result
 
     def _connect(self, connection: Connection) -> None:
-        source = self._sources[connection.place % len(self._sources)]
+        source = self._sources[connection.index % len(self._sources)]
         connection.socket = socket.create_connection(self._address, RESPONSE_SECONDS_MAX, (source, 0))
         connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         connection.socket.setblocking(False)
-        connection.left, connection.answer = memoryview(b""), b""
+        connection.unsent, connection.received = memoryview(b""), b""
         self._open[connection.socket.fileno()] = connection
         self._poller.register(connection.socket, select.EPOLLIN)
 
@@ -199,7 +199,7 @@ class LoadGenerator:
         self._connect(connection)
 
     def _begin(self, connection: Connection, due: float) -> None:
-        for data in connection.talk:
+        for data in connection.conversation:
             if isinstance(data, bytes):
                 connection.due, connection.sent = due, time.monotonic()
                 self._send(connection, data)
@@ -213,7 +213,7 @@ class LoadGenerator:
         except OSError:
             return  # the connection was closed; the next read reports that
         if sent < len(data):
-            connection.left = memoryview(data)[sent:]
+            connection.unsent = memoryview(data)[sent:]
             self._poller.modify(connection.socket, select.EPOLLIN | select.EPOLLOUT)
 
     def _receive(self, timeout_seconds: float, *, exact: bool = False) -> None:
@@ -227,8 +227,8 @@ class LoadGenerator:
                 continue
             try:
                 if event & select.EPOLLOUT:
-                    connection.left = connection.left[connection.socket.send(connection.left) :]
-                    if not connection.left:
+                    connection.unsent = connection.unsent[connection.socket.send(connection.unsent) :]
+                    if not connection.unsent:
                         self._poller.modify(connection.socket, select.EPOLLIN)
                 if event & ~select.EPOLLOUT:
                     self._on_data(connection, connection.socket.recv(1 << 16))
@@ -239,10 +239,10 @@ class LoadGenerator:
         if not data:
             self._on_connection_lost(connection, "closed")
             return
-        connection.answer += data
-        while size := complete_length(connection.answer):
-            response, connection.answer = connection.answer[:size], connection.answer[size:]
-            if connection.due is None or connection.left:
+        connection.received += data
+        while size := complete_length(connection.received):
+            response, connection.received = connection.received[:size], connection.received[size:]
+            if connection.due is None or connection.unsent:
                 self._on_connection_lost(connection, f"{response[9:12].decode()} too early")
             else:
                 self._on_response(connection, connection.due, response)
@@ -250,14 +250,14 @@ class LoadGenerator:
     def _on_response(self, connection: Connection, due: float, response: bytes) -> None:
         status = response[9:12] if response.startswith(b"HTTP") else b"200"
         if status[0] in b"12":
-            step = connection.talk.send(response)
+            step = connection.conversation.send(response)
             if isinstance(step, bytes):
                 if step:
                     self._send(connection, step)
                 return
             done = step or Done()
         else:
-            connection.talk = self._script(connection.place)
+            connection.conversation = self._script(connection.index)
             is_refused = status == b"429" and b"\r\nRetry-After: " in response
             if not is_refused:
                 self._result.errors[status.decode()] += 1
@@ -281,5 +281,5 @@ class LoadGenerator:
             self._result.errors[why] += 1
             connection.due = None
             self._free.append(connection)
-        connection.talk = self._script(connection.place)
+        connection.conversation = self._script(connection.index)
         self._reconnect(connection)

@@ -75,4 +75,4 @@ def check_supported(plan: Plan, cluster: Cluster) -> None:
             raise Unsupported(f"{name} takes {nemesis.nodes} nodes or more: --nodes {nemesis.nodes}")
         for capability in nemesis.needs:
             if why := cluster.why_unsupported(capability):
-                raise Unsupported(f"{name} cannot strike a {cluster.kind} cluster: {why}")
+                raise Unsupported(f"{name} cannot run on a {cluster.kind} cluster: {why}")

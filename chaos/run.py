@@ -50,7 +50,7 @@ _STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOT
 _LINES_MAX = 20
 
 
-async def run(plan: Plan, folder: Path, tell: Callable[[str], None]) -> Path:
+async def run(plan: Plan, folder: Path, log: Callable[[str], None]) -> Path:
     """Run the plan in the existing `folder`, and return the path of the history. Raises Unsupported and ValueError."""
     check_names(plan)
     cluster = _cluster(plan, folder)
@@ -59,7 +59,7 @@ async def run(plan: Plan, folder: Path, tell: Callable[[str], None]) -> Path:
         await cluster.set_up()
         path = folder / "history.jsonl"
         with closing(Writer(path)) as history:
-            await Runner(plan, cluster, folder, history, tell).run()
+            await Runner(plan, cluster, folder, history, log).run()
         return path
     finally:
         await cluster.close()
@@ -80,11 +80,9 @@ def _cluster(plan: Plan, folder: Path) -> Cluster:
 class Runner:
     """Drives a chaos run through its phases: setup, faults, healing, drain, and final comparison."""
 
-    def __init__(
-        self, plan: Plan, cluster: Cluster, folder: Path, history: Writer, tell: Callable[[str], None]
-    ) -> None:
+    def __init__(self, plan: Plan, cluster: Cluster, folder: Path, history: Writer, log: Callable[[str], None]) -> None:
         """folder: contains the files that clients copy."""
-        self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, tell
+        self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, log
         self._workload = get_workload(plan.workload, plan.messages)
         #: Number of acknowledged messages so far, or of lines of a file.
         self._enqueued = 0
@@ -237,16 +235,23 @@ class Runner:
     ) -> None:
         begun: list[Fault] = []
 
-        def tell(what: str, nodes: list[str]) -> None:
+        def record_fault(what: str, nodes: list[str]) -> None:
             self._log(f"  {name}: {what} ({', '.join(nodes)})")
             fault = Fault(id=next(self._faults), nemesis=name, what=what, nodes=nodes, phase="begin")
             begun.append(self._history.write(fault))
 
         context = NemesisContext(
-            self._cluster, self._probes, self._restarter, rng, tell, self._errors.append, target, self._data_loss_lock
+            self._cluster,
+            self._probes,
+            self._restarter,
+            rng,
+            record_fault,
+            self._errors.append,
+            target,
+            self._data_loss_lock,
         )
         try:
-            async with nemesis.strike(context):
+            async with nemesis.inject(context):
                 await asyncio.sleep(seconds)
         except TimeoutError as error:
             what = begun[-1].what if begun else "it"

@@ -19,7 +19,7 @@ from raftq.chaos.history_db import HistoryDb
 
 def _read(_client: str, rng: random.Random) -> Steps:
     while True:
-        # In a run with fewer nodes, the name may not exist. The read then goes to the first node.
+        # None lets the client choose the node. The names assume a cluster of at least three nodes.
         node = rng.choice((None, "n1", "n2", "n3"))
         consistency = "linearizable" if node is None or rng.random() < 0.3 else "stale"
         yield Op("read", QUEUE, {"what": "stats", "consistency": consistency}, node=node)

@@ -82,7 +82,7 @@ async def _mixed(context: NemesisContext) -> AsyncIterator[None]:
     async with AsyncExitStack() as stack:
         # Replacing a node needs the other nodes to be healthy. So that nemesis starts first, and therefore ends last.
         for candidate in sorted(chosen, key=lambda candidate: "data" not in candidate.needs):
-            await stack.enter_async_context(candidate.strike(context))
+            await stack.enter_async_context(candidate.inject(context))
         yield
 
 

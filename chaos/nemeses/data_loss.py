@@ -39,7 +39,7 @@ async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[s
 
     Yield its description, its name, and a future that resolves if it exits on its own.
     """
-    async with context.one_at_a_time:
+    async with context.data_loss_lock:
         target_name, [node] = await context.choose_targets("one", "leader")
         with context.restarter.reserve(node) as exited:
             yield target_name, node, exited
@@ -51,7 +51,7 @@ async def _replace(context: NemesisContext, node: str) -> None:
     """Start a dead node with an empty data folder, and wait until it is a voter. Raises TimeoutError."""
     address = await context.cluster.start_empty(node)
 
-    async def ask(client: AsyncClient) -> bool:
+    async def add(client: AsyncClient) -> bool:
         await client.add_node(node, address, replaces=node if node in await _members(client) else None)
         return True
 
@@ -59,7 +59,7 @@ async def _replace(context: NemesisContext, node: str) -> None:
         return node in (await context.probes.voters() or ())
 
     async with _client(context, node) as client:
-        await _retry_until(f"{node} is asked in", client, ask)
+        await _retry_until(f"{node} is asked in", client, add)
         await _retry_until(f"{node} votes again", client, votes)
 
 
@@ -97,7 +97,7 @@ def _client(context: NemesisContext, node: str) -> AsyncClient:
 async def change_members(context: NemesisContext) -> AsyncIterator[None]:
     """Remove a node, possibly the leader, from the cluster, and add it again as a new member."""
     async with _reserve_and_replace(context) as (target_name, node, _):
-        context.tell(f"{target_name} is removed, and comes back empty", [node])
+        context.record_fault(f"{target_name} is removed, and comes back empty", [node])
 
         async def gone(client: AsyncClient) -> bool:
             if node not in await _members(client):
@@ -121,7 +121,7 @@ def damage_nemesis(
     @nemesis(summary, needs=("data",), exits=EXIT_CODES)
     async def fault(context: NemesisContext) -> AsyncIterator[None]:
         async with _reserve_and_replace(context) as (target_name, node, exited):
-            context.tell(f"{what} of {target_name}", [node])
+            context.record_fault(f"{what} of {target_name}", [node])
             await context.cluster.kill(node)
             await asyncio.to_thread(damage, context.cluster.data(node), context.rng)
             await context.cluster.start(node)
@@ -143,10 +143,10 @@ async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Fu
             code = (await asyncio.shield(exited)).code
     except TimeoutError:
         if await context.probes.get(node, "/readyz") is not None:
-            context.blame(f"{node} went on with a folder that it may not use")
+            context.report_error(f"{node} went on with a folder that it may not use")
         return
     if code not in EXIT_CODES:
-        context.blame(f"{node} ended with {code}, and not for its folder")
+        context.report_error(f"{node} ended with {code}, and not for its folder")
 
 
 def flip_bits(folder: Path, rng: random.Random) -> None:
@@ -193,7 +193,7 @@ async def restore_old(context: NemesisContext) -> AsyncIterator[None]:
         await context.cluster.start(node)
         await context.probes.wait_ready(node)  # entries that the node acknowledges from now on are not in the copy
         await asyncio.sleep(context.rng.uniform(1, 3))
-        context.tell(f"the folder of {target_name} restored from an old copy", [node])
+        context.record_fault(f"the folder of {target_name} restored from an old copy", [node])
         await context.cluster.kill(node)
         await context.probes.wait_caught_up([other for other in context.cluster.nodes if other != node])
         await asyncio.to_thread(_restore_copy, copy, folder)

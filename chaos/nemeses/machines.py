@@ -20,7 +20,7 @@ RESTART_WAIT_SECONDS: Final = 5.0
 @nemesis("SIGKILL, and a start after it", seconds=(0.5, 4.0), needs=("kill",))
 async def kill(context: NemesisContext) -> AsyncIterator[None]:
     target_name, nodes = await context.choose_targets()
-    context.tell(f"SIGKILL of {target_name}", nodes)
+    context.record_fault(f"SIGKILL of {target_name}", nodes)
     await asyncio.gather(*map(context.cluster.kill, nodes))
     try:
         yield
@@ -31,7 +31,7 @@ async def kill(context: NemesisContext) -> AsyncIterator[None]:
 @nemesis("SIGSTOP for longer than every timeout", seconds=(2.0, 6.0), needs=("pause",))
 async def pause(context: NemesisContext) -> AsyncIterator[None]:
     target_name, nodes = await context.choose_targets()
-    context.tell(f"SIGSTOP of {target_name}", nodes)
+    context.record_fault(f"SIGSTOP of {target_name}", nodes)
     await asyncio.gather(*map(context.cluster.pause, nodes))
     try:
         yield
@@ -47,7 +47,7 @@ async def rolling_restart(context: NemesisContext) -> AsyncIterator[None]:
     cut off may find no leader before this fault ends.
     """
     nodes = context.unreserved_nodes()
-    context.tell("a rolling restart", nodes)
+    context.record_fault("a rolling restart", nodes)
     for node in context.rng.sample(nodes, len(nodes)):
         await _restart(context, node)
     yield
@@ -58,11 +58,11 @@ async def upgrade(context: NemesisContext) -> AsyncIterator[None]:
     """Upgrade one node each time. When no node with the older version is left, do a rolling restart instead."""
     older = [node for node in context.unreserved_nodes() if node in context.cluster.old_version_nodes]
     if not older:
-        async with rolling_restart.strike(context):
+        async with rolling_restart.inject(context):
             yield
         return
     node = context.rng.choice(older)
-    context.tell(f"{node} upgraded", [node])
+    context.record_fault(f"{node} upgraded", [node])
     # before the stop: another nemesis may start the node as soon as it is down
     context.cluster.old_version_nodes.remove(node)
     await _restart(context, node)
@@ -112,7 +112,7 @@ async def squeeze_memory(context: NemesisContext) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def _limited(context: NemesisContext, what: str, nodes: list[str], **limits: Any) -> AsyncIterator[None]:
-    context.tell(what, nodes)
+    context.record_fault(what, nodes)
     try:
         for node in nodes:
             await context.cluster.limit_resources(node, **limits)
@@ -127,7 +127,7 @@ async def jump_clock(context: NemesisContext) -> AsyncIterator[None]:
     """Set the clock up to an hour ahead or back."""
     seconds = context.rng.choice((-1, 1)) * round(10 ** context.rng.uniform(0, 3.5), 1)
     target_name, nodes = await context.choose_targets("one", "leader")
-    context.tell(f"the clock of {target_name} jumps by {seconds:+g} s", nodes)
+    context.record_fault(f"the clock of {target_name} jumps by {seconds:+g} s", nodes)
     async with _clock(context, nodes, seconds, 1.0):
         yield
 
@@ -136,7 +136,7 @@ async def jump_clock(context: NemesisContext) -> AsyncIterator[None]:
 async def drift_clock(context: NemesisContext) -> AsyncIterator[None]:
     speed = context.rng.choice((0.5, 0.9, 1.1, 2.0))
     target_name, nodes = await context.choose_targets("one", "leader")
-    context.tell(f"the clock of {target_name} goes {speed:g} times as fast", nodes)
+    context.record_fault(f"the clock of {target_name} goes {speed:g} times as fast", nodes)
     async with _clock(context, nodes, 0.0, speed):
         yield
 
@@ -157,7 +157,7 @@ async def fill_disk(context: NemesisContext) -> AsyncIterator[None]:
     """Fill the disk beyond the node's reserve, so that it refuses enqueues, or completely, so that it exits."""
     target_name, nodes = await context.choose_targets("one", "leader", "majority")
     leave_bytes = context.rng.choice((0, 4 << 20))
-    context.tell(f"the disk of {target_name} has {leave_bytes >> 20} MiB left", nodes)
+    context.record_fault(f"the disk of {target_name} has {leave_bytes >> 20} MiB left", nodes)
     try:
         await asyncio.gather(*(context.cluster.fill_disk(node, leave_bytes=leave_bytes) for node in nodes))
         yield
@@ -170,7 +170,7 @@ async def hang_disk(context: NemesisContext) -> AsyncIterator[None]:
     """Freeze and unfreeze the disk repeatedly, for milliseconds or for seconds at a time."""
     target_name, nodes = await context.choose_targets("one", "leader", "majority")
     longest = context.rng.choice((0.05, 0.3, 3.0))
-    context.tell(f"the disk of {target_name} hangs, up to {longest:g} s at a time", nodes)
+    context.record_fault(f"the disk of {target_name} hangs, up to {longest:g} s at a time", nodes)
 
     async def turn(hangs: bool) -> None:
         await asyncio.gather(*(context.cluster.hang_disk(node, hangs=hangs) for node in nodes))

@@ -70,13 +70,13 @@ class NemesisContext(msgspec.Struct):
     restarter: Restarter
     rng: random.Random
     #: Records a fault in the history. Call it just before the fault begins, with a description and the affected nodes.
-    tell: Callable[[str, list[str]], None]
+    record_fault: Callable[[str, list[str]], None]
     #: Reports that a node misbehaved, which fails the run.
-    blame: Callable[[str], None]
+    report_error: Callable[[str], None]
     #: Which nodes to target. None: choose at random for each fault.
     target: Target | None
     #: Lock held by nemeses that destroy a node's data or change the membership.
-    one_at_a_time: asyncio.Lock
+    data_loss_lock: asyncio.Lock
 
     async def leader(self) -> str:
         """Return the leader, or a random unreserved node if there is no leader or it is reserved."""
@@ -133,7 +133,7 @@ InjectFault = Callable[[NemesisContext], AbstractAsyncContextManager[None]]
 
 class Nemesis(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
-    strike: InjectFault
+    inject: InjectFault
     #: Shortest and longest duration of one fault.
     seconds: tuple[float, float] = (1.0, 5.0)
     needs: tuple[Capability, ...] = ()
@@ -149,4 +149,4 @@ def nemesis(summary: str, **options: Any) -> Callable[[Callable[[NemesisContext]
     """Decorator that makes a `Nemesis` from an async generator, which injects the fault before its `yield` and undoes
     it afterwards. options: further fields of `Nemesis`.
     """
-    return lambda generator: Nemesis(summary=summary, strike=asynccontextmanager(generator), **options)
+    return lambda generator: Nemesis(summary=summary, inject=asynccontextmanager(generator), **options)

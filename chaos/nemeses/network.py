@@ -84,7 +84,7 @@ def partition_nemesis(
     @nemesis(summary, needs=needs, nodes=nodes)
     async def fault(context: NemesisContext) -> AsyncIterator[None]:
         what, links = await context.rng.choice(kinds)(context)
-        context.tell(what, _nodes(links))
+        context.record_fault(what, _nodes(links))
         async with _cut(context, links):
             yield
 
@@ -94,7 +94,7 @@ def partition_nemesis(
 @nemesis("a cut that comes and goes", needs=("links",))
 async def flap(context: NemesisContext) -> AsyncIterator[None]:
     what, links = await context.rng.choice(PARTITIONS)(context)
-    context.tell(f"{what}, on and off", _nodes(links))
+    context.record_fault(f"{what}, on and off", _nodes(links))
 
     async def turn(cuts: bool) -> None:
         await (context.cluster.cut(links) if cuts else context.cluster.reconnect(links))
@@ -115,7 +115,7 @@ async def _cut(context: NemesisContext, links: DirectedLinks) -> AsyncIterator[N
 @nemesis("nodes without any network", needs=("unplug",))
 async def unplug(context: NemesisContext) -> AsyncIterator[None]:
     target_name, nodes = await context.choose_targets()
-    context.tell(f"{target_name} without any network", nodes)
+    context.record_fault(f"{target_name} without any network", nodes)
     try:
         await asyncio.gather(*map(context.cluster.unplug, nodes))
         yield
@@ -147,7 +147,7 @@ async def throttle(context: NemesisContext) -> AsyncIterator[None]:
 @asynccontextmanager
 async def _degraded(context: NemesisContext, what: str, degradation: LinkDegradation) -> AsyncIterator[None]:
     links = list(itertools.permutations(context.cluster.nodes, 2))
-    context.tell(what, context.cluster.nodes)
+    context.record_fault(what, context.cluster.nodes)
     await context.cluster.degrade(links, degradation)
     try:
         yield

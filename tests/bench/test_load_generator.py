@@ -1,4 +1,4 @@
-"""The load counts every answer, and notices every pause of the server."""
+"""The load generator counts every response, and notices every pause of the server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A bar passes exactly when the figure is within its limit."""
+"""A threshold passes exactly when the measured value is within its limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deliberate errors in nodes, each of which a chaos run must find.
+"""Deliberate bugs in nodes, each of which a chaos run must find.
 
 Each replaces pieces of source that must occur exactly once. Only the processes of the nodes are changed
 (`broken/sitecustomize.py`), not the files.
@@ -20,7 +20,7 @@ class Edit(NamedTuple):
     new: str
 
 
-class Break(NamedTuple):
+class Mutation(NamedTuple):
     name: str
     #: Description of the error in one line.
     does: str
@@ -36,22 +36,22 @@ class Break(NamedTuple):
         return {"PYTHONPATH": str(_FOLDER), "BROKEN": json.dumps(edits)}
 
 
-BREAKS: Final = (
-    Break(
+MUTATIONS: Final = (
+    Mutation(
         "respond before commit",
         "The leader answers when its own disk has it, not a majority.",
         "queue",
         "isolate",
         (Edit("replication.raft.leader", "index = matches[-self.majority()]", "index = matches[-1]"),),
     ),
-    Break(
+    Mutation(
         "no sync",
         "The log is written, and not synced.",
         "queue",
         "power",
         (Edit("storage.log", "        self._sync(self._file)\n", "        pass\n"),),
     ),
-    Break(
+    Mutation(
         "lease without replication",
         "The leader alone notes who has leased what.",
         "queue",
@@ -66,7 +66,7 @@ BREAKS: Final = (
             ),
         ),
     ),
-    Break(
+    Mutation(
         "dedup forgotten at failover",
         "Dedup ids count for as long as the leader that took them leads.",
         "dedup",
@@ -92,14 +92,14 @@ BREAKS: Final = (
         ),
         seed=4,
     ),
-    Break(
+    Mutation(
         "receipts not checked",
         "Every receipt is answered `done`, also when its lease has passed.",
         "queue",
         "none",
         (Edit("api.routes.messages.settlements", '= ("done", "gone")', '= ("done", "done")'),),
     ),
-    Break(
+    Mutation(
         "stale read served",
         "Any node answers every read from what it has applied.",
         "reads",

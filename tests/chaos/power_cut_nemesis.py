@@ -30,8 +30,8 @@ def power(folder: Path, run: Path) -> Iterator[None]:
         sync_folder(mount.point)
 
         @asynccontextmanager
-        async def strike(context: NemesisContext) -> AsyncIterator[None]:
-            context.tell("the power fails", list(_NODES))
+        async def inject(context: NemesisContext) -> AsyncIterator[None]:
+            context.record_fault("the power fails", list(_NODES))
             seed = context.rng.randrange(1 << 32)
             await asyncio.to_thread(mount.cut, after=context.rng.randint(1, _CHANGES), survives=0.0, seed=seed)
             ending = [asyncio.create_task(context.cluster.kill(node)) for node in _NODES]
@@ -44,7 +44,7 @@ def power(folder: Path, run: Path) -> Iterator[None]:
             finally:
                 await asyncio.gather(*map(context.cluster.start, _NODES))
 
-        NEMESES["power"] = Nemesis(summary="all that was not synced is lost", strike=strike, seconds=(0.1, 0.5))
+        NEMESES["power"] = Nemesis(summary="all that was not synced is lost", inject=inject, seconds=(0.1, 0.5))
         try:
             yield
         finally:

@@ -1,4 +1,4 @@
-"""`make chaos-teeth`: run nodes with deliberate errors until a check finds each, and the same runs without errors,
+"""`make chaos-teeth`: run nodes with deliberate bugs until a checker finds each, and the same runs without bugs,
 which must pass. Writes a table to chaos/DESIGN.md."""
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from raftq.chaos.checkers import Analysis, check
 from raftq.chaos.plan import Plan
 from raftq.chaos.run import run
 from raftq.chaos.run_matrix import write_table
-from tests.chaos.mutations import BREAKS, Break
+from tests.chaos.mutations import MUTATIONS, Mutation
 from tests.chaos.power_cut_nemesis import power
 from tests.power.mount import why_not
 
-#: Runs per error, and their seconds of faults.
+#: Runs per bug, and their seconds of faults.
 RUNS_MAX: Final = 5
 SECONDS: Final = 10.0
 BEGIN: Final = "<!-- chaos teeth: begin -->"
 END: Final = "<!-- chaos teeth: end -->"
 
 
-class Found(NamedTuple):
-    broken: Break
-    #: Seed of the run that found the error, or None.
+class Detection(NamedTuple):
+    mutation: Mutation
+    #: Seed of the run that found the bug, or None.
     seed: int | None
     #: Checkers that found it, and the message of the first one.
     by: list[str]
@@ -40,22 +40,22 @@ class Found(NamedTuple):
 
     @property
     def row(self) -> str:
-        run = f"{self.broken.workload}, {self.broken.nemesis}, {self.seed}"
-        return f"| {self.broken.name} | {run} | {', '.join(self.by)} |"
+        run = f"{self.mutation.workload}, {self.mutation.nemesis}, {self.seed}"
+        return f"| {self.mutation.name} | {run} | {', '.join(self.by)} |"
 
 
-def tried(broken: Break, seed: int, *, whole: bool) -> Analysis:
+def run_once(mutation: Mutation, seed: int, *, unmodified: bool) -> Analysis:
     """Run correct or broken nodes once. The history is checked even if the nodes did not recover."""
-    nemeses = (broken.nemesis,)
-    plan = Plan(workload=broken.workload, nemeses=nemeses, cluster="local", seconds=SECONDS, seed=seed)
+    nemeses = (mutation.nemesis,)
+    plan = Plan(workload=mutation.workload, nemeses=nemeses, cluster="local", seconds=SECONDS, seed=seed)
     with tempfile.TemporaryDirectory(prefix="raftq-teeth-") as name, ExitStack() as stack:
         folder = Path(name, "run")
-        if broken.nemesis == "power":
+        if mutation.nemesis == "power":
             stack.enter_context(power(Path(name, "disk"), folder))
         else:
             folder.mkdir()
-        if not whole:
-            stack.enter_context(_environment(broken.environment()))
+        if not unmodified:
+            stack.enter_context(_environment(mutation.environment()))
         try:
             asyncio.run(run(plan, folder, lambda _: None))
         except (TimeoutError, AssertionError) as error:
@@ -75,36 +75,37 @@ def _environment(variables: dict[str, str]) -> Iterator[None]:
         os.environ.update(before)
 
 
-def found(broken: Break) -> Found:
-    """Repeat until a run finds the error, at most RUNS_MAX times."""
-    for seed in range(broken.seed, broken.seed + RUNS_MAX):
-        judgement = tried(broken, seed, whole=False)
-        violated = {name: verdict for name, verdict in judgement.verdicts.items() if verdict.outcome == "violated"}
+def detect(mutation: Mutation) -> Detection:
+    """Repeat until a run finds the bug, at most RUNS_MAX times."""
+    for seed in range(mutation.seed, mutation.seed + RUNS_MAX):
+        analysis = run_once(mutation, seed, unmodified=False)
+        violated = {name: verdict for name, verdict in analysis.verdicts.items() if verdict.outcome == "violated"}
         if violated:
-            return Found(broken, seed, list(violated), next(iter(violated.values())).says)
-    return Found(broken, None, [], "")
+            return Detection(mutation, seed, list(violated), next(iter(violated.values())).says)
+    return Detection(mutation, None, [], "")
 
 
 @click.command()
 @click.option("--name", help="Only those with this in their name.")
 @click.option("--page", type=click.Path(path_type=Path, dir_okay=False), help="Write the table into this page.")
 def main(name: str | None, page: Path | None) -> None:
-    """Run nodes with each error until a check finds it. Exits with 1 if one is missed, or if correct nodes fail."""
-    chosen = [each for each in BREAKS if name is None or name in each.name]
+    """Run nodes with each bug until a checker finds it. Exits with 1 if one is missed, or if correct nodes fail."""
+    chosen = [each for each in MUTATIONS if name is None or name in each.name]
     if any(each.nemesis == "power" for each in chosen) and (why := why_not()) is not None:
         raise click.ClickException(f"the power cannot be cut here: {why}")
     bad, rows = 0, []
-    for broken in chosen:
+    for mutation in chosen:
         began = time.monotonic()
-        one = found(broken)
-        click.echo(f"{broken.name}: {'UNSEEN' if one.seed is None else f'seed {one.seed}: {one.by}: {one.says}'}")
-        if one.seed is not None:
-            control = tried(broken, one.seed, whole=True)
-            click.echo(f"  whole: {control.outcome}, in {time.monotonic() - began:.0f} s together")
+        detection = detect(mutation)
+        result = "UNSEEN" if detection.seed is None else f"seed {detection.seed}: {detection.by}: {detection.says}"
+        click.echo(f"{mutation.name}: {result}")
+        if detection.seed is not None:
+            control = run_once(mutation, detection.seed, unmodified=True)
+            click.echo(f"  unmodified: {control.outcome}, in {time.monotonic() - began:.0f} s together")
             for verdict in control.verdicts.values():
                 click.echo(f"    {verdict.says}" if verdict.outcome != "valid" else "", nl=verdict.outcome != "valid")
-        bad += one.seed is None or control.outcome != "valid"
-        rows.append(one.row)
+        bad += detection.seed is None or control.outcome != "valid"
+        rows.append(detection.row)
     if page is not None and not bad:
         head = ["| bug | workload, nemesis, seed | found by |", "|---|---|---|"]
         write_table(page, [*head, *rows], BEGIN, END)

@@ -1,4 +1,4 @@
-"""Every deliberate error still fits the source that it changes."""
+"""Every deliberate bug still fits the source that it changes."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.mutations import BREAKS, Break
+from tests.chaos.mutations import MUTATIONS, Mutation
 
 SOURCES = Path(__file__).parents[2] / "src" / "raftq"
 
 
-@pytest.mark.parametrize("broken", BREAKS, ids=lambda broken: broken.name)
-def test_each_piece_stands_there_once(broken: Break) -> None:
+@pytest.mark.parametrize("broken", MUTATIONS, ids=lambda broken: broken.name)
+def test_each_piece_stands_there_once(broken: Mutation) -> None:
     for edit in broken.edits:
         source = SOURCES.joinpath(*edit.module.split(".")).with_suffix(".py").read_text(encoding="utf-8")
         assert source.count(edit.old) == 1, edit
 
 
-@pytest.mark.parametrize("broken", BREAKS, ids=lambda broken: broken.name)
-def test_a_process_runs_the_changed_source(broken: Break) -> None:
+@pytest.mark.parametrize("broken", MUTATIONS, ids=lambda broken: broken.name)
+def test_a_process_runs_the_changed_source(broken: Mutation) -> None:
     modules = ", ".join(sorted({f"raftq.{edit.module}" for edit in broken.edits}))
     told = subprocess.run(
         [

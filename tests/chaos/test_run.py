@@ -115,7 +115,7 @@ async def test_unsupported_faults_are_refused_before_the_cluster_starts(tmp_path
 
 
 def context_of(cluster: LocalCluster) -> tuple[NemesisContext, list[list[str]]]:
-    """Return a context, and the list to which the nodes of each strike are added."""
+    """Return a context, and the list to which the nodes of each fault are added."""
     told = list[list[str]]()
     restarter = Restarter(cluster, lambda _: None)
     rng, lock = random.Random(7), asyncio.Lock()
@@ -142,7 +142,7 @@ async def test_a_rolling_restart_goes_on_past_a_node_that_is_cut_off(tmp_path: P
     """The restart must not wait for a node that is cut off: the cut may end only after the restart."""
     async with struck(cluster := LocalCluster(tmp_path, 3)) as (context, told):
         await cluster.cut(links_between(["n1"], ["n2", "n3"]))
-        async with machines.rolling_restart.strike(context):
+        async with machines.rolling_restart.inject(context):
             assert told == [cluster.nodes]
             while await context.probes.leader() not in ("n2", "n3"):
                 await asyncio.sleep(0.1)
@@ -154,8 +154,8 @@ async def test_a_rolling_restart_skips_a_node_that_another_fault_has_reserved(
     monkeypatch.setattr(machines, "RESTART_WAIT_SECONDS", 60.0)
     async with struck(cluster := LocalCluster(tmp_path, 3)) as (context, _):
         with ExitStack() as others:
-            context.tell = lambda *_: others.enter_context(context.restarter.reserve("n2"))
-            async with machines.rolling_restart.strike(context):
+            context.record_fault = lambda *_: others.enter_context(context.restarter.reserve("n2"))
+            async with machines.rolling_restart.inject(context):
                 starts = {node: cluster.log(node).read_text().count("event=started") for node in cluster.nodes}
         assert starts == {"n1": 2, "n2": 1, "n3": 2}
 
@@ -165,23 +165,23 @@ async def test_a_node_that_does_not_stop_on_sigterm_is_reported(
 ) -> None:
     """A node that another fault kills meanwhile is not reported."""
     async with struck(cluster := LocalCluster(tmp_path, 1)) as (context, _):
-        blamed: list[NodeExit] = []
-        context.restarter.on_exit = blamed.append
+        reported: list[NodeExit] = []
+        context.restarter.on_exit = reported.append
         stopping = asyncio.create_task(cluster.stop("n1"))
         await asyncio.sleep(0)  # it has begun
         await cluster.kill("n1")
         assert await stopping is None
         await cluster.start("n1")
         await context.probes.wait_ready("n1")
-        async with machines.rolling_restart.strike(context):
-            assert not blamed
+        async with machines.rolling_restart.inject(context):
+            assert not reported
         await context.probes.wait_ready("n1")
         monkeypatch.setattr(machines, "RESTART_WAIT_SECONDS", 60.0)
         monkeypatch.setattr(local, "_STOP_SECONDS", 0.0)
-        while not blamed:  # on a busy machine the node may not answer yet
-            async with machines.rolling_restart.strike(context):
+        while not reported:  # on a busy machine the node may not respond yet
+            async with machines.rolling_restart.inject(context):
                 pass
-        assert [(ended.node, ended.code) for ended in blamed] == [("n1", -signal.SIGKILL)]
+        assert [(ended.node, ended.code) for ended in reported] == [("n1", -signal.SIGKILL)]
 
 
 def older_installation(folder: Path) -> tuple[str, Path]:
@@ -197,7 +197,7 @@ def older_installation(folder: Path) -> tuple[str, Path]:
 
 
 async def test_no_node_is_left_in_the_older_version(tmp_path: Path) -> None:
-    """Nodes that no strike upgraded are upgraded when the faults end."""
+    """Nodes that the nemesis did not upgrade are upgraded when the faults end."""
     older, _ = older_installation(tmp_path)
     lines = await ran(msgspec.structs.replace(planned("queue", "upgrade", seconds=1.0), upgrade_from=older), tmp_path)
     before = itertools.takewhile(lambda line: not (isinstance(line, history.Phase) and line.name == "healed"), lines)
@@ -214,7 +214,7 @@ async def test_an_upgrade_takes_one_node_at_a_time_to_this_version(tmp_path: Pat
 
     async with struck(cluster := LocalCluster(tmp_path, 3, older=older)) as (context, told):
         assert started() == {"n1": 1, "n2": 1, "n3": 1}
-        async with machines.upgrade.strike(context):
+        async with machines.upgrade.inject(context):
             [first] = told[0]
             [second, third] = sorted(cluster.old_version_nodes)
         for node in (first, second):  # each comes back in the version that it had
@@ -223,7 +223,7 @@ async def test_an_upgrade_takes_one_node_at_a_time_to_this_version(tmp_path: Pat
             await context.probes.wait_ready(node)
         assert started() == {first: 1, second: 2, third: 1}
         for _ in range(3):
-            async with machines.upgrade.strike(context):
+            async with machines.upgrade.inject(context):
                 await asyncio.gather(*map(context.probes.wait_ready, cluster.nodes))
         assert sorted(map(len, told)) == [1, 1, 1, 3]
         assert not cluster.old_version_nodes
@@ -248,7 +248,7 @@ async def test_no_disk_hangs_when_the_fault_is_over(tmp_path: Path) -> None:
     cluster = SlowDisks(tmp_path)
     context, _ = context_of(cluster)
     for steps in range(20):
-        async with machines.hang_disk.strike(context):
+        async with machines.hang_disk.inject(context):
             for _ in range(steps):
                 await asyncio.sleep(0)
         await asyncio.sleep(0.02)
@@ -278,7 +278,7 @@ async def test_nothing_is_cut_when_a_flapping_fault_is_over(tmp_path: Path) -> N
     """A cut must end even if the fault ends while the link is being restored."""
     cluster = SlowFilters(tmp_path)
     context, _ = context_of(cluster)
-    async with network.flap.strike(context):
+    async with network.flap.inject(context):
         await cluster.mending.wait()
     assert cluster.cuts == 0
     await context.probes.close()
