@@ -72,8 +72,8 @@ FIELDS: dict[Any, dict[str, str]] = {
     QueueRecord: {
         RESTORED: "key settings",
         "counters": " ".join(TOTALS),
-        INTERNAL: f"{' '.join(COUNTS)} number created_index next_number heads retention_due_ms ids_number keyed "
-        "blocked regroup_due_ms regrouped",
+        INTERNAL: f"{' '.join(COUNTS)} number created_index next_number heads retention_due_ms ids_number "
+        "with_replace_key blocked regroup_due_ms regroup_cursor",
     },
     Pause: {},
     SubscriptionRecord: {RESTORED: "filter", INTERNAL: "created_index"},
@@ -95,9 +95,9 @@ FIELDS: dict[Any, dict[str, str]] = {
         "sender": "sender",
         INTERNAL: "replace_key",
     },
-    JobRecord: {"progress": "progress", "cancelled": "cancelled", "identity": "first"},
+    JobRecord: {"progress": "progress", "cancelled": "cancelled", "identity": "original_position"},
     FollowUp: {RESTORED: "queue part options takes_result"},
-    InBatch: {RESTORED: "then", "batch": "batch part", INTERNAL: "is_promised"},
+    InBatch: {RESTORED: "then", "batch": "batch part", INTERNAL: "is_reserved"},
 }
 
 
@@ -189,7 +189,7 @@ async def test_messages_have_every_field_again(scene: Scene) -> None:
     await scene.lose()
     assert await scene.restore() == {}
     assert list(map(without_place, scene.copy().messages)) == list(map(without_place, before))
-    options = {"InBatch", "Expires", "HoldsId", "SentWhen", "FailureMessageAhead"}
+    options = {"InBatch", "Expires", "HoldsId", "SendCondition", "FailureMessageAhead"}
     assert {kind.__name__ for kind in MessageOption.__subclasses__()} == options, "give a message the new option"
 
 
