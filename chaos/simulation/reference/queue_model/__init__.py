@@ -6,9 +6,9 @@ every result by a scan. It has no tables, blocks, log entries or restarts, so it
 state machine. From `queues/` it uses the formats and the fixed limits, but no logic. Machine versions matter little
 here: they differ in how tables are stored and in which commands are refused.
 
-Start with `model`, which holds the state and dispatches commands. Each other module implements one feature, and names
-the files of `queues/` that have the same behaviour. To add a command, write its function in the module of its feature,
-and call it from `Model.dispatch` or `Model.apply_to_queue`.
+Start with `model`, which dispatches commands, and `model_state`, which holds the state. Each other module implements
+one feature, and names the files of `queues/` that have the same behaviour. To add a command, write its function in the
+module of its feature, and call it from `Model.dispatch` or `Model.apply_to_queue`.
 
 The model's refusals have only a reason, so pass real replies through `strip_details` before comparing.
 """

@@ -5,8 +5,7 @@ The state machine implements this in `queues/features/bulk_actions.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.redrives import is_invalid_target, redrive_one
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
@@ -16,12 +15,9 @@ from raftq.queues.features.message_history import Cancel
 from raftq.queues.replies import DONE, GONE, Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
-
 
 def remove_message(
-    model: Model, meta: Meta, command: commands.DeleteMessage | commands.CancelMessage, queue: Queue
+    model: ModelState, meta: Meta, command: commands.DeleteMessage | commands.CancelMessage, queue: Queue
 ) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
@@ -45,7 +41,7 @@ def remove_message(
     return replies.MessageDeleted()
 
 
-def manage_messages(model: Model, meta: Meta, command: commands.ManageMessages, queue: Queue) -> Reply:
+def manage_messages(model: ModelState, meta: Meta, command: commands.ManageMessages, queue: Queue) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     if is_invalid_target(model, command.target, queue):
@@ -59,7 +55,7 @@ def manage_messages(model: Model, meta: Meta, command: commands.ManageMessages, 
 
 
 def _manage_one(
-    model: Model, meta: Meta, command: commands.ManageMessages, queue: Queue, message: Message | None
+    model: ModelState, meta: Meta, command: commands.ManageMessages, queue: Queue, message: Message | None
 ) -> int:
     if message is None or message.state == "leased":
         return GONE if message is None else replies.LEASED

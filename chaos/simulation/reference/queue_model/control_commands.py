@@ -5,18 +5,14 @@ The state machine implements this in `control_commands.py` and `ids_after_restor
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from raftq.chaos.simulation.reference.queue_model.leases import record_attempt
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.queues import replies
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def incarnate(model: Model, meta: Meta) -> Reply:
+def incarnate(model: ModelState, meta: Meta) -> Reply:
     released = 0
     for queue in model.queues.values():
         held = [(lease_id, slot) for lease_id, lease in queue.leases.items() for slot in lease]
@@ -31,7 +27,7 @@ def incarnate(model: Model, meta: Meta) -> Reply:
     return replies.Incarnated(model.incarnation, released)
 
 
-def skip_ids(model: Model, meta: Meta) -> None:
+def skip_ids(model: ModelState, meta: Meta) -> None:
     by_clock = max(2**32, min(meta.wall_ms, 2**42) * 1024)
     highest = max([model.first_number] + [queue.next_number for queue in model.queues.values()])
     model.first_number = by_clock if by_clock > highest else highest + 2**32

@@ -6,10 +6,11 @@ of `queues/features/`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
     apply_settings,
@@ -26,11 +27,8 @@ from raftq.queues.features.queue_options import OPTIONS, OPTIONS_SINCE, RATE_MS
 from raftq.queues.replies import QueueDefined, Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def define_queue(model: Model, meta: Meta, command: DefineQueue, queue: Queue | None) -> Reply:
+def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Queue | None) -> Reply:
     if queue is None and not command.create:
         return UNKNOWN_QUEUE
     if command.partitions is not None:
@@ -49,7 +47,7 @@ def define_queue(model: Model, meta: Meta, command: DefineQueue, queue: Queue | 
     return QueueDefined(queue.number, created=False, settings=settings)
 
 
-def pause_queue(model: Model, meta: Meta, command: commands.PauseQueue) -> Reply:
+def pause_queue(model: ModelState, meta: Meta, command: commands.PauseQueue) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     reply = model.dispatch(meta, DefineQueue(*msgspec.structs.astuple(command)))
@@ -60,7 +58,7 @@ def pause_queue(model: Model, meta: Meta, command: commands.PauseQueue) -> Reply
     return reply
 
 
-def define_with_metadata(model: Model, meta: Meta, command: commands.DefineQueueWithMetadata) -> Reply:
+def define_with_metadata(model: ModelState, meta: Meta, command: commands.DefineQueueWithMetadata) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     key = command.queue
@@ -82,7 +80,7 @@ def define_with_metadata(model: Model, meta: Meta, command: commands.DefineQueue
     return replies.QueueDefinedWithMetadata(reply.queue_number, reply.created, reply.settings, metadata)
 
 
-def define_with_options(model: Model, meta: Meta, command: commands.DefineQueueWithOptions) -> Reply:
+def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQueueWithOptions) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     key = command.queue

@@ -7,9 +7,10 @@ The state machine implements this in `queues/enqueue.py` and `queues/dedup.py`, 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftq.chaos.simulation.reference import queue_state
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, size_of
@@ -21,11 +22,8 @@ from raftq.queues.features.unique_jobs import HELD_PREFIX
 from raftq.queues.replies import Enqueued, Refused
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def check_limits(model: Model, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
+def check_limits(model: ModelState, parts: list[EnqueuePart], queue: Queue) -> Refused | None:
     """Return a refusal if the new messages, without duplicates, would exceed the queue's `max_messages` or
     `max_bytes`.
     """
@@ -44,7 +42,7 @@ def check_limits(model: Model, parts: list[EnqueuePart], queue: Queue) -> Refuse
     return None
 
 
-def store_messages(model: Model, meta: Meta, parts: list[EnqueuePart], queue: Queue) -> Enqueued:
+def store_messages(model: ModelState, meta: Meta, parts: list[EnqueuePart], queue: Queue) -> Enqueued:
     stored = [
         (position, *_store_one(model, meta, queue, part)) for position, part in queue_state.split_into_singles(parts)
     ]
@@ -60,7 +58,7 @@ def store_messages(model: Model, meta: Meta, parts: list[EnqueuePart], queue: Qu
     return Enqueued(queue.number, None, positions, queue_numbers=None if set(numbers) == {queue.number} else numbers)
 
 
-def _store_one(model: Model, meta: Meta, queue: Queue, part: EnqueuePart) -> tuple[tuple[int, int, bool], int]:
+def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -> tuple[tuple[int, int, bool], int]:
     """Store one message. Return (priority, sequence number, is duplicate) and the queue number, which for a
     duplicate are the original's.
     """
@@ -89,7 +87,7 @@ def _dedup_applies(queue: Queue, dedup_id: str) -> bool:
     return queue.settings.dedup_window_ms > 0 or dedup_id.startswith(HELD_PREFIX)
 
 
-def _find_duplicate(model: Model, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
+def _find_duplicate(model: ModelState, queue: Queue, dedup_id: str) -> tuple[int, int, int] | None:
     """Return (priority, sequence number, queue number) of the earlier message with this dedup id, or None."""
     if not dedup_id.startswith(HELD_PREFIX):
         return queue.find_duplicate(dedup_id) if _dedup_applies(queue, dedup_id) else None
@@ -98,7 +96,12 @@ def _find_duplicate(model: Model, queue: Queue, dedup_id: str) -> tuple[int, int
 
 
 def add_moved(
-    model: Model, meta: Meta, queue: Queue, data: bytes, origin: tuple[Queue, Message], move: message_format.DeadLetter
+    model: ModelState,
+    meta: Meta,
+    queue: Queue,
+    data: bytes,
+    origin: tuple[Queue, Message],
+    move: message_format.DeadLetter,
 ) -> None:
     """Add a dead letter or a redriven message to `queue`. `move` records its previous position, and why it left."""
     (before, older), is_redrive = origin, move.reason == redrives.REDRIVEN
@@ -113,7 +116,7 @@ def add_moved(
     queue.add(message)
 
 
-def check_options(model: Model, command: Enqueue | commands.Publish) -> Refused | None:
+def check_options(model: ModelState, command: Enqueue | commands.Publish) -> Refused | None:
     if not isinstance(command, commands.EnqueueWithOptions | commands.PublishWithOptions):
         return None
     if model.version < command.since:
@@ -125,17 +128,17 @@ def check_options(model: Model, command: Enqueue | commands.Publish) -> Refused 
     return next((refused for refused in refusals if refused is not None), None)
 
 
-def store_with_options(model: Model, meta: Meta, command: Enqueue, queue: Queue) -> Enqueued:
+def store_with_options(model: ModelState, meta: Meta, command: Enqueue, queue: Queue) -> Enqueued:
     return attach_options_of_reply(model, command, store_messages(model, meta, command.parts, queue))
 
 
-def attach_options_of_reply(model: Model, command: Any, reply: Enqueued) -> Enqueued:
+def attach_options_of_reply(model: ModelState, command: Any, reply: Enqueued) -> Enqueued:
     attach_options(model, command, reply.messages())
     return reply
 
 
 def attach_options(
-    model: Model, command: Enqueue | commands.Publish, messages: list[tuple[int, int, int, bool]]
+    model: ModelState, command: Enqueue | commands.Publish, messages: list[tuple[int, int, int, bool]]
 ) -> None:
     """Apply the command's options to its new messages, except those that the same command has replaced.
 
@@ -155,7 +158,7 @@ def attach_options(
             )
 
 
-def send_follow_up(model: Model, meta: Meta, key: str, part: EnqueuePart) -> Message:
+def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -> Message:
     """Enqueue a follow-up message of a batch or chain.
 
     Queue limits do not apply, and a missing queue is created.

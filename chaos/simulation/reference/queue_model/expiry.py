@@ -5,7 +5,7 @@ The state machine implements this in `queues/expiry.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftq.chaos.simulation.reference.batch_model import Batch
 from raftq.chaos.simulation.reference.message_options import ExpiringMessages, HeldDedupId
@@ -16,6 +16,7 @@ from raftq.chaos.simulation.reference.queue_model.leases import (
     requeue,
     requeue_delay_ms,
 )
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
 from raftq.queues import replies, retries
@@ -26,11 +27,8 @@ from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def expire(model: Model, meta: Meta, limit: int) -> Reply:
+def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
     budget, done = limit, replies.Expired(0, 0, 0, more=False)
     bytes_left = retries.MOVED_BYTES_MAX
     for _, queue, which in due_by_lease_time(model, meta):
@@ -85,7 +83,7 @@ def expire(model: Model, meta: Meta, limit: int) -> Reply:
             del owner[record]
             done.records_removed += 1
     model.batches.expire()
-    done.more = model.due(meta)
+    done.more = bool(due_by_lease_time(model, meta) or due_by_wall_time(model, meta))
     return done
 
 
@@ -107,7 +105,7 @@ def _select_expired(queue: Queue, which: Queue | ExpiringMessages, count: int, b
     return taken
 
 
-def due_by_lease_time(model: Model, meta: Meta) -> list[tuple[Any, Queue, int | str]]:
+def due_by_lease_time(model: ModelState, meta: Meta) -> list[tuple[Any, Queue, int | str]]:
     """Return the timers that are due by lease time: lease deadlines, and windows of rate limits.
 
     Each item is (sort key, queue, lease id or group key). The sort key begins with the due time.
@@ -123,7 +121,7 @@ def due_by_lease_time(model: Model, meta: Meta) -> list[tuple[Any, Queue, int | 
     return sorted((item for item in found if item[0][0] <= meta.lease_ms), key=lambda item: item[0])
 
 
-def _expire_lease(model: Model, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]) -> int:
+def _expire_lease(model: ModelState, meta: Meta, queue: Queue, lease_id: int, limit: int, dead: list[Message]) -> int:
     lease = queue.leases[lease_id]
     passed = [slot for slot in lease if slot.deadline_ms <= meta.lease_ms]
     held = [slot for slot in passed if slot.state == "held"]
@@ -148,7 +146,7 @@ def _expire_lease(model: Model, meta: Meta, queue: Queue, lease_id: int, limit: 
     return len(held)
 
 
-def due_by_wall_time(model: Model, meta: Meta) -> list[tuple[Any, Any, Any]]:
+def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]]:
     """Return the timers that are due by wall time, as (sort key, owner, record). The sort key begins with the due
     time.
 

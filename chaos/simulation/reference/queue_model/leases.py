@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftq.chaos.simulation.reference import message_history_audit, queue_state
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
@@ -19,14 +20,11 @@ from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Rejec
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
-
 #: Settling command -> the outcome that it records in the message history.
 _OUTCOMES: Final = {Ack: "acked", Nack: "failed", commands.Release: "released", Reject: "rejected"}
 
 
-def lease_messages(model: Model, meta: Meta, command: Lease, queue: Queue) -> Reply:
+def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     if command.groups is not None and queue.settings.max_leased_per_group is None:
@@ -76,7 +74,9 @@ def lease_messages(model: Model, meta: Meta, command: Lease, queue: Queue) -> Re
     return Leased(queue.number, model.last_lease, queue_state.ranges(taken), meta.wall_ms + lease_ms)
 
 
-def settle_messages(model: Model, meta: Meta, command: Ack | Nack | commands.Release | Reject, queue: Queue) -> Reply:
+def settle_messages(
+    model: ModelState, meta: Meta, command: Ack | Nack | commands.Release | Reject, queue: Queue
+) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     named = list(named_slots(command, queue))
@@ -107,7 +107,7 @@ def settle_messages(model: Model, meta: Meta, command: Ack | Nack | commands.Rel
 
 
 def record_attempt(
-    model: Model, meta: Meta, queue: Queue, message: Message, lease_id: int, outcome: str, error: str = ""
+    model: ModelState, meta: Meta, queue: Queue, message: Message, lease_id: int, outcome: str, error: str = ""
 ) -> None:
     if model.version >= 10:
         message.history.append(
@@ -115,7 +115,7 @@ def record_attempt(
         )
 
 
-def _settle_one(model: Model, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
+def _settle_one(model: ModelState, meta: Meta, command: Any, queue: Queue, message: Message, result: bytes) -> bool:
     """Settle one message. Return whether the caller must dead-letter it."""
     match command:
         case Ack():
@@ -149,7 +149,7 @@ def _settle_one(model: Model, meta: Meta, command: Any, queue: Queue, message: M
     return last
 
 
-def extend_leases(model: Model, meta: Meta, command: Extend, queue: Queue) -> Reply:
+def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     lease_ms = queue.settings.lease_ms if command.lease_ms is None else command.lease_ms
@@ -173,7 +173,7 @@ def extend_leases(model: Model, meta: Meta, command: Extend, queue: Queue) -> Re
     return Settled(results, meta.wall_ms + lease_ms)
 
 
-def _resume_expired_leases(model: Model, meta: Meta, command: commands.ExtendLate, queue: Queue) -> None:
+def _resume_expired_leases(model: ModelState, meta: Meta, command: commands.ExtendLate, queue: Queue) -> None:
     """For a late extension, give ready messages back to the expired lease that delivered them last."""
     if queue.settings.max_leased_per_group is not None:
         return
@@ -203,7 +203,7 @@ def _resume_lease(meta: Meta, worker: str, queue: Queue, lease_id: int, at: int,
     message.failures, message.reason = max(message.failures - 1, 0), ""
 
 
-def dead_letter(model: Model, meta: Meta, queue: Queue, dead: list[Message], reason: str) -> None:
+def dead_letter(model: ModelState, meta: Meta, queue: Queue, dead: list[Message], reason: str) -> None:
     """Move the messages to the dead-letter queue in this order, or discard them if there is none.
 
     They must not be leased.
@@ -223,7 +223,7 @@ def dead_letter(model: Model, meta: Meta, queue: Queue, dead: list[Message], rea
         add_moved(model, meta, target, data, (queue, m), origin)
 
 
-def requeue_delay_ms(model: Model, queue: Queue, message: Message, requested_ms: int | None) -> int:
+def requeue_delay_ms(model: ModelState, queue: Queue, message: Message, requested_ms: int | None) -> int:
     """Return the delay of a message that returns from a lease.
 
     A message past its TTL waits 1 ms, for the next `Expire` to discard it.

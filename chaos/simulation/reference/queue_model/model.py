@@ -1,6 +1,6 @@
-"""The class `Model`: the reference model's state, its reply cache, and the dispatch of each command to its feature.
+"""The entry point of the reference model: applies each command idempotently, by dispatching it to its feature.
 
-The other modules of this package implement the commands, as functions that take the `Model`.
+The other modules of this package implement the commands, as functions that take the `ModelState`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import msgspec
 
 from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
-from raftq.chaos.simulation.reference.message_options import MessageOptions
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
 from raftq.chaos.simulation.reference.queue_model.definitions import (
@@ -29,6 +28,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
 )
 from raftq.chaos.simulation.reference.queue_model.expiry import due_by_lease_time, due_by_wall_time, expire
 from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, lease_messages, settle_messages
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
 from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
@@ -37,7 +37,7 @@ from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_sche
 from raftq.chaos.simulation.reference.queue_model.tokens import apply_to_token
 from raftq.chaos.simulation.reference.queue_model.topics import apply_to_topic, publish
 from raftq.chaos.simulation.reference.queue_model.transactions import transact_partitioned
-from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
+from raftq.chaos.simulation.reference.queue_state import Message, Queue
 from raftq.queues import commands, replies
 from raftq.queues.commands import Ack, DefineQueue, Enqueue, Extend, Lease, Nack, QueueSettings, Redrive, Reject
 from raftq.queues.replies import Enqueued, Leased, Refused, Reply
@@ -49,37 +49,12 @@ from raftq.replication.state_machine import Meta
 _BASE_COMMANDS: Final = (Ack, Nack, Extend, commands.Publish, commands.PurgeQueue, commands.LeaseGroups, Lease)
 
 
-class Model:
-    """The state of all queues, topics, schedules and tokens. `apply` changes it as the state machine would."""
+class Model(ModelState):
+    """Applies commands to the model's state as the state machine would, and returns the same replies and effects."""
 
     def __init__(self) -> None:
-        self.queues: dict[str, Queue] = {}
-        self.topics: dict[str, Topic] = {}
-        self.partitioned: dict[str, Partitioned] = {}
-        self.outcomes = queue_state.Outcomes()
-        #: Queue key -> the metadata that clients have stored with the queue.
-        self.metadata: dict[str, dict[str, str]] = {}
-        #: Schedule key -> (definition, state).
-        self.schedules: dict[str, tuple[commands.Schedule, replies.ScheduleState]] = {}
-        #: Schedule key -> (total ticks, ticks left), for schedules with a repeat limit.
-        self.repeat_limits: dict[str, tuple[int, int]] = {}
-        #: Keys of the schedules that an operator has paused.
-        self.paused_schedules: set[str] = set()
-        #: Token id -> (the command that created the token, wall time and log index of its creation).
-        self.tokens: dict[str, tuple[commands.CreateToken, int, int]] = {}
-        self.first_tokens: set[str] = set()
-        #: The reply cache for transactions, which belong to no single queue.
-        self.requests: queue_state.ReplyCache = {}
+        super().__init__()
         self.batches = Batches(partial(send_follow_up, self), lambda: self.version)
-        self.message_options = MessageOptions()
-        self.last_queue = self.last_lease = self.incarnation = 0
-        self.version = 1
-        #: Sequence number of a new queue's first message, and the log index after which a requested `SkipIds` takes
-        #: effect.
-        self.first_number = 1
-        self.skip_after: int | None = None
-        #: The messages that the most recent lease command delivered.
-        self.last_leased: list[Message] = []
 
     def apply(self, meta: Meta, command: commands.Command) -> tuple[Reply, list[replies.Effect]]:
         for queue in self.queues.values():

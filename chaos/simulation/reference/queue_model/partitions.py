@@ -5,9 +5,10 @@ The state machine implements this in `queues/features/partitions.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftq.chaos.simulation.reference.queue_model.leases import lease_messages
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import (
     apply_settings,
     create_queue,
@@ -26,15 +27,12 @@ from raftq.queues.commands import DefineQueue, Enqueue, Lease, Redrive
 from raftq.queues.replies import Leased, QueueDefined, Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def is_partition(model: Model, key: str) -> bool:
+def is_partition(model: ModelState, key: str) -> bool:
     return key not in model.partitioned and any(key in partitioned.keys for partitioned in model.partitioned.values())
 
 
-def apply_to_partitioned(model: Model, meta: Meta, command: Any, partitioned: Partitioned) -> Reply:
+def apply_to_partitioned(model: ModelState, meta: Meta, command: Any, partitioned: Partitioned) -> Reply:
     partitions = [model.queues[key] for key in partitioned.keys]
     match command:
         case Redrive() | commands.CancelRedrive() | commands.ManageMessages():
@@ -67,7 +65,7 @@ def apply_to_partitioned(model: Model, meta: Meta, command: Any, partitioned: Pa
     return model.apply_to_queue(meta, command, model.queues[partition_key(model, partitioned, command.queue_number)])
 
 
-def create_partitions(model: Model, meta: Meta, command: DefineQueue, count: int) -> Reply:
+def create_partitions(model: ModelState, meta: Meta, command: DefineQueue, count: int) -> Reply:
     key = command.queue
     if not 1 <= count <= 64:
         return INVALID

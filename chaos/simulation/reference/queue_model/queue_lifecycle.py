@@ -5,10 +5,9 @@ The state machine implements this in `queues/definitions.py` and `queues/feature
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Queue
 from raftq.queues import commands, replies
@@ -16,11 +15,8 @@ from raftq.queues.commands import DefineQueue, QueueSettings
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def create_queue(model: Model, meta: Meta, key: str, settings: QueueSettings) -> Queue:
+def create_queue(model: ModelState, meta: Meta, key: str, settings: QueueSettings) -> Queue:
     model.last_queue += 1
     number = model.last_queue
     queue = model.queues[key] = Queue(key, number, settings, meta.index, model.outcomes, number, meta.wall_ms)
@@ -28,7 +24,7 @@ def create_queue(model: Model, meta: Meta, key: str, settings: QueueSettings) ->
     return queue
 
 
-def delete_queue(model: Model, queue: Queue) -> Reply:
+def delete_queue(model: ModelState, queue: Queue) -> Reply:
     _orphan_parts(model, queue)
     del model.queues[queue.key]
     model.metadata.pop(queue.key, None)
@@ -37,14 +33,14 @@ def delete_queue(model: Model, queue: Queue) -> Reply:
     return replies.QueueDeleted(len(queue.messages))
 
 
-def end_subscriptions(model: Model, key: str) -> None:
+def end_subscriptions(model: ModelState, key: str) -> None:
     """Remove the subscriptions of a deleted queue, except for durable ones."""
     for topic in model.topics.values():
         if key not in topic.durable:
             topic.subscriptions.pop(key, None)
 
 
-def purge_queue(model: Model, command: commands.PurgeQueue, queue: Queue) -> Reply:
+def purge_queue(model: ModelState, command: commands.PurgeQueue, queue: Queue) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
     if isinstance(command, commands.PurgeQueueAndIds):
@@ -61,11 +57,11 @@ def purge_queue(model: Model, command: commands.PurgeQueue, queue: Queue) -> Rep
     return replies.Purged(count)
 
 
-def _orphan_parts(model: Model, queue: Queue) -> None:
+def _orphan_parts(model: ModelState, queue: Queue) -> None:
     model.batches.orphaned_parts += [message.part for message in queue.messages if message.part is not None]
 
 
-def _forget_outcomes(model: Model, number: int) -> None:
+def _forget_outcomes(model: ModelState, number: int) -> None:
     """Stop tracking outcomes under the message ids of this queue number, which are invalid after a
     purge or delete.
     """

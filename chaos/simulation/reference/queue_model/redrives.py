@@ -5,9 +5,8 @@ The state machine implements this in `queues/features/redrives.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_model.topics import filter_needs_newer_version
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState
@@ -18,15 +17,12 @@ from raftq.queues.features.topics import filters
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def is_invalid_target(model: Model, target: str | None, queue: Queue) -> bool:
+def is_invalid_target(model: ModelState, target: str | None, queue: Queue) -> bool:
     return target == queue.key or (target is not None and target not in model.queues)
 
 
-def start_redrive(model: Model, meta: Meta, command: Redrive, queue: Queue) -> Reply:
+def start_redrive(model: ModelState, meta: Meta, command: Redrive, queue: Queue) -> Reply:
     if queue.redrive is not None and queue.redrive.due_ms is not None:
         return Refused("redrive_runs")
     if filter_needs_newer_version(model, command.filter) or is_invalid_target(model, command.target, queue):
@@ -38,7 +34,9 @@ def start_redrive(model: Model, meta: Meta, command: Redrive, queue: Queue) -> R
     return queue.redrive.info()
 
 
-def step_redrive(model: Model, meta: Meta, queue: Queue, redrive: RedriveState, scanned_max: int) -> tuple[int, int]:
+def step_redrive(
+    model: ModelState, meta: Meta, queue: Queue, redrive: RedriveState, scanned_max: int
+) -> tuple[int, int]:
     """Run one bounded step of a redrive. Return the number of messages scanned, and their size in bytes."""
     command = redrive.command
     if model.version >= 7 and command.target is not None and command.target not in model.queues:
@@ -71,7 +69,7 @@ def step_redrive(model: Model, meta: Meta, queue: Queue, redrive: RedriveState, 
     return scanned, size
 
 
-def redrive_one(model: Model, meta: Meta, queue: Queue, command: Redrive, message: Message) -> bool:
+def redrive_one(model: ModelState, meta: Meta, queue: Queue, command: Redrive, message: Message) -> bool:
     unpacked = message_format.unpack_message(message.data)
     extension = unpacked.extension
     key = command.target or (extension.dead.queue if extension.dead else None)

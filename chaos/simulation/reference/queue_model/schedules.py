@@ -5,10 +5,11 @@ The state machine implements this in `queues/features/schedules/`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY
 from raftq.queues import commands, message_format, replies
 from raftq.queues.commands import Enqueue
@@ -16,11 +17,8 @@ from raftq.queues.features.schedules.schedules import DUPLICATES_SKIPPED_VERSION
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def apply_to_schedule(model: Model, meta: Meta, command: Any) -> Reply:
+def apply_to_schedule(model: ModelState, meta: Meta, command: Any) -> Reply:
     existing = model.schedules.get(command.schedule)
     if isinstance(command, commands.DefineSchedule):
         if model.version < command.since:
@@ -77,11 +75,11 @@ def apply_to_schedule(model: Model, meta: Meta, command: Any) -> Reply:
     return replies.Ticked(number)
 
 
-def _total(model: Model, name: str) -> int:
+def _total(model: ModelState, name: str) -> int:
     return sum(queue.counts[name] for queue in model.queues.values())
 
 
-def pause_or_resume_schedule(model: Model, command: commands.PauseSchedule | commands.ResumeSchedule) -> Reply:
+def pause_or_resume_schedule(model: ModelState, command: commands.PauseSchedule | commands.ResumeSchedule) -> Reply:
     key = command.schedule
     if model.version < command.since:
         return TOO_EARLY
@@ -100,7 +98,7 @@ def pause_or_resume_schedule(model: Model, command: commands.PauseSchedule | com
     return _schedule_changed_reply(model, key)
 
 
-def _schedule_changed_reply(model: Model, key: str) -> Reply:
+def _schedule_changed_reply(model: ModelState, key: str) -> Reply:
     definition, state = model.schedules[key]
     runs = (
         RepeatLimitRecord(model.repeat_limits[key][0], state.ticks + model.repeat_limits[key][1])
@@ -110,7 +108,9 @@ def _schedule_changed_reply(model: Model, key: str) -> Reply:
     return replies.ScheduleChanged(False, msgspec.structs.replace(state), definition, runs)
 
 
-def _enqueue_tick(model: Model, meta: Meta, definition: commands.Schedule, tick_attributes: dict[str, Any]) -> Reply:
+def _enqueue_tick(
+    model: ModelState, meta: Meta, definition: commands.Schedule, tick_attributes: dict[str, Any]
+) -> Reply:
     [data] = message_format.unpack(definition.part.blob)
     attributes = msgspec.json.encode(
         msgspec.json.decode(message_format.unpack_message(data).attributes or b"{}") | tick_attributes

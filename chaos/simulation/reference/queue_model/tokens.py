@@ -5,21 +5,17 @@ The state machine implements this in `queues/features/tokens.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.queues import commands, replies
 from raftq.queues.features import tokens
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def apply_to_token(model: Model, meta: Meta, command: commands.CreateToken | commands.RevokeToken) -> Reply:
+def apply_to_token(model: ModelState, meta: Meta, command: commands.CreateToken | commands.RevokeToken) -> Reply:
     existing = model.tokens.get(command.id)
     if isinstance(command, commands.RevokeToken):
         if existing is None:

@@ -5,7 +5,7 @@ The state machine implements this in `queues/features/topics/`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -17,6 +17,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
     options_of,
     store_messages,
 )
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
@@ -28,11 +29,8 @@ from raftq.queues.features.unique_jobs import HELD_PREFIX
 from raftq.queues.replies import Refused, Reply
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def apply_to_topic(model: Model, meta: Meta, command: Any) -> Reply:
+def apply_to_topic(model: ModelState, meta: Meta, command: Any) -> Reply:
     topic = model.topics.get(command.topic)
     match command:
         case commands.DefineTopicWithMetadata():
@@ -90,12 +88,12 @@ def _subscribe_durable(meta: Meta, command: commands.SubscribeDurable, topic: To
     return replies.TopicDefined(created=before is None)
 
 
-def _exists(model: Model, key: str) -> bool:
+def _exists(model: ModelState, key: str) -> bool:
     return key in model.queues or key in model.partitioned
 
 
 def _define_topic_with_metadata(
-    model: Model, meta: Meta, command: commands.DefineTopicWithMetadata, topic: Topic | None
+    model: ModelState, meta: Meta, command: commands.DefineTopicWithMetadata, topic: Topic | None
 ) -> Reply:
     if model.version < command.since:
         return TOO_EARLY
@@ -113,7 +111,7 @@ def _define_topic_with_metadata(
     return replies.TopicDefinedWithMetadata(metadata)
 
 
-def publish(model: Model, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
+def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Topic) -> Reply:
     """Enqueue into each subscribed queue the messages that its filter matches, each message as a separate
     `EnqueuePart`.
     """
@@ -179,5 +177,5 @@ def _matches(message_filter: filters.Filter, command: commands.Publish, position
     return message_filter.matches_parsed(attributes, filters.parse_body(message.body))
 
 
-def filter_needs_newer_version(model: Model, message_filter: bytes) -> bool:
+def filter_needs_newer_version(model: ModelState, message_filter: bytes) -> bool:
     return filters.parse(message_filter).since > model.version

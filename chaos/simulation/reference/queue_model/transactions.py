@@ -5,8 +5,6 @@ The state machine implements this in `transactions.py` and `partition_routing.py
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import msgspec
 
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
@@ -16,6 +14,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
     store_with_options,
 )
 from raftq.chaos.simulation.reference.queue_model.leases import dead_letters_of, named_slots, settle_messages
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID
 from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Slot, size_of
@@ -24,11 +23,8 @@ from raftq.queues.commands import Enqueue, Nack, QueueSettings, Reject
 from raftq.queues.replies import DONE, GONE, Enqueued, OperationFailure, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.chaos.simulation.reference.queue_model.model import Model
 
-
-def transact_partitioned(model: Model, meta: Meta, command: commands.Transact) -> Reply:
+def transact_partitioned(model: ModelState, meta: Meta, command: commands.Transact) -> Reply:
     """Apply a transaction, after splitting its operations on partitioned queues into operations on their
     partitions.
     """
@@ -82,18 +78,18 @@ def transact_partitioned(model: Model, meta: Meta, command: commands.Transact) -
     return replies.Transacted(list(enqueued.values()))
 
 
-def enqueue_partitioned(model: Model, meta: Meta, command: Enqueue) -> Reply:
+def enqueue_partitioned(model: ModelState, meta: Meta, command: Enqueue) -> Reply:
     """Enqueue into a partitioned queue, as a transaction over its partitions."""
     reply = transact_partitioned(model, meta, commands.Transact(command.queue.partition("/")[0], [command]))
     assert isinstance(reply, replies.Transacted)
     return Refused(reply.failures[0].reason) if reply.failures else reply.enqueued[0]
 
 
-def partition_key(model: Model, partitioned: Partitioned, number: int) -> str:
+def partition_key(model: ModelState, partitioned: Partitioned, number: int) -> str:
     return next((key for key in partitioned.keys if model.queues[key].number == number), partitioned.keys[0])
 
 
-def _transact(model: Model, meta: Meta, command: commands.Transact) -> Reply:
+def _transact(model: ModelState, meta: Meta, command: commands.Transact) -> Reply:
     if any(not operation.queue.startswith(f"{command.namespace}/") for operation in command.operations):
         return INVALID
     if obstacles := _operation_failures(model, command) or _full_queue_failures(model, command):
@@ -114,7 +110,7 @@ def _transact(model: Model, meta: Meta, command: commands.Transact) -> Reply:
     return done
 
 
-def _operation_failures(model: Model, command: commands.Transact) -> list[OperationFailure]:
+def _operation_failures(model: ModelState, command: commands.Transact) -> list[OperationFailure]:
     failures: list[OperationFailure] = []
     named: set[Slot] = set()
     dead: list[Message] = []
@@ -151,7 +147,7 @@ def _operation_failures(model: Model, command: commands.Transact) -> list[Operat
     return failures
 
 
-def _full_queue_failures(model: Model, command: commands.Transact) -> list[OperationFailure]:
+def _full_queue_failures(model: ModelState, command: commands.Transact) -> list[OperationFailure]:
     enqueues = [(at, operation) for at, operation in enumerate(command.operations) if isinstance(operation, Enqueue)]
     failures = []
     for at, enqueue in enqueues:

@@ -1,0 +1,60 @@
+"""The state of the reference model, which the functions of each feature in this package read and change."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any
+
+from raftq.chaos.simulation.reference import queue_state
+from raftq.chaos.simulation.reference.batch_model import Batches
+from raftq.chaos.simulation.reference.message_options import MessageOptions
+from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
+from raftq.queues import commands, replies
+from raftq.queues.replies import Reply
+from raftq.replication.state_machine import Meta
+
+
+class ModelState(ABC):
+    """All queues, topics, schedules and tokens of the model.
+
+    The subclass `Model` implements the abstract methods, with which one command can apply another.
+    """
+
+    #: The batch workflows. `Model` creates them, because they need a callback that enqueues their follow-ups.
+    batches: Batches
+
+    def __init__(self) -> None:
+        self.queues: dict[str, Queue] = {}
+        self.topics: dict[str, Topic] = {}
+        self.partitioned: dict[str, Partitioned] = {}
+        self.outcomes = queue_state.Outcomes()
+        #: Queue key -> the metadata that clients have stored with the queue.
+        self.metadata: dict[str, dict[str, str]] = {}
+        #: Schedule key -> (definition, state).
+        self.schedules: dict[str, tuple[commands.Schedule, replies.ScheduleState]] = {}
+        #: Schedule key -> (total ticks, ticks left), for schedules with a repeat limit.
+        self.repeat_limits: dict[str, tuple[int, int]] = {}
+        #: Keys of the schedules that an operator has paused.
+        self.paused_schedules: set[str] = set()
+        #: Token id -> (the command that created the token, wall time and log index of its creation).
+        self.tokens: dict[str, tuple[commands.CreateToken, int, int]] = {}
+        self.first_tokens: set[str] = set()
+        #: The reply cache for transactions, which belong to no single queue.
+        self.requests: queue_state.ReplyCache = {}
+        self.message_options = MessageOptions()
+        self.last_queue = self.last_lease = self.incarnation = 0
+        self.version = 1
+        #: Sequence number of a new queue's first message, and the log index after which a requested `SkipIds` takes
+        #: effect.
+        self.first_number = 1
+        self.skip_after: int | None = None
+        #: The messages that the most recent lease command delivered.
+        self.last_leased: list[Message] = []
+
+    @abstractmethod
+    def dispatch(self, meta: Meta, command: Any) -> Reply:
+        """Apply any command, without consulting the reply cache."""
+
+    @abstractmethod
+    def apply_to_queue(self, meta: Meta, command: Any, queue: Queue) -> Reply:
+        """Apply a command to an existing plain queue, or to one partition of a partitioned queue."""
