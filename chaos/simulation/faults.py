@@ -182,7 +182,7 @@ class _FaultGenerator:
         return {"node": self._pick_node(), "down": lasts, "power": self._rng.random() < 0.3}
 
     def _crash_at(self, lasts: float) -> dict[str, Any]:
-        writes = [f"{what} {moment}" for what in ("log", "tables") for moment in ("begin", "written", "durable")]
+        writes = [f"{what} {stage}" for what in ("log", "tables") for stage in ("begin", "written", "durable")]
         points = [*writes, "log written", "log durable", "send", "install"]
         point = self._rng.choice(points)
         again = round(0.3 * self._rng.random() ** 3, 4) if self._coin() else 0.0

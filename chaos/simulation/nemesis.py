@@ -395,10 +395,10 @@ class Nemesis:
         self._resolve_node(node).send_admin_request(_read_status, self._result_tracer("status"))
 
     def _result_tracer(self, task: str) -> Callable[[Any], None]:
-        def told(result: Any) -> None:
+        def trace_result(result: Any) -> None:
             self._target.trace.line("----", f"{task}: {result!r}")
 
-        return told
+        return trace_result
 
     def _upgrade(self, apart: float) -> None:
         """Do a rolling upgrade: restart the nodes one after another with a newer machine version, which may skip

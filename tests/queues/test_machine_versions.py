@@ -367,7 +367,7 @@ def test_a_bitmap_without_its_batch_ends_the_process(two: Driver) -> None:
     two.txn.delete(two.keys(keys.BLOCK)[0])
     two.restart()
     two.lease_ms += COMPACTION_DELAY_MS
-    with pytest.raises(InvariantBroken, match="has no batch"):
+    with pytest.raises(InvariantBroken, match="has no block"):
         two.do(Expire())
 
 

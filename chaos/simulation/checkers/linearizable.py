@@ -166,7 +166,9 @@ class LinearizabilityChecker:
             self._check_in_log(op)
         other = self._acknowledged.setdefault(log_position, op)
         if other is not op:
-            raise Violation("one place a reply", f"{_describe_op(op)} has the place of {_describe_op(other)}")
+            raise Violation(
+                "one log position per reply", f"{_describe_op(op)} has the position of {_describe_op(other)}"
+            )
         self._check_order(op, log_position, floor)
         self._raise_floor(log_position, op)
         if log_position[0] <= self._model_index:
@@ -189,7 +191,9 @@ class LinearizabilityChecker:
     def _check_reply(self, op: Op) -> None:
         result = self._model_results[op.log_position]
         if strip_details(op.reply) != result.reply:
-            raise Violation("linearizability", f"{_describe_op(op)} was told {op.reply}, the model says {result.reply}")
+            raise Violation(
+                "linearizability", f"{_describe_op(op)} got the reply {op.reply}, the model says {result.reply}"
+            )
         if result.messages is not None and list(op.messages or ()) != result.messages:
             raise Violation(
                 "linearizability", f"{_describe_op(op)} got {op.messages}, the model gives {result.messages}"

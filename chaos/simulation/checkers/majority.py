@@ -84,7 +84,7 @@ class MajorityChecker:
                 continue
             reported = self._reported_match.get((term, node), 0)
             if match > reported:
-                wrong = f"in this term it told of {reported}"
+                wrong = f"in this term it reported {reported}"
             elif node in self._lost_folders or match < first or self._disks[node].term > term:
                 continue
             elif not self._has_on_disk(node, match, self._raft.term_at(view, match)):

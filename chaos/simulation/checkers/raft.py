@@ -73,7 +73,7 @@ class RaftChecker:
         state.view, state.incarnation = view, view.incarnation
         state.term, state.commit, state.applied = view.term, view.commit_index, view.applied_index
         if view.term < state.sent_term:
-            raise Violation("term", f"{view.id} starts in term {view.term}, but had told of term {state.sent_term}")
+            raise Violation("term", f"{view.id} starts in term {view.term}, but had sent term {state.sent_term}")
         if view.commit_index < view.synced_commit:
             raise Violation(
                 "commit index",
@@ -161,7 +161,7 @@ class RaftChecker:
         sent_vote, vote = state.votes.get(state.term), view.vote
         if sent_vote is not None and vote != sent_vote:
             raise Violation(
-                "one vote a term", f"{view.id} votes for {vote} in term {state.term}, but told {sent_vote} so"
+                "one vote a term", f"{view.id} votes for {vote} in term {state.term}, but had voted for {sent_vote}"
             )
 
     @staticmethod
@@ -171,7 +171,7 @@ class RaftChecker:
         if term == view.term and index > view.last_index:
             raise Violation(
                 "acknowledged entries stay",
-                f"{view.id} told the leader of term {term} of entry {index}, but its log ends at {view.last_index}",
+                f"{view.id} acknowledged entry {index} in term {term}, but its log ends at {view.last_index}",
             )
 
     def view(self, node: str) -> NodeView:

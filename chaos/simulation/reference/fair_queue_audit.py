@@ -79,4 +79,4 @@ def check(
     in_main_list = sum(head.unread + head.returned for head in queue.heads)
     main_list_max = MAIN_LIST_MAX if queue.settings.max_leased_per_group is None else 0
     if of_queue(SUBQUEUE) != subqueues or (is_fair and in_main_list > main_list_max) > bool(of_queue(MIGRATION)):
-        raise_invariant_broken(f"lanes of {queue.key}, or nothing moves the messages that are in line")
+        raise_invariant_broken(f"subqueues of {queue.key}, or no migration empties its main list")

@@ -116,7 +116,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     schedules = [decode_schedule(value) for _, value in _table(txn, SCHEDULE)]
     _expect_equal("schedules", cluster.schedules, len(schedules))
     next_ticks = [(item.state.next_ms, schedule_key(item.key)) for item in schedules if item.state.next_ms is not None]
-    _expect_equal("moments of schedules", _read_timers(txn, TICK), Counter(next_ticks))
+    _expect_equal("timers of schedules", _read_timers(txn, TICK), Counter(next_ticks))
     by_key = {item.key: item.state for item in schedules}
     for key, value in _table(txn, REPEAT_LIMIT):
         state = by_key.get(key[1:].decode())
@@ -128,11 +128,11 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     _expect_equal("pauses without a paused queue or schedule", pauses - paused, set())
     _check_tokens(txn)
     _expect_equal("deadlines", _read_timers(txn, keys.DEADLINE), _expected_lease_timers(txn))
-    _expect_equal("moments of wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
+    _expect_equal("timers by wall time", _read_timers(txn, keys.WALL_TIMER), _expected_wall_timers(txn))
     ends = Counter((decode_outcome(value).expires_ms, key) for key, value in _table(txn, OUTCOME))
     shared = [(key, decode_shared(value)) for key, value in _table(txn, keys.REQUEST) if is_shared(key)]
     ends.update((cleanup_ms(item.expires_ms), key) for key, item in shared)
-    _expect_equal("moments of ends and shared requests", _read_timers(txn, keys.CLEANUP_TIMER), ends)
+    _expect_equal("timers of outcomes and shared replies", _read_timers(txn, keys.CLEANUP_TIMER), ends)
     live: dict[int, dict[_Position, int]] = {}
     for queue in queues.values():
         scan = _QueueAudit(txn, queue, sparse)
@@ -274,7 +274,7 @@ class _SparseBlocks:
             return
         kept = sum(block.size(offset, 1) > 0 for offset in range(block.count))
         if sparseness(block.count, kept) < sparseness(block.count, live):
-            raise_invariant_broken(f"batch {key.hex()} of {block.count} keeps {kept} messages for {live} that live")
+            raise_invariant_broken(f"block {key.hex()} of {block.count} keeps {kept} messages for {live} that live")
 
 
 class _QueueAudit:
@@ -336,10 +336,10 @@ class _QueueAudit:
         enqueued_ms = {position: self.stored[position][0].enqueued_at_ms for position in self.live}
         oldest_ms = age_audit.check(self.txn, queue, enqueued_ms, self.ready)
         if retention_ms is None:
-            _expect_equal(f"moment of {queue.key}, which keeps all", due_ms, None)
+            _expect_equal(f"retention timer of {queue.key}, which has no retention", due_ms, None)
         elif oldest_ms is not None and (due_ms is None or due_ms > max(oldest_ms + retention_ms, now_ms + 1)):
             raise_invariant_broken(
-                f"{queue.key} is looked at at {due_ms}, what has aged since {oldest_ms} is past {retention_ms}"
+                f"retention timer of {queue.key} at {due_ms} is too late for {oldest_ms} plus {retention_ms} ms"
             )
 
     def _scan_table(self, table: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -348,12 +348,12 @@ class _QueueAudit:
 
     def _add_block(self, priority: int, first: int, aside: bool, block: Block) -> None:
         if (priority, first) in self.blocks or not 0 < first <= first + block.count <= self.queue.next_number:
-            raise_invariant_broken(f"batch {priority}-{first} of {self.queue.key} has numbers that it cannot have")
+            raise_invariant_broken(f"block {priority}-{first} of {self.queue.key} has numbers that it cannot have")
         self.blocks[priority, first] = (aside, block)
         for offset in range(block.count):
             position = priority, first + offset
             if position in self.live:
-                raise_invariant_broken(f"two batches hold message {position} of {self.queue.key}")
+                raise_invariant_broken(f"two blocks hold message {position} of {self.queue.key}")
             self.live[position] = block.size(offset, 1)
             self.stored[position] = block, offset
             if self.queue.settings.max_leased_per_group is not None and self.live[position] and block.group(offset):
@@ -367,7 +367,7 @@ class _QueueAudit:
             _, block = self.blocks[priority, first]
             bits = records.decode_bits(value)
             if not 0 < bits < (1 << block.count) - 1:
-                raise_invariant_broken(f"bitmap {bits:b} of a batch of {block.count}")
+                raise_invariant_broken(f"bitmap {bits:b} of a block of {block.count}")
             if self.sparse is not None:
                 self.sparse.check(key, block, block.count - bits.bit_count())
             for offset in range(block.count):
@@ -397,7 +397,7 @@ class _QueueAudit:
         for key, value in self._scan_table(table):
             message_range = decode_range(value)
             _expect_equal(
-                f"place of a {what} piece", keys.position_of(key), (message_range.priority, message_range.first)
+                f"position of a {what} range", keys.position_of(key), (message_range.priority, message_range.first)
             )
             self._add_holder(message_range, (1 << message_range.count) - 1)
             if table != keys.DELAYED:
@@ -415,7 +415,7 @@ class _QueueAudit:
         count = 0
         for key, value in self._scan_table(SUBQUEUE_ENTRY):
             entry = decode_entry(value)
-            _expect_equal("place of messages in a lane", keys.position_of(key), (entry.priority, entry.first))
+            _expect_equal("position of messages in a subqueue", keys.position_of(key), (entry.priority, entry.first))
             _, block = self.blocks[entry.priority, entry.block]
             entry.bytes = block.size(entry.first - entry.block, entry.count)
             self._add_holder(entry, entry.bitmap())
@@ -618,7 +618,7 @@ class _QueueAudit:
                 "slots of the deadlines", sum(bits for _, bits in records.deadlines(lease)), (1 << lease.count) - 1
             )
             _expect_equal("acked but not settled", records.decode_bits(lease.acked) & held, 0)
-            _expect_equal("pieces of a lease", bool(lease.ranges), bool(held))
+            _expect_equal("ranges of a lease", bool(lease.ranges), bool(held))
             count += held.bit_count()
             for message_range in lease.ranges:
                 self._add_holder(message_range, held & ((1 << message_range.count) - 1))
@@ -652,9 +652,9 @@ class _QueueAudit:
                 else message_range.bytes
             )
             found = (message_range.in_side_table, message_range.block_count, message_range.bytes)
-            _expect_equal(f"what {message_range} knows of its batch", found, (aside, block.count, size))
+            _expect_equal(f"what {message_range} knows of its block", found, (aside, block.count, size))
         elif bits:
-            raise_invariant_broken(f"{message_range} has no batch")
+            raise_invariant_broken(f"{message_range} has no block")
         held = [
             (message_range.priority, message_range.first + offset)
             for offset in range(message_range.count)

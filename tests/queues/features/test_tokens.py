@@ -227,5 +227,5 @@ def test_the_audit_counts_tokens_and_their_moments(three: Driver) -> None:
     three.txn.put(tokens.TOKENS + TOKEN.encode(), value)
     [moment] = three.keys(keys.WALL_TIMER)
     three.txn.delete(moment)
-    with pytest.raises(InvariantBroken, match="moments of wall time"):
+    with pytest.raises(InvariantBroken, match="timers by wall time"):
         table_audit.check(three.txn)

@@ -266,7 +266,7 @@ def test_one_place_for_two_replies(run: Run) -> None:
     one, two = run.client.begin(put("a")), run.client.begin(put("a"))
     index = run.commit(put("a"))
     run.end(one, index)
-    run.breaks("one place a reply", lambda: run.end(two, index))
+    run.breaks("one log position per reply", lambda: run.end(two, index))
 
 
 def test_a_write_that_comes_before_a_read_that_had_returned(run: Run) -> None:
