@@ -198,7 +198,7 @@ class Cycle(Generic[View]):
             round_before = raft.round
             self._step()
             if raft.is_leader:
-                # apply first, so that new commands are checked against the newest state
+                # Apply first, so that new commands are checked against the newest state.
                 applier.apply(raft.commit_index)
                 applier.append_pending(round_before)
             ready = raft.ready(write=self._roster.dirty)
@@ -228,7 +228,7 @@ class Cycle(Generic[View]):
     def _on_idle(self) -> None:
         """Called when a cycle has no log record to write. Does the work that may not run during a log write."""
         remaining = self._raft.election_in
-        # campaign on time: rounding up to a tick would make followers campaign simultaneously
+        # Campaign on time: rounding up to the next tick would make followers campaign simultaneously.
         if remaining < self.config.tick:
             self._loop.call_later(max(remaining, 0), self._schedule)
         self._applier.checkpoint()

@@ -199,7 +199,7 @@ class RaftReplica(Cycle[View]):
                     self._peers.send([successor], {"type": "timeout_now", "term": self._raft.term})
                     self._has_handed_over = True
         if self._is_write_stalled(now):
-            # this node cannot apply entries now, but another node can serve the reads
+            # This node cannot apply entries now, but another node can serve the reads.
             self._applier.forwarder.refuse_reads()
         elif elapsed > self.config.timing.heartbeat / 2:
             self._ping()

@@ -129,7 +129,7 @@ class LogReader:
                 if empty is None:
                     missing = log_format.path_after(self.folder, newest.path).name
                     raise damaged(newest.path, self._end, f"the log continues in {missing}, which is missing")
-                # its space was allocated before the end marker was written
+                # The new segment's space was allocated before the previous segment's end marker was written.
                 if (size := empty.stat().st_size) < 2 * ALIGNED:
                     raise damaged(empty, size, "the file was cut short, and has no record")
         elif empty is not None and empty != log_format.path_after(self.folder, None):

@@ -300,7 +300,7 @@ class Link(asyncio.Protocol):
         """Close the connection because the peer failed to authenticate or sent malformed data."""
         if isinstance(error, AuthenticationFailed):
             self.on_handshake_failed(f"{error}: {_COMPARE_ADVICE}")
-            self._links.log("unproved peer", self.peer_name(), str(error))
+            self._links.log("unauthenticated peer", self.peer_name(), str(error))
             self._hang_up()
         else:
             self.on_handshake_failed(f"{error}: give the address of its peer_listen, not that of its API")
@@ -628,7 +628,7 @@ class AcceptedLink(Link):
         self._channel.write(wire.frame(self._links.hello()))
         if self._is_main:
             self._on_main_hello(peer, hello)
-        # report messages lost with the older connection: its `on_closed` will not, as it is replaced
+        # Messages in flight on the replaced connection are lost. Report that here: its `on_closed` no longer will.
         if older[0] is not None:
             self._links.report_side_loss(peer, "work" if self._is_main else hello.lane)
 

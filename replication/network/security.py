@@ -194,9 +194,7 @@ class FrameMac:
         """
         content, mac = payload[:-MAC_BYTES], payload[-MAC_BYTES:]
         if not hmac.compare_digest(mac, self.sign(len(content), mac_input(content))):
-            raise AuthenticationFailed(
-                "a frame without the seal that is due: it was changed, repeated, or left out on the way"
-            )
+            raise AuthenticationFailed("a frame has a wrong MAC: frames were changed, repeated, or left out on the way")
         return content
 
 

@@ -82,7 +82,7 @@ class Elections(State):
             and not self.is_leader
             and self._up_to_date(message)
             and self._is_eligible(message["last_index"])
-            # a node that waits to be added has a new data folder, and may have forgotten a vote
+            # A node that waits to be added has no members yet. It must not vote: it may have forgotten a vote.
             and bool(self.configuration.members)
         )
         if granted:

@@ -103,7 +103,7 @@ class Raft(Elections, Leader, Follower):
         if applied <= self.commit_index or self.is_leader:
             raise InvariantBroken(f"a snapshot at {applied} was installed over commit index {self.commit_index}")
         term, vote = self.term, self.vote
-        # abort any campaign: votes under the old configuration no longer count
+        # Abort any campaign: votes under the old configuration no longer count.
         self._become_follower(term, self.leader)
         self._load_journal(journal, applied, base)
         if (term, vote) != (self.term, self.vote):

@@ -1,4 +1,4 @@
-"""When the leader asks its state machine what is due."""
+"""When the leader polls its state machine for due commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients take turns when more waits than an entry can hold."""
+"""Clients are served round robin when more commands wait than an entry can hold."""
 
 from __future__ import annotations
 

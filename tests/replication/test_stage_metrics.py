@@ -1,4 +1,4 @@
-"""Durations are measured once per entry or commit."""
+"""Latencies are measured once per log entry or log write."""
 
 from __future__ import annotations
 

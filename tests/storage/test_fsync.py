@@ -1,4 +1,4 @@
-"""What is synced on macOS, with its parts replaced."""
+"""Which sync calls are made on macOS, with the system calls mocked."""
 
 from __future__ import annotations
 

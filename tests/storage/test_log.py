@@ -1,4 +1,4 @@
-"""The log on disk: a list that can be truncated and cut, and after a crash exactly what was synced."""
+"""The log on disk: a list that can be truncated and compacted, and after a crash has exactly what was synced."""
 
 from __future__ import annotations
 

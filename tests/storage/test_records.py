@@ -1,4 +1,4 @@
-"""Records of all sizes. Large values are divided into parts, each of which fits into any free page."""
+"""Records of all sizes. Large values are split into parts, each of which fits into any free page."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The writer: batches are written one after the other, in a thread of its own, and after a failure none."""
+"""The writer thread writes items one after the other, and nothing after a failure."""
 
 from __future__ import annotations
 

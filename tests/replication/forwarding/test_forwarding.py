@@ -1,4 +1,4 @@
-"""Commands and reads of a follower's clients."""
+"""Followers forward their clients' commands and reads to the leader."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress

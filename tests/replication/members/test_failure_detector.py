@@ -1,4 +1,4 @@
-"""Members that hang are found, and no healthy one is."""
+"""The failure detector finds members that hang, and never suspects a healthy member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The leader knows since when a member is in trouble, and that one which catches up is not."""
+"""The leader tracks how long a member has had a health problem. A member that is catching up is not reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which data folders are admitted and which are refused: by configuration, by uuid, and by forgotten promises."""
+"""Which peers are admitted and which are refused: by configuration, by data folder uuid, and for rolled-back data."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Connections between nodes over real sockets: which nodes are admitted, what arrives, how a loss is reported, and
-what strangers can do.
-"""
+"""Connections between nodes over real sockets: admission, delivery, disconnects, and limits on unidentified hosts."""
 
 from __future__ import annotations
 

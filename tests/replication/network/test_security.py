@@ -1,4 +1,4 @@
-"""The peer port under attack: strangers, repeated and changed bytes, and floods."""
+"""The peer port under attack: unauthenticated hosts, replayed and modified bytes, and floods."""
 
 from __future__ import annotations
 
@@ -193,8 +193,8 @@ async def test_a_stranger_without_the_secret_gets_no_byte(cluster: Cluster) -> N
             assert await _rest(reader) == b""
             writer.close()
     assert [(entry["event"], entry["peer"], entry["reason"]) for entry in logs[:2]] == [
-        ("unproved peer", "127.0.0.1", "it opens without a cluster secret, and this node asks for one"),
-        ("unproved peer", "127.0.0.1", "it has another cluster secret"),
+        ("unauthenticated peer", "127.0.0.1", "it opens without a cluster secret, and this node asks for one"),
+        ("unauthenticated peer", "127.0.0.1", "it has another cluster secret"),
     ]
     await goes_on(a, b, 1)
 
@@ -296,7 +296,7 @@ async def test_an_invalid_certificate_is_refused(
         assert await _rest(reader) == b""
         writer.close()
     await until(lambda: len(a.peers.unidentified) == 0)
-    assert [entry["event"] for entry in logs] == ["unproved peer"]
+    assert [entry["event"] for entry in logs] == ["unauthenticated peer"]
     assert logs[0]["reason"].startswith("TLS fails: ")
     await goes_on(a, b, 1)
 
@@ -375,7 +375,7 @@ async def test_a_repeated_opening_learns_nothing_and_disconnects_no_node(cluster
             writer.write(recorded[76:])
             assert await _rest(reader) == b""
             writer.close()
-        assert [entry["event"] for entry in logs] == ["unproved peer"]
+        assert [entry["event"] for entry in logs] == ["unauthenticated peer"]
         assert a.events == events
         assert b.peers.send(["a"], mark(2)) == ["a"]
         await a.saw("message", "b", mark(2))
@@ -394,7 +394,9 @@ async def test_a_node_does_not_accept_its_own_bytes(cluster: Cluster) -> None:
     async with await asyncio.start_server(reflect, host, int(port)):
         with capture_logs() as logs:
             a = await cluster.start("a", "ab", security=security)
-            await until(lambda: ("unproved peer", "b") in [(entry["event"], entry.get("peer")) for entry in logs])
+            await until(
+                lambda: ("unauthenticated peer", "b") in [(entry["event"], entry.get("peer")) for entry in logs]
+            )
         assert a.events == []
         await a.peers.close()
     async with Way(cluster, "a") as way:

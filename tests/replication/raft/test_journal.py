@@ -1,4 +1,4 @@
-"""The journal: a log with a bounded tail in memory, and after a crash exactly what was committed."""
+"""The journal: a log with a bounded tail in memory, which after a crash has exactly what was synced."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When a leader with a slow disk stops leading. Times are in seconds; a commit may take 2."""
+"""When a leader with a slow disk steps down. Times are in seconds; a log write may take 2."""
 
 from __future__ import annotations
 
