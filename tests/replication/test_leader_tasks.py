@@ -30,7 +30,7 @@ class Scene:
     def __init__(self) -> None:
         self.machine = Machine()
         self.proposals = proposals()
-        disks: Any = type("Disks", (), {"low": lambda _: []})()
+        disks: Any = type("Disks", (), {"low_nodes": lambda _: []})()
         self.agenda = LeaderTasks(self.proposals._config, lambda: 100.0, disks, self.proposals)
 
     def look(self, answer: DueWork, ahead_ms: int = 0) -> float:

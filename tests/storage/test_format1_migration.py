@@ -21,13 +21,18 @@ from tests.storage.formats import views
 OLD, SECOND = (Path(__file__).parent / "formats" / name for name in ("v4", "v6"))
 
 #: Steps of the conversion, in order.
-STEPS = ["environment.Environment._prepared", "format1.copy_log", "format1.finish", "environment.Environment._open_log"]
+STEPS = [
+    "environment.Environment._prepare_log",
+    "format1_migration.copy_log",
+    "format1_migration.finish",
+    "environment.Environment._open_log",
+]
 
 #: Arguments: folder, step, "before" or "after". Opens the folder, and ends at that point like a crash.
 _CRASH = """
 import os, sys
 from pathlib import Path
-from raftq.storage import environment, format1
+from raftq.storage import environment, format1_migration
 *owner, name = sys.argv[2].split(".")
 owner = eval(".".join(owner))
 done = getattr(owner, name)

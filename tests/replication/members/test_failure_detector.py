@@ -15,7 +15,7 @@ class Node:
 
     def __init__(self, leader: str | None) -> None:
         self.raft = SimpleNamespace(id="a", voters=("a", "b", "c"), others=["b", "c"], contact=lambda _node: None)
-        self.raft.heard_leader = lambda: self.raft.leader is not None
+        self.raft.has_active_leader = lambda: self.raft.leader is not None
         self.follow(leader)
         self.connected = {"b", "c"}
         self.silence = FailureDetector(cast("Any", self.raft), lambda node: node in self.connected)

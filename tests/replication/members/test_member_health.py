@@ -82,11 +82,11 @@ def test_a_follower_that_loads_a_snapshot_does_not_lag() -> None:
 def test_troubles_have_the_time_since_they_began_and_end_with_their_cause() -> None:
     leader = Leader()
     leader.clocks["b"] = 1500.0
-    leader.disks.near["b"] = 1 << 20
+    leader.disks.near_reserve["b"] = 1 << 20
     assert leader.run(11) == {"clock": 10, "disk-near": 10}
     leader.clocks["b"] = 0.0
     assert leader.run(1) == {"disk-near": 11}
-    leader.disks.low = lambda: ["b"]
+    leader.disks.low_nodes = lambda: ["b"]
     assert leader.run(1) == {"disk-low": 0}
 
 
