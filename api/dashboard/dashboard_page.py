@@ -39,7 +39,7 @@ _HANDOVER_POLICY = "default-src 'none'; script-src 'self'; base-uri 'none'; form
 _HANDOVER_PAGE = """<!doctype html>
 <title>raftq</title>
 <meta name="token" content="{}">
-<script type="module" src="arrival.js"></script>
+<script type="module" src="token_handover.js"></script>
 """
 _FORM_BYTES_MAX = 1024
 

@@ -409,7 +409,7 @@ def test_a_click_reaches_its_link_while_the_figures_change(page: Any, url: str, 
     client.enqueue("moving", [NewMessage(body=2)])
     page.evaluate(
         """async () => {
-            const { live, watch } = await import("./dashboard/live.js");
+            const { live, watch } = await import("./dashboard/live_state.js");
             await new Promise(done => watch(() => live.queues.get("moving").ready === 2 && done()));
         }"""
     )

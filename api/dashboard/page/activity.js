@@ -1,104 +1,104 @@
-// What happened in the cluster: who deleted, purged, paused or changed what, new leaders, restarts, and why work was stuck. The newest comes first.
+// The Activity view: operator actions (deletes, purges, pauses, changes), leader changes, restarts, and causes of stuck work, newest first.
 
-import { keepFilter, to, within } from "./address.js";
-import { titleOf } from "./cause_kinds.js";
-import { h, show } from "./dom.js";
-import { clock, count, counted, inLocalTime, time } from "./format.js";
+import { causeTitle } from "./cause_types.js";
+import { h, render } from "./dom.js";
+import { clock, count, inLocalTime, pluralize, time } from "./format.js";
 import { get } from "./http.js";
+import { storeFilter, urlIn, urlOf } from "./routing.js";
 import { Table } from "./table.js";
 
-const LOAD_MS = 5000;
-/** Actions in the list: as many as a node answers. */
-const SHOWN_MAX = 500;
+const POLL_MS = 5000;
+/** Number of actions to request: the most that a node returns. */
+const ROWS_MAX = 500;
 
-/** Kind of the thing that was changed -> the address of its view. */
-const PLACES = {
-  queue: ({ namespace, name }) => within(namespace, "queues", name),
-  topic: ({ namespace, name }) => within(namespace, "topics", name),
-  schedule: ({ namespace }) => within(namespace, "schedules"),
-  token: () => to("tokens"),
-  node: () => to("cluster"),
+/** Kind of the changed object -> function that returns the URL of its view. */
+const LINKS = {
+  queue: ({ namespace, name }) => urlIn(namespace, "queues", name),
+  topic: ({ namespace, name }) => urlIn(namespace, "topics", name),
+  schedule: ({ namespace }) => urlIn(namespace, "schedules"),
+  token: () => urlOf("tokens"),
+  node: () => urlOf("cluster"),
 };
 
-const nameOf = (one) => (one.namespace && one.namespace !== "default" ? `${one.namespace}/${one.name}` : one.name);
+const nameOf = (action) => (action.namespace && action.namespace !== "default" ? `${action.namespace}/${action.name}` : action.name);
 
-const target = (one) => {
-  const name = nameOf(one);
-  const place = one.did !== "deleted" && PLACES[one.kind]?.(one);
-  return [place ? h("a", { class: "name", href: place, title: name }, name) : h("span", { title: name }, name), h("span", { class: "note" }, one.kind)];
+const target = (action) => {
+  const name = nameOf(action);
+  const href = action.did !== "deleted" && LINKS[action.kind]?.(action);
+  return [href ? h("a", { class: "name", href, title: name }, name) : h("span", { title: name }, name), h("span", { class: "note" }, action.kind)];
 };
 
-const isCause = (one) => "text" in one.changes;
+const isCause = (action) => "text" in action.changes;
 
-/** Return what was done, or what was wrong. */
-export const didOf = (one) => (isCause(one) ? titleOf({ type: one.did }) : one.did);
+/** Return the title of a row: the operator's action, or the name of the cause. */
+export const actionTitle = (action) => (isCause(action) ? causeTitle({ type: action.did }) : action.did);
 
-/** Return until when a cause held, and its sentence. */
-const pastOf = ({ text, ended_at_ms: ended, times, others }) => {
+/** Describe a past cause of stuck work: until when it lasted, and its text. */
+const describeCause = ({ text, ended_at_ms: ended, times, others }) => {
   const until = ended ? `until ${clock(ended).slice(0, 5)}` : "still so";
   return `${until}${times ? `, ${count(times)} times` : ""}${others ? `, with ${count(others)} others` : ""}: ${inLocalTime(text.replaceAll("`", ""))}`;
 };
 
-/** Return the new settings of an action in words, or those of a cause. */
-export const changesOf = (one) => (isCause(one) ? pastOf(one.changes) : settingsOf(one));
+/** Return the text of the Changes column: an action's new settings, or the description of a cause. */
+export const describeChanges = (action) => (isCause(action) ? describeCause(action.changes) : describeSettings(action));
 
-const settingsOf = (one) => Object.entries(one.changes).map(([name, value]) => `${name.replaceAll("_", " ")}: ${JSON.stringify(value)}`).join(", ");
+const describeSettings = (action) => Object.entries(action.changes).map(([name, value]) => `${name.replaceAll("_", " ")}: ${JSON.stringify(value)}`).join(", ");
 
-/** Give each action a key that it keeps when newer ones come. Several may have happened in one millisecond. */
+/** Give each action a row key that stays the same when newer actions arrive. Several actions may share one millisecond. */
 const withKeys = (actions) => {
   const counts = new Map();
-  for (const one of actions.toReversed()) {
-    counts.set(one.at_ms, (counts.get(one.at_ms) ?? 0) + 1);
-    one.key = `${one.at_ms} ${counts.get(one.at_ms)}`;
+  for (const action of actions.toReversed()) {
+    counts.set(action.at_ms, (counts.get(action.at_ms) ?? 0) + 1);
+    action.key = `${action.at_ms} ${counts.get(action.at_ms)}`;
   }
   return actions;
 };
 
-export const activity = ({ filter: given }) => {
+export const activity = ({ filter: initial }) => {
   let actions = [];
-  const text = (name, label, value) => ({ name, label, value, cell: (one) => h("span", { title: value(one) }, value(one)) });
+  const text = (name, label, value) => ({ name, label, value, cell: (action) => h("span", { title: value(action) }, value(action)) });
   const table = new Table(
     "Activity",
     [
-      { name: "when", label: "When", kind: "time", value: (one) => -one.at_ms, cell: (one) => [time(one.at_ms), h("span", { class: "note narrow" }, one.by)] },
-      { ...text("by", "Who", (one) => one.by), kind: "short" },
-      { ...text("did", "Did", didOf), kind: "short lead" },
+      { name: "when", label: "When", kind: "time", value: (action) => -action.at_ms, cell: (action) => [time(action.at_ms), h("span", { class: "note narrow" }, action.by)] },
+      { ...text("by", "Who", (action) => action.by), kind: "short" },
+      { ...text("did", "Did", actionTitle), kind: "short lead" },
       { name: "what", label: "What", kind: "lead place", value: nameOf, cell: target },
-      text("changes", "Changes", changesOf),
+      text("changes", "Changes", describeChanges),
     ],
-    { key: (one) => one.key, sort: given.sort, descending: given.order === "down", change: () => keep() },
+    { key: (action) => action.key, sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
   const status = h("span", { class: "quiet", role: "status" });
   const problem = h("p", { class: "problem", role: "alert" });
   const search = () => {
-    keep();
+    saveFilter();
     draw(true);
   };
-  const filter = h("input", { type: "search", placeholder: "Filter by time, who, what or change", "aria-label": "Filter", value: given.text, input: search });
-  const moment = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", name, value: given[name], change: () => (keep(), load(true)) }));
-  const times = [moment("from", "From"), moment("to", "To")];
+  const filter = h("input", { type: "search", placeholder: "Filter by time, who, what or change", "aria-label": "Filter", value: initial.text, input: search });
+  const timeInput = (name, label) => h("label", {}, `${label} `, h("input", { type: "datetime-local", name, value: initial[name], change: () => (saveFilter(), load(true)) }));
+  const times = [timeInput("from", "From"), timeInput("to", "To")];
   const [from, until] = times.map((label) => label.querySelector("input"));
-  const keep = () => keepFilter({ text: filter.value.trim(), from: from.value, to: until.value, ...table.order() });
-  const draw = (again = false) => {
+  const saveFilter = () => storeFilter({ text: filter.value.trim(), from: from.value, to: until.value, ...table.order() });
+  const draw = (resort = false) => {
     const wanted = filter.value.trim().toLowerCase();
-    const found = actions.filter((one) => [time(one.at_ms), one.by, didOf(one), one.kind, nameOf(one), changesOf(one)].join("\n").toLowerCase().includes(wanted));
-    show(status, wanted ? `${count(found.length)} of the last ${count(actions.length)} actions` : counted(actions.length, "action"));
-    table.show(found, again);
+    const matches = actions.filter((action) => [time(action.at_ms), action.by, actionTitle(action), action.kind, nameOf(action), describeChanges(action)].join("\n").toLowerCase().includes(wanted));
+    render(status, wanted ? `${count(matches.length)} of the last ${count(actions.length)} actions` : pluralize(actions.length, "action"));
+    table.show(matches, resort);
   };
-  const load = async (again = false) => {
-    const query = new URLSearchParams({ limit: SHOWN_MAX, nodes: true, causes: true });
+  const load = async (resort = false) => {
+    const query = new URLSearchParams({ limit: ROWS_MAX, nodes: true, causes: true });
     if (from.value) query.set("since_ms", Date.parse(from.value));
     if (until.value) query.set("until_ms", Date.parse(until.value));
     try {
-      const found = await get(`v1/activity?${query}`);
-      actions = withKeys(found.actions);
-      show(problem, found.silent_nodes.length > 0 && `${found.silent_nodes.join(", ")} did not answer: actions may be missing.`);
-      draw(again);
+      const response = await get(`v1/activity?${query}`);
+      actions = withKeys(response.actions);
+      render(problem, response.silent_nodes.length > 0 && `${response.silent_nodes.join(", ")} did not answer: actions may be missing.`);
+      draw(resort);
     } catch (error) {
-      show(problem, error.message);
+      render(problem, error.message);
     }
   };
-  const timer = setInterval(() => load(), LOAD_MS);
+  const timer = setInterval(() => load(), POLL_MS);
   load();
   return {
     title: "Activity",

@@ -1,56 +1,56 @@
-// The workers of all queues: what each holds, since when, and how fast it takes messages. Silent ones come first.
+// The Workers view: the workers of all queues, with their leases and lease rates. Silent workers come first.
 
-import { keepFilter, to } from "./address.js";
-import { h, show } from "./dom.js";
+import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
-import { age, count, counted, rate } from "./format.js";
+import { age, count, pluralize, rate } from "./format.js";
 import { get } from "./http.js";
 import { queueLink } from "./links.js";
-import { may } from "./rights.js";
+import { may } from "./permissions.js";
+import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
 
-const LOAD_MS = 5000;
-/** The second look comes sooner: only then the speeds are known. */
-const SECOND_MS = 1500;
-/** Speeds are measured over about this time. */
-const RATE_MS = 15000;
+const POLL_MS = 5000;
+/** The second poll comes sooner than the others, because rates need two samples. */
+const SECOND_POLL_MS = 1500;
+/** Rates are averaged over about this time. */
+const RATE_WINDOW_MS = 15000;
 
-/** The leases of a worker can be ended once it holds one for this time: a button that comes and goes cannot be clicked. */
-const LONG_MS = 10000;
+/** Offer "End leases" only for leases at least this old. For short leases the button would vanish before it could be clicked. */
+const END_BUTTON_DELAY_MS = 10000;
 
-const keyOf = (one) => `${one.queue} ${one.worker}`;
+const keyOf = (worker) => `${worker.queue} ${worker.worker}`;
 
-/** Return a function that gives how many messages a second each worker takes. It gets all workers at each look. */
-const speeds = () => {
-  let known = new Map();
+/** Return a function to call with all workers after each poll. It sets each worker's `speed`, in messages per second. */
+const rateTracker = () => {
+  let samplesByWorker = new Map();
   return (workers) => {
     const now = performance.now();
-    const before = known;
-    known = new Map();
-    for (const one of workers) {
-      const marks = [...(before.get(keyOf(one)) ?? []), { at: now, leased: one.leased }];
-      while (marks.length > 2 && marks[1].at < now - RATE_MS) marks.shift();
-      known.set(keyOf(one), marks);
-      const grown = one.leased - marks[0].leased;
-      one.speed = marks.length > 1 ? (Math.max(grown, 0) * 1000) / (now - marks[0].at) : null;
+    const previous = samplesByWorker;
+    samplesByWorker = new Map();
+    for (const worker of workers) {
+      const samples = [...(previous.get(keyOf(worker)) ?? []), { at: now, leased: worker.leased }];
+      while (samples.length > 2 && samples[1].at < now - RATE_WINDOW_MS) samples.shift();
+      samplesByWorker.set(keyOf(worker), samples);
+      const growth = worker.leased - samples[0].leased;
+      worker.speed = samples.length > 1 ? (Math.max(growth, 0) * 1000) / (now - samples[0].at) : null;
     }
   };
 };
 
-const mayEnd = (one) => one.holds > 0 && Date.now() - one.holds_since_ms > LONG_MS && may("admin", one.queue);
+const mayEnd = (worker) => worker.holds > 0 && Date.now() - worker.holds_since_ms > END_BUTTON_DELAY_MS && may("admin", worker.queue);
 
-const state = (one) => {
-  if (one.silent) return h("span", { class: "problem" }, `silent, asked ${age(one.asked_at_ms)} ago`);
-  if (one.waiting) return "waits for a message";
-  return `asked ${age(one.asked_at_ms)} ago`;
+const state = (worker) => {
+  if (worker.silent) return h("span", { class: "problem" }, `silent, asked ${age(worker.asked_at_ms)} ago`);
+  if (worker.waiting) return "waits for a message";
+  return `asked ${age(worker.asked_at_ms)} ago`;
 };
 
-export const allWorkers = ({ filter: given }) => {
-  const measure = speeds();
+export const allWorkers = ({ filter: initial }) => {
+  const measure = rateTracker();
   let workers = [];
   let timer;
-  const end = async (one) => {
-    await endLeases(one.queue, one.worker);
+  const end = async (worker) => {
+    await endLeases(worker.queue, worker.worker);
     load();
   };
   const table = new Table(
@@ -59,34 +59,34 @@ export const allWorkers = ({ filter: given }) => {
       {
         name: "worker",
         label: "Worker",
-        value: (one) => `${one.silent ? 0 : 1} ${one.worker}`,
-        cell: (one) => [h("strong", { title: one.worker }, one.worker), one.silent && h("span", { class: "note stuck" }, "silent")],
+        value: (worker) => `${worker.silent ? 0 : 1} ${worker.worker}`,
+        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), worker.silent && h("span", { class: "note stuck" }, "silent")],
       },
-      { name: "queue", label: "Queue", kind: "lead", value: (one) => one.queue, cell: (one) => queueLink(one.queue) },
-      { name: "holds", label: "Leased", number: true, kind: "lead", value: (one) => one.holds, cell: (one) => count(one.holds) },
-      { name: "since", label: "Since", number: true, value: (one) => -(one.holds_since_ms ?? Infinity), cell: (one) => age(one.holds_since_ms) },
-      { name: "speed", label: "Speed", number: true, value: (one) => one.speed, cell: (one) => (one.speed === null ? "–" : rate(one.speed)) },
-      { name: "asked", label: "Now", value: (one) => -(one.waiting ? Infinity : one.asked_at_ms), cell: state },
+      { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
+      { name: "holds", label: "Leased", number: true, kind: "lead", value: (worker) => worker.holds, cell: (worker) => count(worker.holds) },
+      { name: "since", label: "Since", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
+      { name: "speed", label: "Speed", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
+      { name: "asked", label: "Now", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
         label: "",
         kind: "short",
-        cell: (one) => mayEnd(one) && h("button", { class: "link", click: () => end(one) }, "End leases"),
+        cell: (worker) => mayEnd(worker) && h("button", { class: "link", click: () => end(worker) }, "End leases"),
       },
     ],
-    { key: keyOf, sort: given.sort, descending: given.order === "down", change: () => keep() },
+    { key: keyOf, sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
   const status = h("span", { class: "quiet", role: "status" });
   const problem = h("p", { class: "problem", role: "alert" });
   const search = () => {
-    keep();
+    saveFilter();
     update(true);
   };
-  const filter = h("input", { type: "search", placeholder: "Filter by worker or queue", "aria-label": "Filter by worker or queue", value: given.text, input: search });
-  const keep = () => keepFilter({ text: filter.value.trim(), ...table.order() });
-  const update = (again = false) => {
+  const filter = h("input", { type: "search", placeholder: "Filter by worker or queue", "aria-label": "Filter by worker or queue", value: initial.text, input: search });
+  const saveFilter = () => storeFilter({ text: filter.value.trim(), ...table.order() });
+  const update = (resort = false) => {
     const text = filter.value.trim().toLowerCase();
-    table.show(workers.filter((one) => keyOf(one).toLowerCase().includes(text)), again);
+    table.show(workers.filter((worker) => keyOf(worker).toLowerCase().includes(text)), resort);
   };
   const load = async () => {
     clearTimeout(timer);
@@ -95,15 +95,15 @@ export const allWorkers = ({ filter: given }) => {
       const { consumers, complete, silent_nodes: nodes } = await get("v1/consumers");
       measure(consumers);
       workers = consumers;
-      const names = new Set(workers.map((one) => one.worker));
-      const silent = new Set(workers.filter((one) => one.silent).map((one) => one.worker));
-      show(status, names.size ? `${counted(names.size, "worker")}${silent.size ? `, ${count(silent.size)} silent` : ""}` : "No worker has asked for messages in the last ten minutes.");
-      show(problem, nodes.length > 0 && `${nodes.join(", ")} did not answer: workers may be missing. `, !complete && "There are more workers than this list has.");
+      const names = new Set(workers.map((worker) => worker.worker));
+      const silent = new Set(workers.filter((worker) => worker.silent).map((worker) => worker.worker));
+      render(status, names.size ? `${pluralize(names.size, "worker")}${silent.size ? `, ${count(silent.size)} silent` : ""}` : "No worker has asked for messages in the last ten minutes.");
+      render(problem, nodes.length > 0 && `${nodes.join(", ")} did not answer: workers may be missing. `, !complete && "There are more workers than this list has.");
       update();
     } catch (error) {
-      show(problem, error.message);
+      render(problem, error.message);
     }
-    if (timer !== null) timer = setTimeout(load, isFirst ? SECOND_MS : LOAD_MS);
+    if (timer !== null) timer = setTimeout(load, isFirst ? SECOND_POLL_MS : POLL_MS);
   };
   load();
   return {

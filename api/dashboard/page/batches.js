@@ -1,98 +1,98 @@
-// Batches: a bar for each that grows while its parts end, the part that it waits for, and the way to its dead letters.
+// The Batches view: for each batch workflow a progress bar, the part that it waits for, and links to its dead letters.
 
-import { filtered, keepFilter, to } from "./address.js";
-import { h, later, show } from "./dom.js";
-import { age, count, counted, duration } from "./format.js";
+import { debounce, h, render } from "./dom.js";
+import { age, count, duration, pluralize } from "./format.js";
 import { get } from "./http.js";
-import { batchAddress, queueLink } from "./links.js";
+import { batchUrl, queueLink } from "./links.js";
+import { storeFilter, urlOf, withFilter } from "./routing.js";
 import { Table } from "./table.js";
 
-const LOAD_MS = 2000;
-const SHOWN_MAX = 200;
-/** Finding the parts of a batch is a scan, so only this many batches show theirs: the oldest ones. */
+const POLL_MS = 2000;
+const ROWS_MAX = 200;
+/** Finding a batch's pending parts needs a scan, so they are loaded only for this many batches, oldest first. */
 const PENDING_MAX = 10;
 
-const bar = (one) => {
-  const gone = one.cancelled + one.lost;
-  const open = one.left - one.dead_letters;
-  const text = `${count(one.acked)} acked, ${count(gone)} cancelled or lost, ${counted(one.dead_letters, "dead letter")}, ${count(open)} still open`;
+const progressBar = (batch) => {
+  const gone = batch.cancelled + batch.lost;
+  const open = batch.left - batch.dead_letters;
+  const text = `${count(batch.acked)} acked, ${count(gone)} cancelled or lost, ${pluralize(batch.dead_letters, "dead letter")}, ${count(open)} still open`;
   const part = (kind, number) => {
     const element = h("span", { class: kind });
-    element.style.width = `${(100 * number) / (one.parts || 1)}%`;
+    element.style.width = `${(100 * number) / (batch.parts || 1)}%`;
     return element;
   };
-  return h("div", { class: "parts", role: "img", "aria-label": text, title: text }, part("acked", one.acked), part("gone", gone), part("dead", one.dead_letters));
+  return h("div", { class: "parts", role: "img", "aria-label": text, title: text }, part("acked", batch.acked), part("gone", gone), part("dead", batch.dead_letters));
 };
 
-const state = (one) => {
-  if (one.state === "failed") return ["failed", h("span", { class: "note look" }, "not closed in time")];
-  return one.fails_at_ms ? `open, fails in ${duration((one.fails_at_ms - Date.now()) / 1000)}` : one.state;
+const state = (batch) => {
+  if (batch.state === "failed") return ["failed", h("span", { class: "note look" }, "not closed in time")];
+  return batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : batch.state;
 };
 
-/** Return the address of the batch's dead letters in a queue. */
-const lettersIn = (queue, one) => filtered(to("queues", queue), { text: one.name });
+/** Return the URL that lists the batch's dead letters in a queue. */
+const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { text: batch.name });
 
-/** Return what a phone shows instead of the last columns. */
-const trouble = (one) => {
-  if (one.state === "failed") return h("span", { class: "note narrow look" }, "failed");
-  const [queue] = one.dead_letter_queues;
-  return queue !== undefined && h("a", { class: "note narrow stuck", href: lettersIn(queue, one) }, counted(one.dead_letters, "dead letter"));
+/** Return the short status that narrow screens show instead of the last columns. */
+const narrowStatus = (batch) => {
+  if (batch.state === "failed") return h("span", { class: "note narrow look" }, "failed");
+  const [queue] = batch.dead_letter_queues;
+  return queue !== undefined && h("a", { class: "note narrow stuck", href: deadLettersUrl(queue, batch) }, pluralize(batch.dead_letters, "dead letter"));
 };
 
-const letters = (one) => [
-  `${counted(one.dead_letters, "dead letter")} in `,
-  one.dead_letter_queues.map((queue, at) => [at > 0 && ", ", h("a", { class: "name", href: lettersIn(queue, one) }, queue)]),
+const deadLetterLinks = (batch) => [
+  `${pluralize(batch.dead_letters, "dead letter")} in `,
+  batch.dead_letter_queues.map((queue, index) => [index > 0 && ", ", h("a", { class: "name", href: deadLettersUrl(queue, batch) }, queue)]),
 ];
 
-const isWaiting = (one) => one.left > 0 && !one.ended_at_ms;
+const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
 
-/** Return the pending parts of the oldest waiting batches, by name. An older node or a busy one returns none. */
+/** Return batch name -> pending parts, for the oldest waiting batches. The value is null if the node is busy or too old. */
 const loadPending = async (all) => {
   const oldest = all.filter(isWaiting).sort((a, b) => a.created_at_ms - b.created_at_ms);
-  const load = async (one) => [one.name, await get(`v1/batches/${encodeURIComponent(one.name)}/pending`).catch(() => null)];
+  const load = async (batch) => [batch.name, await get(`v1/batches/${encodeURIComponent(batch.name)}/pending`).catch(() => null)];
   return new Map(await Promise.all(oldest.slice(0, PENDING_MAX).map(load)));
 };
 
-/** Return the queue, message and worker of the first part that is no dead letter. */
-const firstPart = (one, pending) => {
-  if (pending === undefined) return h("a", { href: batchAddress(one.name) }, "show parts");
-  const part = pending?.parts.find((each) => !each.dead_letter);
-  const open = one.left - one.dead_letters;
-  if (!part) return h("span", { class: "quiet" }, `${counted(open, "part")}${pending?.complete ? " not sent yet" : ""}`);
+/** Describe the first pending part that is not a dead letter: its queue, message and worker. */
+const firstPart = (batch, pending) => {
+  if (pending === undefined) return h("a", { href: batchUrl(batch.name) }, "show parts");
+  const part = pending?.parts.find((candidate) => !candidate.dead_letter);
+  const open = batch.left - batch.dead_letters;
+  if (!part) return h("span", { class: "quiet" }, `${pluralize(open, "part")}${pending?.complete ? " not sent yet" : ""}`);
   const text = `, ${part.worker ? `leased by ${part.worker}` : part.state}${open > 1 ? `, and ${count(open - 1)} more` : ""}`;
-  const message = h("a", { href: filtered(to("queues", part.queue), { message: part.id }) }, part.id);
+  const message = h("a", { href: withFilter(urlOf("queues", part.queue), { message: part.id }) }, part.id);
   return h("span", { title: `${part.queue} ${part.id}${text}` }, queueLink(part.queue), " ", message, text);
 };
 
-const waitsFor = (one, pending) => {
-  const hasOthers = isWaiting(one) && one.left > one.dead_letters;
-  if (!one.dead_letters) return hasOthers ? firstPart(one, pending) : h("span", { class: "quiet" }, "–");
-  return [letters(one), hasOthers && ["; ", firstPart(one, pending)]];
+const waitsFor = (batch, pending) => {
+  const hasOthers = isWaiting(batch) && batch.left > batch.dead_letters;
+  if (!batch.dead_letters) return hasOthers ? firstPart(batch, pending) : h("span", { class: "quiet" }, "–");
+  return [deadLetterLinks(batch), hasOthers && ["; ", firstPart(batch, pending)]];
 };
 
-export const batches = ({ filter: given }) => {
-  let found = [];
+export const batches = ({ filter: initial }) => {
+  let rows = [];
   let pending = new Map();
-  let isUndone = given.undone === "true";
-  let asked = 0;
+  let isUndone = initial.undone === "true";
+  let latestRequest = 0;
   let timer;
   const table = new Table(
     "Batches",
     [
-      { name: "batch", label: "Batch", value: (one) => one.name, cell: (one) => [h("strong", { title: one.name }, one.name), trouble(one)] },
-      { name: "parts", label: "Parts", kind: "lead short", cell: bar },
+      { name: "batch", label: "Batch", value: (batch) => batch.name, cell: (batch) => [h("strong", { title: batch.name }, batch.name), narrowStatus(batch)] },
+      { name: "parts", label: "Parts", kind: "lead short", cell: progressBar },
       {
         name: "ended",
         label: "Ended",
         kind: "lead short",
-        value: (one) => (one.parts - one.left) / (one.parts || 1),
-        cell: (one) => `${count(one.parts - one.left)} of ${count(one.parts)}`,
+        value: (batch) => (batch.parts - batch.left) / (batch.parts || 1),
+        cell: (batch) => `${count(batch.parts - batch.left)} of ${count(batch.parts)}`,
       },
-      { name: "letters", label: "Waits for", kind: "wide", value: (one) => -one.dead_letters, cell: (one) => waitsFor(one, pending.get(one.name)) },
-      { name: "state", label: "State", kind: "place", value: (one) => one.state, cell: state },
-      { name: "age", label: "Age", number: true, value: (one) => -one.created_at_ms, cell: (one) => age(one.created_at_ms) },
+      { name: "letters", label: "Waits for", kind: "wide", value: (batch) => -batch.dead_letters, cell: (batch) => waitsFor(batch, pending.get(batch.name)) },
+      { name: "state", label: "State", kind: "place", value: (batch) => batch.state, cell: state },
+      { name: "age", label: "Age", number: true, value: (batch) => -batch.created_at_ms, cell: (batch) => age(batch.created_at_ms) },
     ],
-    { sort: given.sort, descending: given.order === "down", change: () => keep() },
+    { sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
   const status = h("span", { class: "quiet", role: "status" });
   const problem = h("p", { class: "problem", role: "alert" });
@@ -101,12 +101,12 @@ export const batches = ({ filter: given }) => {
     type: "search",
     placeholder: "Beginning of the name",
     "aria-label": "Beginning of the name",
-    value: given.prefix,
-    input: later(300, () => change()),
+    value: initial.prefix,
+    input: debounce(300, () => change()),
   });
-  const keep = () => keepFilter({ prefix: prefix.value.trim(), undone: isUndone && "true", ...table.order() });
+  const saveFilter = () => storeFilter({ prefix: prefix.value.trim(), undone: isUndone && "true", ...table.order() });
   const change = () => {
-    keep();
+    saveFilter();
     draw();
     load(true);
   };
@@ -116,36 +116,36 @@ export const batches = ({ filter: given }) => {
       change();
     };
     const button = (value, text) => h("button", { "data-key": text, "aria-pressed": String(value === isUndone), click: choose(value) }, text);
-    show(choice, button(false, "all"), button(true, "not done"));
+    render(choice, button(false, "all"), button(true, "not done"));
   };
-  const load = async (again = false) => {
+  const load = async (resort = false) => {
     clearTimeout(timer);
-    asked += 1;
-    const mine = asked;
+    latestRequest += 1;
+    const requestId = latestRequest;
     try {
-      const page = await get(`v1/batches?${new URLSearchParams({ prefix: prefix.value.trim(), undone: isUndone, limit: SHOWN_MAX })}`);
+      const page = await get(`v1/batches?${new URLSearchParams({ prefix: prefix.value.trim(), undone: isUndone, limit: ROWS_MAX })}`);
       const parts = await loadPending(page.batches);
-      if (mine !== asked) return;
-      [found, pending] = [page.batches, parts];
+      if (requestId !== latestRequest) return;
+      [rows, pending] = [page.batches, parts];
       const none = "No batch found. A batch sends a message when all of its parts are done.";
-      show(status, page.cursor ? `The first ${SHOWN_MAX}: others are found by their names.` : found.length ? counted(found.length, "batch", "batches") : none);
-      show(problem);
-      table.show(found, again);
+      render(status, page.cursor ? `The first ${ROWS_MAX}: others are found by their names.` : rows.length ? pluralize(rows.length, "batch", "batches") : none);
+      render(problem);
+      table.show(rows, resort);
     } catch (error) {
-      if (mine !== asked) return;
-      show(problem, error.message);
+      if (requestId !== latestRequest) return;
+      render(problem, error.message);
     }
-    timer = setTimeout(load, LOAD_MS);
+    timer = setTimeout(load, POLL_MS);
   };
   draw();
   load();
   return {
     title: "Batches",
     element: h("div", { class: "full" }, h("div", { class: "bar" }, choice, prefix, status), problem, table.element),
-    update: () => table.show(found),
+    update: () => table.show(rows),
     close() {
       clearTimeout(timer);
-      asked += 1;
+      latestRequest += 1;
     },
   };
 };

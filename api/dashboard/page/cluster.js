@@ -1,19 +1,19 @@
-// The nodes: who leads, how far each has come, and how much room it has.
+// The Cluster view: each node's role, replication lag and disk space, with actions to add or remove nodes and transfer leadership.
 
-import { ask, field } from "./dialog.js";
-import { grid, h, show } from "./dom.js";
+import { field, requestDialog } from "./dialog.js";
+import { h, render, simpleTable } from "./dom.js";
 import { bytes, count } from "./format.js";
 import { get, path } from "./http.js";
-import { live } from "./live.js";
-import { mayManageCluster } from "./rights.js";
+import { live } from "./live_state.js";
+import { mayManageCluster } from "./permissions.js";
 
-const LOAD_MS = 3000;
+const POLL_MS = 3000;
 
 export const cluster = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Nodes" });
   const summary = h("p", { class: "quiet" });
-  const row = (node, own, most, restart) => {
-    const acts = [
+  const row = (node, info, maxApplied, restart) => {
+    const actions = [
       node.id !== live.leader && node.voter && h("button", { class: "link", click: () => transfer(node.id) }, "Make leader"),
       h("button", { class: "link", click: () => remove(node.id) }, "Remove"),
     ];
@@ -22,45 +22,45 @@ export const cluster = () => {
       { "data-key": node.id },
       h("th", { scope: "row" }, node.id),
       h("td", {}, node.reachable ? (node.id === live.leader ? "leader" : node.voter ? "follower" : "learner") : h("span", { class: "problem" }, "unreachable")),
-      h("td", { class: "number" }, own ? count(Math.max(most - own.applied_index, 0)) : "–"),
-      h("td", {}, own?.version ?? node.version ?? "–"),
+      h("td", { class: "number" }, info ? count(Math.max(maxApplied - info.applied_index, 0)) : "–"),
+      h("td", {}, info?.version ?? node.version ?? "–"),
       h("td", { class: "why" }, restart ? restart.safe ? "safe" : h("span", { class: "problem" }, `not now: ${restart.reason}`) : "–"),
-      h("td", { class: "number" }, bytes(own?.disk_free_bytes)),
-      h("td", { class: "number" }, bytes(own?.disk_used_bytes)),
+      h("td", { class: "number" }, bytes(info?.disk_free_bytes)),
+      h("td", { class: "number" }, bytes(info?.disk_used_bytes)),
       h("td", {}, node.peer_address),
-      mayManageCluster() && h("td", {}, acts),
+      mayManageCluster() && h("td", {}, actions),
     );
   };
   const load = async () => {
-    const [found, restarts] = await Promise.all([get("v1/cluster"), get("v1/cluster/restarts").catch(() => null)]);
-    const owns = await Promise.all(found.nodes.map((node) => get(path`v1/cluster/nodes/${node.id}`).catch(() => null)));
-    const most = Math.max(...owns.map((own) => own?.applied_index ?? 0));
-    const heads = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
-    if (mayManageCluster()) heads.Actions = "";
-    show(summary, `Cluster ${found.cluster_id}, term ${found.term}`);
-    show(list, grid(heads, found.nodes.map((node, at) => row(node, owns[at], most, restarts?.nodes.find((one) => one.node === node.id)))));
+    const [status, restarts] = await Promise.all([get("v1/cluster"), get("v1/cluster/restarts").catch(() => null)]);
+    const infos = await Promise.all(status.nodes.map((node) => get(path`v1/cluster/nodes/${node.id}`).catch(() => null)));
+    const maxApplied = Math.max(...infos.map((info) => info?.applied_index ?? 0));
+    const columns = { Node: "", Role: "", "Entries behind": "number", Version: "", Restart: "", "Free disk": "number", Data: "number", "Peer address": "" };
+    if (mayManageCluster()) columns.Actions = "";
+    render(summary, `Cluster ${status.cluster_id}, term ${status.term}`);
+    render(list, simpleTable(columns, status.nodes.map((node, index) => row(node, infos[index], maxApplied, restarts?.nodes.find((entry) => entry.node === node.id)))));
   };
   const transfer = async (node) => {
-    await ask({
+    await requestDialog({
       title: `Make ${node} the leader?`,
       text: "Writes pause for a moment.",
       button: "Transfer leadership",
-      make: () => ({ method: "POST", path: "v1/cluster/leader", body: { node } }),
+      buildRequest: () => ({ method: "POST", path: "v1/cluster/leader", body: { node } }),
     });
     load();
   };
   const remove = async (node) => {
-    await ask({
+    await requestDialog({
       title: `Remove ${node}?`,
       text: "The cluster goes on without it. Its data folder cannot be used again.",
       button: "Remove the node",
       name: node,
-      make: () => ({ method: "DELETE", path: path`v1/cluster/nodes/${node}` }),
+      buildRequest: () => ({ method: "DELETE", path: path`v1/cluster/nodes/${node}` }),
     });
     load();
   };
   const add = async () => {
-    await ask({
+    await requestDialog({
       title: "Add a node",
       text: "Start it with an empty data folder first. It votes once it has caught up.",
       button: "Add",
@@ -69,7 +69,7 @@ export const cluster = () => {
         field("Peer address", "peer_address", { required: true, placeholder: "host:port" }),
         field("Replaces", "replaces", { options: [["", "no node"], ...live.nodes.map((node) => [node.id, node.id])] }),
       ],
-      make: (values) => ({
+      buildRequest: (values) => ({
         method: "POST",
         path: "v1/cluster/nodes",
         body: { id: values.id, peer_address: values.peer_address, ...(values.replaces && { replaces: values.replaces }) },
@@ -77,9 +77,9 @@ export const cluster = () => {
     });
     load();
   };
-  const safe = () => load().catch((error) => show(summary, error.message));
-  const timer = setInterval(safe, LOAD_MS);
-  safe();
+  const loadOrShowError = () => load().catch((error) => render(summary, error.message));
+  const timer = setInterval(loadOrShowError, POLL_MS);
+  loadOrShowError();
   return {
     title: "Cluster",
     actions: [mayManageCluster() && h("button", { class: "main", click: add }, "Add a node")],

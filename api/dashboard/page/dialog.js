@@ -1,12 +1,12 @@
-// Dialogs: each shows the request that it sends, and asks for a name before it destroys anything.
+// Modal dialogs that send an API request. Each shows its request as a curl command, and destructive ones make the user type a name to confirm.
 
-import { h, show } from "./dom.js";
+import { h, render } from "./dom.js";
 import { curl, request } from "./http.js";
 
-/** Commands that a dialog shows. */
+/** Maximum number of curl commands that a dialog shows. */
 const COMMANDS_MAX = 20;
 
-/** Return an input with its label. Its `name` is the field of the dialog's values. */
+/** Return a labelled input. `name` is its key in the values that `buildRequest` receives. */
 export const field = (label, name, props = {}, help = "") => {
   const { options, text, ...rest } = props;
   const id = `field-${name}`;
@@ -17,54 +17,54 @@ export const field = (label, name, props = {}, help = "") => {
   return h("div", { class: "field" }, h("label", { for: id }, label), input, help && h("small", { class: "quiet" }, help));
 };
 
-const script = (requests) => {
-  const lines = requests.slice(0, COMMANDS_MAX).map((one) => curl(one.method, one.path, one.body));
+const curlScript = (requests) => {
+  const lines = requests.slice(0, COMMANDS_MAX).map((item) => curl(item.method, item.path, item.body));
   const more = requests.length - COMMANDS_MAX;
   return [...lines, ...(more > 0 ? [`# and ${more} more, each with the next messages`] : [])].join("\n");
 };
 
 /**
- * Ask, send a request, and return its answer, or null if the user cancels.
+ * Show a dialog, send its request when the user confirms, and return the response, or null if the user cancels.
  *
- * make: returns the request `{method, path, body}` for the values of the fields, or a list of them. It may throw an Error that says what is
- * wrong.
- * name: what the user has to type, because the action destroys something.
- * prepare: returns the title, which it first has to find out. It gets `{say, stopped}`, as `send` does.
- * atOnce: do not wait for the user after that.
- * send: sends what was made in another way. It also gets `{say, stopped}` to show its progress, and to end when the user cancels.
+ * buildRequest: returns the request `{method, path, body}`, or a list of requests, for the values of the fields. It may throw an Error that says what
+ * is wrong.
+ * name: the text that the user must type to confirm a destructive action.
+ * prepare: runs before the user can confirm, and returns the final title. Like `send`, it gets `{onProgress, stopped}`.
+ * autoSubmit: submit as soon as `prepare` has finished, without waiting for the user.
+ * send: replaces the default sending. It gets the built requests, and `{onProgress, stopped}` to report progress and to stop when the user cancels.
  */
-export const ask = ({ title, text = "", fields = [], button, name, make, send, prepare, atOnce }) =>
-  new Promise((done) => {
+export const requestDialog = ({ title, text = "", fields = [], button, name, buildRequest, send, prepare, autoSubmit }) =>
+  new Promise((resolve) => {
     const typed = name && field(`Type ${name} to go on`, "typed-name", { autocomplete: "off", spellcheck: "false" });
     const command = h("code");
     const problem = h("p", { class: "problem", role: "alert" });
     const status = h("p", { role: "status" });
-    const work = { running: false, stopped: false, say: (text) => show(status, text) };
+    const progress = { running: false, stopped: false, onProgress: (text) => render(status, text) };
     let prepared = !prepare;
     const heading = h("h2", {}, title);
-    const go = h("button", { type: "submit", class: name ? "danger" : "main" }, button);
+    const submitButton = h("button", { type: "submit", class: name ? "danger" : "main" }, button);
     const values = () => Object.fromEntries(new FormData(form));
     const update = () => {
-      go.disabled = work.running || !prepared || Boolean(name && values()["typed-name"] !== name);
+      submitButton.disabled = progress.running || !prepared || Boolean(name && values()["typed-name"] !== name);
       try {
-        const made = make(values());
-        show(command, prepared ? script([made].flat()) : "…");
-        show(problem);
+        const requests = buildRequest(values());
+        render(command, prepared ? curlScript([requests].flat()) : "…");
+        render(problem);
       } catch (error) {
-        show(command, error.message);
+        render(command, error.message);
       }
     };
     const submit = async (event) => {
       event.preventDefault();
-      go.disabled = work.running = true;
-      work.stopped = false;
+      submitButton.disabled = progress.running = true;
+      progress.stopped = false;
       try {
-        const made = make(values());
-        end(await (send ? send(made, work) : request(made.method, made.path, made.body)));
+        const requests = buildRequest(values());
+        end(await (send ? send(requests, progress) : request(requests.method, requests.path, requests.body)));
       } catch (error) {
-        go.disabled = work.running = false;
-        if (command.textContent === error.message) show(command); // say it once
-        if (!work.stopped) return show(problem, error.message);
+        submitButton.disabled = progress.running = false;
+        if (command.textContent === error.message) render(command); // do not show the same error twice
+        if (!progress.stopped) return render(problem, error.message);
         notice(error.message);
         end(null);
       }
@@ -77,41 +77,41 @@ export const ask = ({ title, text = "", fields = [], button, name, make, send, p
       fields,
       typed,
       h("details", { open: true }, h("summary", {}, "The same with curl"), h("pre", { tabindex: "0" }, command)),
-      h("footer", {}, problem, status, h("div", { class: "buttons" }, h("button", { type: "button", click: () => leave() }, "Cancel"), go)),
+      h("footer", {}, problem, status, h("div", { class: "buttons" }, h("button", { type: "button", click: () => cancel() }, "Cancel"), submitButton)),
     );
-    const leave = (event) => {
+    const cancel = (event) => {
       event?.preventDefault();
-      work.stopped = true;
-      if (!work.running) end(null); // else the answer ends it: what was changed is told
+      progress.stopped = true;
+      if (!progress.running) end(null); // a running request closes the dialog itself, so that the user learns what was changed
     };
-    const dialog = h("dialog", { "aria-label": title, cancel: leave }, form);
-    const end = (answer) => {
+    const dialog = h("dialog", { "aria-label": title, cancel }, form);
+    const end = (response) => {
       dialog.close();
       dialog.remove();
-      done(answer);
+      resolve(response);
     };
     document.body.append(dialog);
     dialog.showModal();
     update();
-    prepare?.(work).then(
-      (found) => {
-        show(heading, found);
-        dialog.setAttribute("aria-label", found);
-        work.say("");
+    prepare?.(progress).then(
+      (preparedTitle) => {
+        render(heading, preparedTitle);
+        dialog.setAttribute("aria-label", preparedTitle);
+        progress.onProgress("");
         prepared = true;
         update();
-        if (atOnce && dialog.open) form.requestSubmit();
+        if (autoSubmit && dialog.open) form.requestSubmit();
       },
-      (error) => show(problem, error.message),
+      (error) => render(problem, error.message),
     );
   });
 
-/** Cancel all dialogs, because the page shows something else. */
-export const cancelAll = () => {
+/** Cancel all open dialogs, because the user has navigated to another view. */
+export const cancelDialogs = () => {
   for (const dialog of document.querySelectorAll("dialog")) dialog.dispatchEvent(new Event("cancel"));
 };
 
-/** Show a short text at the edge of the page for some seconds. */
+/** Show a toast: a short text at the edge of the page, for a few seconds. */
 export const notice = (text) => {
   const element = h("p", { class: "notice", role: "status" }, text);
   document.body.append(element);

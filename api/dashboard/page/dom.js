@@ -1,16 +1,16 @@
-// Creates and changes elements. Texts of users are always set as text, never as markup.
+// Helpers that create DOM elements and patch them in place. User-supplied text is always set as text, never as markup.
 
 const SVG = "http://www.w3.org/2000/svg";
-/** The property of an element that has its listeners: event -> function. */
+/** Key of the element property that stores the element's listeners: event name -> function. */
 const LISTENERS = Symbol("listeners");
 
-/** Attributes that are not copied: the user opens and closes, and styles are set as a property. */
-const OWN = new Set(["open", "style"]);
+/** Attributes that patching does not copy: the user controls `open`, and `style` is set as a property. */
+const PRESERVED_ATTRIBUTES = new Set(["open", "style"]);
 
-const listen = (element, event, work) => {
+const listen = (element, event, callback) => {
   const listeners = (element[LISTENERS] ??= {});
-  if (!(event in listeners)) element.addEventListener(event, (given) => element[LISTENERS][event](given));
-  listeners[event] = work;
+  if (!(event in listeners)) element.addEventListener(event, (fired) => element[LISTENERS][event](fired));
+  listeners[event] = callback;
 };
 
 const fill = (element, props, children) => {
@@ -23,83 +23,83 @@ const fill = (element, props, children) => {
   return element;
 };
 
-/** Return an HTML element. A function among `props` listens to the event of that name. */
+/** Create an HTML element. A function in `props` becomes the listener for the event of that name. */
 export const h = (tag, props, ...children) => fill(document.createElement(tag), props, children);
 
-/** Return an SVG element. */
+/** Create an SVG element. */
 export const svg = (tag, props, ...children) => fill(document.createElementNS(SVG, tag), props, children);
 
-/** Return a term with its value, for a `<dl class="facts">`. */
+/** Return a label with its value, for a `<dl class="facts">`. */
 export const fact = (label, value) => h("div", {}, h("dt", {}, label), h("dd", {}, value));
 
-/** Return a table. `heads` are its columns: label -> class. */
-export const grid = (heads, rows) =>
+/** Return a plain table. `columns` maps each column's label to its CSS class. */
+export const simpleTable = (columns, rows) =>
   h(
     "table",
     {},
-    h("thead", {}, h("tr", {}, Object.entries(heads).map(([label, kind]) => h("th", { scope: "col", class: kind || null }, label)))),
+    h("thead", {}, h("tr", {}, Object.entries(columns).map(([label, kind]) => h("th", { scope: "col", class: kind || null }, label)))),
     h("tbody", {}, rows),
   );
 
 const events = (node) => Object.keys(node[LISTENERS] ?? {}).join();
-const alike = (old, made) => old.nodeName === made.nodeName && old.dataset?.key === made.dataset?.key && events(old) === events(made);
+const isReusable = (old, fresh) => old.nodeName === fresh.nodeName && old.dataset?.key === fresh.dataset?.key && events(old) === events(fresh);
 
-/** Make `old` equal to `made`. Text in which the user has selected something stays as it is. */
-const change = (old, made) => {
+/** Patch the node `old` to equal `fresh`. Text in which the user has selected something is left unchanged. */
+const patch = (old, fresh) => {
   if (old.nodeType === Node.TEXT_NODE) {
     const selection = getSelection();
-    if (old.data !== made.data && (selection.isCollapsed || !selection.containsNode(old, true))) old.data = made.data;
+    if (old.data !== fresh.data && (selection.isCollapsed || !selection.containsNode(old, true))) old.data = fresh.data;
     return;
   }
-  for (const { name } of [...old.attributes]) if (!made.hasAttribute(name) && !OWN.has(name)) old.removeAttribute(name);
-  for (const { name, value } of made.attributes) if (old.getAttribute(name) !== value && !OWN.has(name)) old.setAttribute(name, value);
-  if (old.style.cssText !== made.style.cssText) old.style.cssText = made.style.cssText; // the page's policy forbids the attribute
-  if (old.type === "checkbox") old.checked = made.checked;
-  if (made[LISTENERS]) Object.assign(old[LISTENERS], made[LISTENERS]);
-  changeChildren(old, made);
+  for (const { name } of [...old.attributes]) if (!fresh.hasAttribute(name) && !PRESERVED_ATTRIBUTES.has(name)) old.removeAttribute(name);
+  for (const { name, value } of fresh.attributes) if (old.getAttribute(name) !== value && !PRESERVED_ATTRIBUTES.has(name)) old.setAttribute(name, value);
+  if (old.style.cssText !== fresh.style.cssText) old.style.cssText = fresh.style.cssText; // the content security policy forbids setting the attribute
+  if (old.type === "checkbox") old.checked = fresh.checked;
+  if (fresh[LISTENERS]) Object.assign(old[LISTENERS], fresh[LISTENERS]);
+  patchChildren(old, fresh);
 };
 
-const changeChildren = (old, made) => {
-  const keys = new Set([...made.children].map((child) => child.dataset.key));
-  const known = new Map();
+const patchChildren = (old, fresh) => {
+  const keys = new Set([...fresh.children].map((child) => child.dataset.key));
+  const byKey = new Map();
   for (const child of [...old.children]) {
     if (child.dataset.key === undefined) continue;
-    if (keys.has(child.dataset.key)) known.set(child.dataset.key, child);
+    if (keys.has(child.dataset.key)) byKey.set(child.dataset.key, child);
     else child.remove();
   }
-  let at = old.firstChild;
+  let cursor = old.firstChild;
   const drop = () => {
-    const next = at.nextSibling;
-    at.remove();
-    at = next;
+    const next = cursor.nextSibling;
+    cursor.remove();
+    cursor = next;
   };
-  for (const next of [...made.childNodes]) {
-    let kept = known.get(next.dataset?.key);
-    if (kept && kept !== at && alike(kept, next)) old.insertBefore(kept, at);
+  for (const next of [...fresh.childNodes]) {
+    let reused = byKey.get(next.dataset?.key);
+    if (reused && reused !== cursor && isReusable(reused, next)) old.insertBefore(reused, cursor);
     else {
-      for (kept = at; kept && !alike(kept, next); ) kept = kept.nextSibling;
-      if (kept) {
-        while (at !== kept) drop();
-        at = at.nextSibling;
+      for (reused = cursor; reused && !isReusable(reused, next); ) reused = reused.nextSibling;
+      if (reused) {
+        while (cursor !== reused) drop();
+        cursor = cursor.nextSibling;
       }
     }
-    if (kept) change(kept, next);
-    else old.insertBefore(next, at);
+    if (reused) patch(reused, next);
+    else old.insertBefore(next, cursor);
   }
-  while (at) drop();
+  while (cursor) drop();
 };
 
 /**
- * Show newly made children in an element. What stays the same keeps its node, and so its focus, its selected text, and the click that is
- * under way. Rows with a `data-key` keep theirs also when they move.
+ * Patch an element so that it has these children. Unchanged children keep their DOM nodes, and so their focus, text selection and any click in
+ * progress. Rows with a `data-key` keep their nodes even when they move.
  */
-export const show = (element, ...children) => changeChildren(element, fill(document.createElement(element.localName), {}, children));
+export const render = (element, ...children) => patchChildren(element, fill(document.createElement(element.localName), {}, children));
 
-/** Return `work`, which runs only once `milliseconds` have passed since its last call. */
-export const later = (milliseconds, work) => {
+/** Return a function that calls `callback` only after `milliseconds` have passed without another call. */
+export const debounce = (milliseconds, callback) => {
   let timer;
-  return (...given) => {
+  return (...args) => {
     clearTimeout(timer);
-    timer = setTimeout(() => work(...given), milliseconds);
+    timer = setTimeout(() => callback(...args), milliseconds);
   };
 };

@@ -1,22 +1,22 @@
-// Takes leased messages from a worker that hangs.
+// Dialogs that end the leases of a hanging worker, so that its messages are ready again.
 
-import { ask, notice } from "./dialog.js";
-import { counted } from "./format.js";
+import { notice, requestDialog } from "./dialog.js";
+import { pluralize } from "./format.js";
 import { path } from "./http.js";
 
-const end = async (queue, title, body) => {
-  const done = await ask({
+const confirmAndEnd = async (queue, title, body) => {
+  const response = await requestDialog({
     title,
     text: `What is leased of ${queue} is ready again at once. If the worker still runs, its work may be done twice.`,
     button: "End leases",
-    make: () => ({ method: "POST", path: path`v1/queues/${queue}/leases/end`, body }),
+    buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/leases/end`, body }),
   });
-  if (done) notice(`${counted(done.messages, "message is", "messages are")} ready again.`);
-  return done;
+  if (response) notice(`${pluralize(response.messages, "message is", "messages are")} ready again.`);
+  return response;
 };
 
-/** Ask the user, and end the leases of a worker in a queue. */
-export const endLeases = (queue, worker) => end(queue, `End the leases of ${worker}?`, { worker });
+/** After confirmation, end all leases of a worker in a queue. */
+export const endLeases = (queue, worker) => confirmAndEnd(queue, `End the leases of ${worker}?`, { worker });
 
-/** Ask the user, and end the lease of a message. Returns null if the user cancels. */
-export const endLease = (queue, id) => end(queue, `End the lease of ${id}?`, { ids: [id] });
+/** After confirmation, end the lease of one message. Returns null if the user cancels. */
+export const endLease = (queue, id) => confirmAndEnd(queue, `End the lease of ${id}?`, { ids: [id] });

@@ -1,13 +1,13 @@
-// The header: the menu of views, the search field, whether the figures are new, and what concerns the whole page.
+// The page header: navigation, the search field, the connection status, and the menu for namespace and sign-out.
 
-import { to } from "./address.js";
-import { h, show } from "./dom.js";
+import { h, render } from "./dom.js";
 import { duration, time } from "./format.js";
 import { namespace, setToken, token } from "./http.js";
-import { live } from "./live.js";
-import { closeMenus, menu } from "./menu.js";
-import { hasNamespaces } from "./rights.js";
-import { search } from "./search.js";
+import { live } from "./live_state.js";
+import { closeMenusOnClick, menu } from "./menu.js";
+import { hasNamespaces } from "./permissions.js";
+import { urlOf } from "./routing.js";
+import { searchField } from "./search_field.js";
 import { VIEWS } from "./views.js";
 
 const nav = document.querySelector("nav");
@@ -23,35 +23,35 @@ const chooseNamespace = () => {
   if (name !== null) location.hash = `#${encodeURIComponent(name)}/`;
 };
 
-/** Show the header. */
-export const begin = () => {
+/** Build the header, once at startup. */
+export const init = () => {
   const views = VIEWS.filter((view) => view.aside && view.mayOpen());
   nav.after(
-    search(),
+    searchField(),
     menu(
       null,
       connection,
       hasNamespaces() && h("button", { click: chooseNamespace }, "Change the namespace"),
-      views.map((view) => h("a", { href: to(view.path) }, view.title)),
+      views.map((view) => h("a", { href: urlOf(view.path) }, view.title)),
       h("a", { href: "docs" }, "API"),
       token() && h("button", { click: signOut }, "Sign out"),
     ),
   );
-  closeMenus();
+  closeMenusOnClick();
 };
 
-/** Mark the view that is open. */
-export const mark = (path) => {
-  document.querySelector(".brand").href = to("");
-  const link = (view) => h("a", { href: to(view.path), "aria-current": view.path === path ? "page" : null }, view.title);
-  show(nav, VIEWS.filter((view) => view.title && !view.aside && (view.mayOpen?.() ?? true)).map(link));
+/** Render the navigation, and highlight the view with this path. */
+export const markActive = (path) => {
+  document.querySelector(".brand").href = urlOf("");
+  const link = (view) => h("a", { href: urlOf(view.path), "aria-current": view.path === path ? "page" : null }, view.title);
+  render(nav, VIEWS.filter((view) => view.title && !view.aside && (view.mayOpen?.() ?? true)).map(link));
   nav.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "center" });
 };
 
-/** Say whether the figures are new. */
+/** Show the connection status: live, without a leader, or disconnected with stale data. */
 export const update = () => {
   document.body.classList.toggle("old", !live.connected);
   document.body.classList.toggle("headless", live.connected && !live.leader);
   const state = live.leader ? `live · ${namespace() || "default"}` : `${live.node} has no leader`;
-  show(connection, live.connected ? state : `No answer for ${duration((Date.now() - live.heardAt) / 1000)}: figures of ${time(live.heardAt)}`);
+  render(connection, live.connected ? state : `No answer for ${duration((Date.now() - live.lastHeardAt) / 1000)}: figures of ${time(live.lastHeardAt)}`);
 };

@@ -1,6 +1,6 @@
-// Sends requests to the node, with the token that was given in this tab.
+// The HTTP client for the node's API. It sends the token and the namespace that are stored for this browser tab.
 
-import { encode, parse, parseMessages } from "./json.js";
+import { encode, parse, parseMessages } from "./lossless_json.js";
 
 const TOKEN = "raftq-token";
 const NAMESPACE = "raftq-namespace";
@@ -10,7 +10,7 @@ export const setToken = (text) => (text ? sessionStorage.setItem(TOKEN, text) : 
 export const namespace = () => sessionStorage.getItem(NAMESPACE) ?? "";
 export const setNamespace = (name) => sessionStorage.setItem(NAMESPACE, name);
 
-/** An answer that is not a success. `message` says what to do. */
+/** An error response, or a network failure (status 0). `message` tells the user what to do. */
 export class Problem extends Error {
   constructor(status, fields) {
     super(fields.detail ?? `The node answered ${status}.`);
@@ -19,37 +19,37 @@ export class Problem extends Error {
   }
 }
 
-/** Paths whose answers have messages: of queues, of all queues, and of schedules. */
+/** Paths whose responses contain messages, and so need lossless JSON parsing. */
 const HAS_MESSAGES = /^v1\/(queues\/[^/]+\/messages|messages|schedules)\b/;
 
 const headers = () => {
-  const given = { "Raftq-Forward": "proxy" };
-  if (token()) given.Authorization = `Bearer ${token()}`;
-  if (namespace()) given["Raftq-Namespace"] = namespace();
-  return given;
+  const result = { "Raftq-Forward": "proxy" };
+  if (token()) result.Authorization = `Bearer ${token()}`;
+  if (namespace()) result["Raftq-Namespace"] = namespace();
+  return result;
 };
 
-/** Return the decoded answer. Throws Problem. */
+/** Send a request and return the decoded response. Throws Problem. */
 export const request = async (method, path, body) => {
   const options = { method, headers: headers(), cache: "no-store" };
   if (body !== undefined) {
     options.body = encode(body);
     options.headers["Content-Type"] = "application/json";
   }
-  let answer;
+  let response;
   try {
-    answer = await fetch(path, options);
+    response = await fetch(path, options);
   } catch {
     throw new Problem(0, { detail: "The node does not answer. Nothing is known of the request: look before you repeat it." });
   }
-  const text = await answer.text();
-  const json = (answer.headers.get("Content-Type") ?? "").includes("json");
-  if (!answer.ok) throw new Problem(answer.status, json ? parse(text) : {});
+  const text = await response.text();
+  const json = (response.headers.get("Content-Type") ?? "").includes("json");
+  if (!response.ok) throw new Problem(response.status, json ? parse(text) : {});
   if (!json) return text;
   return HAS_MESSAGES.test(path) ? parseMessages(text) : parse(text);
 };
 
-/** Read something. While the cluster has no leader, it is what the node has: the last changes may be missing. */
+/** Send a GET. If the cluster has no leader, fall back to a stale read, which may miss the latest changes. */
 export const get = async (path) => {
   try {
     return await request("GET", path);
@@ -60,28 +60,28 @@ export const get = async (path) => {
   }
 };
 
-/** Return all of v1/`name`, whatever the number of pages. */
-export const all = async (name) => {
-  const found = [];
+/** Return all items of the list v1/`name`, following its pagination. */
+export const getAll = async (name) => {
+  const items = [];
   let cursor = null;
   do {
     const page = await get(`v1/${name}?limit=500${cursor === null ? "" : `&cursor=${encodeURIComponent(cursor)}`}`);
-    found.push(...page[name]);
+    items.push(...page[name]);
     cursor = page.cursor;
   } while (cursor !== null);
-  return found;
+  return items;
 };
 
-/** Return a path with its segments encoded: path`v1/queues/${name}`. */
+/** Template tag that URL-encodes the interpolated segments: path`v1/queues/${name}`. */
 export const path = (texts, ...values) =>
-  texts.map((text, at) => text + (at < values.length ? encodeURIComponent(values[at]) : "")).join("");
+  texts.map((text, index) => text + (index < values.length ? encodeURIComponent(values[index]) : "")).join("");
 
-/** Return the command that sends the same request from a shell. */
-export const curl = (method, to, body) => {
+/** Return the curl command that sends the same request. */
+export const curl = (method, target, body) => {
   const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
   const parts = ["curl -L", method === "GET" ? "" : `-X ${method}`];
   if (token()) parts.push('-H "Authorization: Bearer $RAFTQ_TOKEN"');
   if (namespace()) parts.push(`-H ${quoted(`Raftq-Namespace: ${namespace()}`)}`);
   if (body !== undefined) parts.push("--json", quoted(encode(body)));
-  return [...parts.filter(Boolean), quoted(new URL(to, document.baseURI).href)].join(" ");
+  return [...parts.filter(Boolean), quoted(new URL(target, document.baseURI).href)].join(" ");
 };

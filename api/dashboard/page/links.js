@@ -1,10 +1,10 @@
 // Links to queues, topics and batches, by their names.
 
-import { filtered, to } from "./address.js";
 import { h } from "./dom.js";
+import { urlOf, withFilter } from "./routing.js";
 
-export const queueLink = (name) => h("a", { class: "name", href: to("queues", name), title: name }, name);
-export const topicLink = (name) => h("a", { class: "name", href: to("topics", name), title: name }, name);
+export const queueLink = (name) => h("a", { class: "name", href: urlOf("queues", name), title: name }, name);
+export const topicLink = (name) => h("a", { class: "name", href: urlOf("topics", name), title: name }, name);
 
-/** Return the address of the batches whose names begin like this one. */
-export const batchAddress = (name) => filtered(to("batches"), { prefix: name });
+/** Return the URL of the Batches view, filtered to names that begin with `name`. */
+export const batchUrl = (name) => withFilter(urlOf("batches"), { prefix: name });

@@ -1,82 +1,82 @@
-// Begins the page: signs in, connects, and shows the view that the address names.
+// The dashboard's entry point: signs in, connects to the event stream, and shows the view that the URL names.
 
-import { here, to } from "./address.js";
-import { forget } from "./causes.js";
-import { cancelAll, notice } from "./dialog.js";
-import { h, show } from "./dom.js";
+import { clearCauses } from "./cause_cache.js";
+import { cancelDialogs, notice } from "./dialog.js";
+import { h, render } from "./dom.js";
 import * as header from "./header.js";
 import { namespace, setNamespace, setToken, token } from "./http.js";
-import { connect, restart, watch } from "./live.js";
-import { load } from "./rights.js";
+import { connect, restart, watch } from "./live_state.js";
+import { loadToken } from "./permissions.js";
+import { currentRoute, urlOf } from "./routing.js";
 import { signIn } from "./signin.js";
 import { VIEWS } from "./views.js";
 
 const content = document.getElementById("content");
 let view = null;
-/** The address of the view, without what `go` shows of it. */
-let opened = null;
+/** Base URL of the open view, without the tab and filter that `navigate` handles. */
+let openedUrl = null;
 
-// The address names the view: this link must not change it.
+// The URL fragment selects the view, so the "skip to content" link must not change it.
 document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();
   content.focus();
 });
 
-/** Another node's page sent the user here: take over what it gave in the fragment. */
-const arrive = () => {
-  const [route, given] = location.hash.slice(1).split("~");
-  if (!given) return;
-  const fields = new URLSearchParams(given);
+/** After a failover from another node's page, adopt the namespace that was passed in the fragment, and tell the user. */
+const finishFailover = () => {
+  const [route, handover] = location.hash.slice(1).split("~");
+  if (!handover) return;
+  const fields = new URLSearchParams(handover);
   setNamespace(fields.get("namespace") ?? "");
   history.replaceState(null, "", `#${route}`);
   notice(`${fields.get("from")} does not answer. This page goes on with another node.`);
 };
 
-/** Return the view of an address, and the address itself. */
-const find = ({ parts: [path, name, ...rest], filter }) => {
-  const found = VIEWS.find((one) => one.path === path);
-  if (found?.openOne && name) return [to(path, name), (given) => found.openOne(name, given), { parts: rest, filter }];
-  if (found && !name) return [to(path), found.open, { parts: [], filter }];
+/** Resolve a route to `[base URL, function that creates the view, its parameters]`. */
+const resolveView = ({ parts: [path, name, ...rest], filter }) => {
+  const match = VIEWS.find((candidate) => candidate.path === path);
+  if (match?.openItem && name) return [urlOf(path, name), (params) => match.openItem(name, params), { parts: rest, filter }];
+  if (match && !name) return [urlOf(path), match.open, { parts: [], filter }];
   return [null, () => ({ title: "Not found", element: h("p", {}, "There is no such page.") })];
 };
 
-const heading = ({ title, above, actions = [] }) =>
+const heading = ({ title, parent, actions = [] }) =>
   h(
     "div",
     { class: "heading" },
-    above && h("a", { class: "quiet", href: to(above.path) }, above.title),
-    above && h("span", { class: "quiet", "aria-hidden": "true" }, "/"),
+    parent && h("a", { class: "quiet", href: urlOf(parent.path) }, parent.title),
+    parent && h("span", { class: "quiet", "aria-hidden": "true" }, "/"),
     h("h1", { title }, title),
     h("div", { class: "buttons" }, actions),
   );
 
-const nameOf = (space) => (space === "default" ? "" : space);
+const normalizeNamespace = (space) => (space === "default" ? "" : space);
 
-/** Let the address and this tab name the same namespace, when the page begins. */
-const agree = () => {
-  const { space } = here();
-  if (space) setNamespace(nameOf(space));
+/** At startup, make the URL and this tab's stored namespace agree. A namespace in the URL wins. */
+const syncNamespace = () => {
+  const { space } = currentRoute();
+  if (space) setNamespace(normalizeNamespace(space));
   else if (namespace()) history.replaceState(null, "", `#${encodeURIComponent(namespace())}${location.hash.slice(1) || "/"}`);
 };
 
 const open = () => {
-  const at = here();
-  if (nameOf(at.space) !== namespace()) {
-    setNamespace(nameOf(at.space));
-    forget();
+  const route = currentRoute();
+  if (normalizeNamespace(route.space) !== namespace()) {
+    setNamespace(normalizeNamespace(route.space));
+    clearCauses();
     restart();
   }
-  const [address, make, given] = find(at);
-  cancelAll();
-  if (address === opened && view?.go) view.go(given);
+  const [url, createView, params] = resolveView(route);
+  cancelDialogs();
+  if (url === openedUrl && view?.navigate) view.navigate(params);
   else {
     view?.close?.();
-    view = make(given);
-    opened = address;
+    view = createView(params);
+    openedUrl = url;
     document.title = `${view.title} · raftq`;
     content.replaceChildren(...(view.hasHeading ? [] : [heading(view)]), view.element);
-    header.mark(at.parts[0]);
-    // Without this, the keyboard would begin at the top of the page again.
+    header.markActive(route.parts[0]);
+    // Move the focus to the content, or keyboard navigation would start at the top of the page again.
     if (document.activeElement === document.body) content.focus({ preventScroll: true });
     window.scrollTo(0, 0);
   }
@@ -85,34 +85,34 @@ const open = () => {
 
 const update = () => {
   header.update();
-  // A click is lost if its link is replaced while the button is down.
+  // Do not re-render while the mouse button is down: the click is lost if its link is replaced.
   if (!content.matches(":active")) view?.update?.();
 };
 
-const begin = async () => {
-  arrive();
-  for (let why = ""; ; ) {
+const start = async () => {
+  finishFailover();
+  for (let reason = ""; ; ) {
     try {
-      await load();
+      await loadToken();
       break;
     } catch (error) {
       if (error.status !== 401) {
-        show(content, h("p", { class: "problem" }, error.message));
-        await new Promise((done) => setTimeout(done, 1000));
+        render(content, h("p", { class: "problem" }, error.message));
+        await new Promise((resolve) => setTimeout(resolve, 1000));
         continue;
       }
-      if (token()) why = error.message;
+      if (token()) reason = error.message;
       setToken("");
-      await signIn(why);
+      await signIn(reason);
     }
   }
-  agree();
+  syncNamespace();
   connect();
-  header.begin();
+  header.init();
   watch(update);
   setInterval(update, 1000);
   window.addEventListener("hashchange", open);
   open();
 };
 
-begin();
+start();

@@ -1,9 +1,9 @@
-// Menus that open below a button, for what is rare or dangerous.
+// Drop-down menus, for rare or dangerous actions.
 
 import { h } from "./dom.js";
 
-/** Return a button that opens a menu. `face` is what it shows, and `label` names it if that is no text. */
-export const menu = (label, face, ...items) =>
+/** Return a button that opens a menu. `content` is what the button shows, and `label` is its accessible name if that is not text. */
+export const menu = (label, content, ...items) =>
   h(
     "details",
     {
@@ -14,12 +14,12 @@ export const menu = (label, face, ...items) =>
         event.currentTarget.querySelector("summary").focus();
       },
     },
-    h("summary", { "aria-label": label }, face),
+    h("summary", { "aria-label": label }, content),
     h("div", { class: "items" }, items),
   );
 
-/** Close menus when the user clicks elsewhere, or has chosen from one. */
-export const closeMenus = () =>
+/** Install a listener that closes open menus when the user clicks elsewhere or chooses an item. */
+export const closeMenusOnClick = () =>
   document.addEventListener("click", ({ target }) => {
     for (const opened of document.querySelectorAll("details.menu[open]"))
       if (!opened.contains(target) || target.closest(".items a, .items button")) opened.open = false;

@@ -1,66 +1,66 @@
-// Deletes, redrives or makes ready many messages at once: those selected, or all that a search finds.
+// Bulk actions on messages: delete, redrive or make ready the selected messages, or all matches of a search.
 
-import { ask, field, notice } from "./dialog.js";
-import { count, counted } from "./format.js";
+import { field, notice, requestDialog } from "./dialog.js";
+import { count, pluralize } from "./format.js";
 import { path, request } from "./http.js";
-import { described, find } from "./message_search.js";
+import { describeSearch, findMessages } from "./message_search.js";
 
-/** Messages in one request. */
-const AT_ONCE = 500;
+/** Number of message ids in one request. */
+const IDS_PER_REQUEST = 500;
 
-/** Action -> its name, what it has done, the states that it is offered for, and whether it destroys something. */
+/** Action -> its title, its past participle, its extra fields, the message states that it is offered for, and whether it is destructive. */
 export const ACTIONS = {
   redrive: { title: "Redrive", done: "redriven", fields: () => [field("To another queue", "to", { placeholder: "where each comes from" })] },
   ready: { title: "Make ready", done: "made ready", states: ["delayed"] },
   delete: { title: "Delete", done: "deleted", danger: true },
 };
 
-const inParts = (ids) => Array.from({ length: Math.ceil(ids.length / AT_ONCE) }, (_, at) => ids.slice(at * AT_ONCE, (at + 1) * AT_ONCE));
+const toChunks = (ids) => Array.from({ length: Math.ceil(ids.length / IDS_PER_REQUEST) }, (_, index) => ids.slice(index * IDS_PER_REQUEST, (index + 1) * IDS_PER_REQUEST));
 
 /**
- * Ask the user, and act. `ids` are the messages, and with a `cursor`, the search `by` goes on behind them: "" is its begin. With `atOnce`, the
- * dialog only shows the progress. Returns whether anything was sent.
+ * After confirmation, apply the action to the messages `ids`. If `cursor` is not null, also include the matches of the search `by` from that cursor
+ * on ("" is the beginning). With `autoSubmit`, the dialog only shows the progress. Returns whether any request was sent.
  */
-export const actOnMany = async (queue, action, { ids, cursor, by, selected, atOnce }) => {
+export const runBulkAction = async (queue, action, { ids, cursor, by: search, selected, autoSubmit }) => {
   const { title, done, fields, danger } = ACTIONS[action];
-  const chosen = [...ids];
-  const headline = () => `${title} ${counted(chosen.length, "message")}?`;
-  const findRest = async (work) => {
-    const say = (messages) => {
-      work.say(`${counted(chosen.length + messages.length, "message")} found so far`);
-      return !work.stopped;
+  const targets = [...ids];
+  const headline = () => `${title} ${pluralize(targets.length, "message")}?`;
+  const findRest = async (progress) => {
+    const onProgress = (messages) => {
+      progress.onProgress(`${pluralize(targets.length + messages.length, "message")} found so far`);
+      return !progress.stopped;
     };
-    const rest = await find(queue, by, { cursor, limit: Infinity, say });
-    chosen.push(...rest.messages.map((one) => one.id));
+    const rest = await findMessages(queue, search, { cursor, limit: Infinity, onProgress });
+    targets.push(...rest.messages.map((item) => item.id));
     return headline();
   };
   const results = [];
-  await ask({
+  await requestDialog({
     title: cursor === null ? headline() : `${title} all messages found?`,
-    text: selected ? `The selected messages of ${queue}.` : described(queue, by),
+    text: selected ? `The selected messages of ${queue}.` : describeSearch(queue, search),
     button: title,
     fields: fields?.(),
     name: danger ? queue : null,
-    make: (values) =>
-      inParts(chosen).map((part) => ({
+    buildRequest: (values) =>
+      toChunks(targets).map((chunk) => ({
         method: "POST",
         path: path`v1/queues/${queue}/messages/${action}`,
-        body: { ids: part, ...(values.to && { to: values.to }) },
+        body: { ids: chunk, ...(values.to && { to: values.to }) },
       })),
     prepare: cursor === null ? null : findRest,
-    atOnce,
-    send: async (made, work) => {
-      for (const one of made.slice(results.length / AT_ONCE)) {
-        if (work.stopped) break;
-        results.push(...(await request(one.method, one.path, one.body)).results);
-        work.say(`${count(results.length)} of ${count(chosen.length)} messages`);
+    autoSubmit,
+    send: async (requests, progress) => {
+      for (const item of requests.slice(results.length / IDS_PER_REQUEST)) {
+        if (progress.stopped) break;
+        results.push(...(await request(item.method, item.path, item.body)).results);
+        progress.onProgress(`${count(results.length)} of ${count(targets.length)} messages`);
       }
       return results;
     },
   });
   if (!results.length) return false;
-  const changed = results.filter((one) => one.status === "done").length;
-  const all = counted(chosen.length, "message was", "messages were");
-  notice(`${changed === chosen.length ? "" : `${count(changed)} of `}${all} ${done}.`);
+  const changed = results.filter((item) => item.status === "done").length;
+  const all = pluralize(targets.length, "message was", "messages were");
+  notice(`${changed === targets.length ? "" : `${count(changed)} of `}${all} ${done}.`);
   return true;
 };

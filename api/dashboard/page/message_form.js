@@ -1,37 +1,37 @@
-// The fields in which users type a message: its body as JSON, text or base64, and its attributes, group and priority.
+// The form fields for entering a message: its body as JSON, text or base64, and its attributes, group and priority.
 
 import { field } from "./dialog.js";
-import { textOf } from "./format.js";
-import { Json, compact, indented, parse } from "./json.js";
+import { bodyText } from "./format.js";
+import { RawJson, compact, indented, parse } from "./lossless_json.js";
 
 const FORMATS = [["json", "JSON"], ["text", "text"], ["base64", "base64"]];
 
-/** Return a JSON text as it is written. Throws an Error that names the mistake, and says what to do `instead`. */
-export const jsonOf = (label, text, instead = "") => {
+/** Validate the JSON in a form field, and return it as RawJson. Throws an Error that names the mistake, followed by `hint`. */
+export const parseJsonField = (label, text, hint = "") => {
   try {
     parse(text);
-    return new Json(text);
+    return new RawJson(text);
   } catch (error) {
     const quotes = /[“”„‟]/.test(text) ? " It has typographic quotes: JSON needs \"." : "";
     const mistake = text.trim() ? `${label} is not JSON: ${error.message}.` : `${label} is empty.`;
-    throw new Error(mistake + quotes + instead);
+    throw new Error(mistake + quotes + hint);
   }
 };
 
-/** Return the fields for the body of `message`, or for a new one. */
+/** Return the form fields for a body, prefilled from `message` if there is one. */
 export const bodyFields = (message) => {
-  const text = message && textOf(message);
+  const text = message && bodyText(message);
   return [
     field("Format", "format", { options: FORMATS, value: message?.encoding ?? (typeof text === "string" ? "text" : "json") }),
     field("Body", "body", { text: true, rows: 8, value: message ? (text ?? indented(message.body)) : "" }),
   ];
 };
 
-/** Return `body` and `encoding` of a message. Throws an Error if the body does not have the chosen format. */
-export const bodyOf = ({ format, body }) => {
+/** Return a message's `body` and `encoding` from the form's values. Throws an Error if the format is JSON and the body is not. */
+export const readBody = ({ format, body }) => {
   if (format === "text") return { body };
   if (format === "base64") return { body, encoding: format };
-  return { body: jsonOf("Body", body, " To send it as text, choose “text” as its format.") };
+  return { body: parseJsonField("Body", body, " To send it as text, choose “text” as its format.") };
 };
 
 export const messageFields = (message) => [
@@ -41,9 +41,9 @@ export const messageFields = (message) => [
   field("Priority", "priority", { type: "number", min: 0, max: 9, value: message?.priority ?? 0 }),
 ];
 
-export const messageOf = (values) => ({
-  ...bodyOf(values),
-  ...(values.attributes.trim() && values.attributes.trim() !== "{}" && { attributes: jsonOf("Attributes", values.attributes) }),
+export const readMessage = (values) => ({
+  ...readBody(values),
+  ...(values.attributes.trim() && values.attributes.trim() !== "{}" && { attributes: parseJsonField("Attributes", values.attributes) }),
   ...(values.group && { group: values.group }),
   ...(Number(values.priority) && { priority: Number(values.priority) }),
 });

@@ -1,30 +1,30 @@
-// One message in a panel beside the list: its body, why it failed last, what has happened to it, and what can be done to it.
+// The side panel for one message: its body, its last error, its history, and the actions on it.
 
-import { to } from "./address.js";
-import { ask, notice } from "./dialog.js";
+import { notice, requestDialog } from "./dialog.js";
 import { h } from "./dom.js";
 import { endLease } from "./end_leases.js";
 import { path, request } from "./http.js";
-import { contentOf } from "./message_content.js";
-import { messageFields, messageOf } from "./message_form.js";
-import { may } from "./rights.js";
-import { storyOf } from "./story.js";
+import { messageContent } from "./message_content.js";
+import { messageFields, readMessage } from "./message_form.js";
+import { messageHistory } from "./message_history.js";
+import { may } from "./permissions.js";
+import { urlOf } from "./routing.js";
 
-/** Return why a message failed last, or an empty text. */
+/** Return the reason of a message's last failure, or an empty string. */
 export const lastError = (message) => message.nack_reason ?? message.reason ?? message.dead_letter?.reason ?? "";
 
-/** Enqueue a changed copy into the queue that the dead letter comes from. Then delete the dead letter. */
+/** Let the user edit a message, enqueue the copy (for a dead letter, into its source queue), then delete the original. */
 const sendAgain = async (queue, message) => {
   const target = message.dead_letter?.queue ?? queue;
-  const done = await ask({
+  const response = await requestDialog({
     title: `Edit and send to ${target}`,
     text: "The edited message is enqueued, and then this one is deleted.",
     button: "Send",
     fields: messageFields(message),
-    make: (values) => ({ method: "POST", path: path`v1/queues/${target}/messages`, body: messageOf(values) }),
+    buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${target}/messages`, body: readMessage(values) }),
   });
-  if (!done) return false;
-  const sent = `Sent to ${target} as ${done.messages[0].id}`;
+  if (!response) return false;
+  const sent = `Sent to ${target} as ${response.messages[0].id}`;
   try {
     await request("DELETE", path`v1/queues/${queue}/messages/${message.id}`);
     notice(`${sent}.`);
@@ -34,29 +34,29 @@ const sendAgain = async (queue, message) => {
   return true;
 };
 
-/** Return the panel. `move` opens the next message or the one before, `close` closes the panel, and `changed` is called after an action. */
+/** Return the panel. `move` opens the next or previous message, `close` closes the panel, and `changed` is called after an action. */
 export const messagePanel = (queue, message, { move, close, changed }) => {
-  const act = (action, text) => {
-    const make = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
-    const work = async () => {
-      const done = await ask({ title: `${text}: ${message.id}?`, button: text, name: action === "delete" ? queue : null, make });
-      if (!done) return;
-      const [{ status }] = done.results;
+  const actionButton = (action, text) => {
+    const buildRequest = () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${action}`, body: { ids: [message.id] } });
+    const onClick = async () => {
+      const response = await requestDialog({ title: `${text}: ${message.id}?`, button: text, name: action === "delete" ? queue : null, buildRequest });
+      if (!response) return;
+      const [{ status }] = response.results;
       if (status !== "done") notice(`Nothing was changed: the message is ${status}.`);
       changed();
     };
-    return h("button", { type: "button", class: action === "delete" ? "danger" : null, click: work }, text);
+    return h("button", { type: "button", class: action === "delete" ? "danger" : null, click: onClick }, text);
   };
   const cancel = async () => {
-    const done = await ask({
+    const response = await requestDialog({
       title: `Cancel ${message.id}?`,
       text: "Its worker is told to stop. If it does not, it may still finish the work.",
       button: "Cancel the message",
-      make: () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${message.id}/cancel`, body: {} }),
+      buildRequest: () => ({ method: "POST", path: path`v1/queues/${queue}/messages/${message.id}/cancel`, body: {} }),
     });
-    if (done) changed();
+    if (response) changed();
   };
-  const waits = ["ready", "delayed"].includes(message.state) && may("admin", queue);
+  const isEditable = ["ready", "delayed"].includes(message.state) && may("admin", queue);
   const error = lastError(message);
   return h(
     "aside",
@@ -74,9 +74,9 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
       ),
     ),
     error && h("section", {}, h("h2", {}, "Last error"), h("p", { class: "problem error" }, error)),
-    contentOf(message),
-    h("h2", {}, h("a", { href: to("messages", message.id) }, "What happened to it")),
-    storyOf(message.id),
+    messageContent(message),
+    h("h2", {}, h("a", { href: urlOf("messages", message.id) }, "What happened to it")),
+    messageHistory(message.id),
     h(
       "div",
       { class: "buttons" },
@@ -84,10 +84,10 @@ export const messagePanel = (queue, message, { move, close, changed }) => {
         may("admin", queue) &&
         h("button", { type: "button", click: async () => (await endLease(queue, message.id)) && changed() }, "End the lease"),
       message.state === "leased" && !message.cancelled && may("consume", queue) && h("button", { type: "button", click: cancel }, "Cancel the message"),
-      waits && message.state === "delayed" && act("ready", "Make ready now"),
-      waits && message.dead_letter && act("redrive", "Redrive"),
-      waits && h("button", { type: "button", click: async () => (await sendAgain(queue, message)) && changed() }, "Edit and send again"),
-      waits && act("delete", "Delete"),
+      isEditable && message.state === "delayed" && actionButton("ready", "Make ready now"),
+      isEditable && message.dead_letter && actionButton("redrive", "Redrive"),
+      isEditable && h("button", { type: "button", click: async () => (await sendAgain(queue, message)) && changed() }, "Edit and send again"),
+      isEditable && actionButton("delete", "Delete"),
     ),
   );
 };

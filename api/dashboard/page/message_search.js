@@ -1,48 +1,48 @@
-// Finds messages of a queue: by an id, or by their state, a text, and the reason for which they failed.
+// Finds messages in one queue: by id, or by state, text and failure reason.
 
 import { get, path } from "./http.js";
-import { Json } from "./json.js";
+import { RawJson } from "./lossless_json.js";
 
-/** Messages in one answer. */
+/** Maximum number of messages in one response. */
 const PAGE_MAX = 500;
 const ID = /^\d+-\d+-\d+$/;
 
-export const isId = (text) => ID.test(text);
+export const isMessageId = (text) => ID.test(text);
 
-/** Read one message. One that has ended has only its id and its result, which takes the place of the body. */
-export const read = async (queue, id) => {
-  const place = path`v1/queues/${queue}/messages/${id}`;
-  const found = await get(`${place}?wait=0`).catch((error) => {
+/** Read one message. A completed message has only its id and its result, which is returned as the body. */
+export const readMessage = async (queue, id) => {
+  const url = path`v1/queues/${queue}/messages/${id}`;
+  const message = await get(`${url}?wait=0`).catch((error) => {
     if (error.status !== 422) throw error;
-    return get(place); // A node of an older version leads.
+    return get(url); // the leader has an older version, which refuses `wait`
   });
-  return "body" in found ? found : { ...found, body: found.result ?? new Json("null"), deliveries: 0, failures: 0 };
+  return "body" in message ? message : { ...message, body: message.result ?? new RawJson("null"), deliveries: 0, failures: 0 };
 };
 
-/** Return what a search finds, such as “All ready messages of mail with “4711””. */
-export const described = (queue, { state, text, reason }) => {
-  if (isId(text)) return `The message ${text} of ${queue}.`;
+/** Describe a search in words, such as “All ready messages of mail with “4711””. */
+export const describeSearch = (queue, { state, text, reason }) => {
+  if (isMessageId(text)) return `The message ${text} of ${queue}.`;
   const kind = state === "any" ? "" : `${state} `;
   return `All ${kind}messages of ${queue}${text && ` with “${text}”`}${reason && ` that failed like “${reason}”`}.`;
 };
 
 /**
- * Find up to `limit` messages, and return the cursor of the next ones, or null. The search may take many requests: it gives what it has found
- * to `say` after each, and ends when that returns false.
+ * Return up to `limit` matching messages, and the cursor of the next ones or null. The search may take many requests: after each it calls
+ * `onProgress` with the matches so far, and stops if that returns false.
  */
-export const find = async (queue, by, { cursor = null, limit, say }) => {
-  if (isId(by.text)) return { messages: [await read(queue, by.text)], cursor: null };
+export const findMessages = async (queue, search, { cursor = null, limit, onProgress }) => {
+  if (isMessageId(search.text)) return { messages: [await readMessage(queue, search.text)], cursor: null };
   const messages = [];
   for (;;) {
-    const query = new URLSearchParams({ state: by.state, limit: Math.min(limit - messages.length, PAGE_MAX) });
-    if (by.text) query.set("text", by.text);
-    if (by.reason) query.set("reason", by.reason);
+    const query = new URLSearchParams({ state: search.state, limit: Math.min(limit - messages.length, PAGE_MAX) });
+    if (search.text) query.set("text", search.text);
+    if (search.reason) query.set("reason", search.reason);
     if (cursor) query.set("cursor", cursor);
     const page = await get(`${path`v1/queues/${queue}/messages`}?${query}`);
     messages.push(...page.messages);
-    // With the state `any`, the cursor stays the same at the end.
+    // With the state `any`, the node returns the same cursor again at the end of the queue.
     const next = page.cursor === cursor ? null : page.cursor;
-    if (next === null || messages.length >= limit || !say(messages)) return { messages, cursor: next };
+    if (next === null || messages.length >= limit || !onProgress(messages)) return { messages, cursor: next };
     cursor = next;
   }
 };

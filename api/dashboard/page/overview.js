@@ -1,31 +1,31 @@
-// The first page: what is stuck and what helps, then the last hour, then the nodes.
+// The Overview, the dashboard's first view: a status headline, the causes of stuck work, charts, and the nodes.
 
+import { currentCauses } from "./cause_cache.js";
 import { causeList } from "./cause_list.js";
-import { causes } from "./causes.js";
-import { h, show } from "./dom.js";
-import { firstSteps } from "./first_steps.js";
-import { overviewCharts } from "./history.js";
-import { live } from "./live.js";
-import { nodeCards } from "./nodes.js";
-import { verdict } from "./verdict.js";
+import { h, render } from "./dom.js";
+import { gettingStarted } from "./getting_started.js";
+import { overviewCharts } from "./history_charts.js";
+import { live } from "./live_state.js";
+import { nodeCards } from "./node_cards.js";
+import { statusHeadline } from "./status_headline.js";
 
 export const overview = () => {
-  const answer = h("div", { class: "verdict", role: "status" });
+  const headline = h("div", { class: "verdict", role: "status" });
   const list = causeList();
-  const first = h("div");
+  const intro = h("div");
   const charts = overviewCharts();
   const nodes = nodeCards();
   return {
     title: "Overview",
     hasHeading: true,
-    element: h("div", {}, answer, list.element, first, charts.element, nodes.element),
+    element: h("div", {}, headline, list.element, intro, charts.element, nodes.element),
     update() {
-      const found = causes();
-      show(answer, verdict(found));
-      if (found) list.update(found);
-      show(first, live.complete && !live.queues.size && firstSteps());
+      const causes = currentCauses();
+      render(headline, statusHeadline(causes));
+      if (causes) list.update(causes);
+      render(intro, live.complete && !live.queues.size && gettingStarted());
       charts.update();
-      nodes.update(found);
+      nodes.update(causes);
     },
     close: nodes.close,
   };

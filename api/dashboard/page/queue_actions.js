@@ -1,13 +1,13 @@
-// What can be done to a whole queue.
+// Dialogs for actions on a whole queue: create, edit, pause, resume, purge, delete, enqueue and redrive.
 
-import { to } from "./address.js";
-import { ask, field, notice } from "./dialog.js";
-import { counted } from "./format.js";
+import { field, notice, requestDialog } from "./dialog.js";
+import { pluralize } from "./format.js";
 import { path } from "./http.js";
-import { live } from "./live.js";
-import { messageFields, messageOf } from "./message_form.js";
+import { live } from "./live_state.js";
+import { messageFields, readMessage } from "./message_form.js";
+import { urlOf } from "./routing.js";
 
-const numbers = {
+const NUMERIC_SETTINGS = {
   lease_seconds: "Lease (seconds)",
   delay_seconds: "Delay of new messages (seconds)",
   retention_seconds: "Retention (seconds)",
@@ -21,98 +21,98 @@ const numbers = {
 };
 
 const settingFields = (settings) => [
-  ...Object.entries(numbers).map(([name, label]) =>
+  ...Object.entries(NUMERIC_SETTINGS).map(([name, label]) =>
     field(label, name, { type: "number", min: 0, step: "any", value: settings[name] ?? null, placeholder: "default" }),
   ),
   field("Dead-letter queue", "dead_letter_queue", { value: settings.dead_letter_queue ?? null, placeholder: "none" }),
 ];
 
-/** Return the number in a field. Throws an Error for one such as 1.000, since some countries write a thousand so. */
-const numberOf = (label, text) => {
+/** Parse a numeric field. Throws an Error for an ambiguous number such as 1.000, which means a thousand in some countries. */
+const parseNumber = (label, text) => {
   if (!/^[1-9]\d{0,2}\.\d{3}$/.test(text)) return Number(text);
   throw new Error(`${label}: ${text} is ambiguous. Write ${text.replace(".", "")}, or ${text}0 for decimals.`);
 };
 
-const queueOf = (text) => {
+const parseQueueName = (text) => {
   if (/^(none|null|no|off)$/i.test(text)) throw new Error(`Dead-letter queue: ${text} would be a queue with that name. For none, leave the field empty.`);
   return text;
 };
 
 /** Return the settings that differ from `before`. An empty field restores the default. */
-const changed = (values, before) => {
-  const found = {};
-  for (const [name, label] of [...Object.entries(numbers), ["dead_letter_queue"]]) {
+const changedSettings = (values, before) => {
+  const changes = {};
+  for (const [name, label] of [...Object.entries(NUMERIC_SETTINGS), ["dead_letter_queue"]]) {
     const text = values[name].trim();
     if (text === String(before[name] ?? "")) continue;
-    found[name] = text === "" ? null : label ? numberOf(label, text) : queueOf(text);
+    changes[name] = text === "" ? null : label ? parseNumber(label, text) : parseQueueName(text);
   }
-  return found;
+  return changes;
 };
 
 export const createQueue = async () => {
-  const made = await ask({
+  const created = await requestDialog({
     title: "New queue",
     button: "Create",
     fields: [field("Name", "name", { required: true, pattern: "[A-Za-z0-9._\\-]{1,128}", autofocus: true }), ...settingFields({})],
-    make: (values) => {
+    buildRequest: (values) => {
       if (live.queues.has(values.name)) throw new Error(`There is a queue ${values.name} already: open it to change its settings.`);
-      return { method: "PUT", path: `${path`v1/queues/${values.name || "NAME"}`}?if_missing=true`, body: changed(values, {}) };
+      return { method: "PUT", path: `${path`v1/queues/${values.name || "NAME"}`}?if_missing=true`, body: changedSettings(values, {}) };
     },
   });
-  if (made) location.hash = to("queues", made.name);
+  if (created) location.hash = urlOf("queues", created.name);
 };
 
 export const editQueue = (name, settings) =>
-  ask({
+  requestDialog({
     title: `Settings of ${name}`,
     text: "An empty field restores the default.",
     button: "Save",
     fields: settingFields(settings),
-    make: (values) => ({ method: "PATCH", path: path`v1/queues/${name}`, body: changed(values, settings) }),
+    buildRequest: (values) => ({ method: "PATCH", path: path`v1/queues/${name}`, body: changedSettings(values, settings) }),
   });
 
-export const switchQueue = (name, paused) =>
-  ask({
+export const togglePause = (name, paused) =>
+  requestDialog({
     title: `${paused ? "Resume" : "Pause"} ${name}?`,
     text: paused ? "Workers get its messages again." : "It goes on taking messages, and workers get none.",
     button: paused ? "Resume" : "Pause",
-    make: () => ({ method: "POST", path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`, body: {} }),
+    buildRequest: () => ({ method: "POST", path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`, body: {} }),
   });
 
 export const purgeQueue = async (name) => {
-  const done = await ask({
+  const response = await requestDialog({
     title: `Purge ${name}?`,
     text: "This deletes all of its messages, also those that are leased or delayed. It cannot be undone.",
     button: "Delete all messages",
     name,
-    make: () => ({ method: "POST", path: path`v1/queues/${name}/purge`, body: {} }),
+    buildRequest: () => ({ method: "POST", path: path`v1/queues/${name}/purge`, body: {} }),
   });
-  if (done) notice(`${counted(done.messages, "message was", "messages were")} deleted.`);
+  if (response) notice(`${pluralize(response.messages, "message was", "messages were")} deleted.`);
 };
 
 export const deleteQueue = async (name) => {
-  const done = await ask({
+  const response = await requestDialog({
     title: `Delete ${name}?`,
     text: "This deletes the queue, its settings and all of its messages. It cannot be undone.",
     button: "Delete the queue",
     name,
-    make: () => ({ method: "DELETE", path: path`v1/queues/${name}` }),
+    buildRequest: () => ({ method: "DELETE", path: path`v1/queues/${name}` }),
   });
-  if (done) location.hash = to("queues");
+  if (response) location.hash = urlOf("queues");
 };
 
 export const enqueue = async (name) => {
-  const done = await ask({
+  const response = await requestDialog({
     title: `Enqueue a message into ${name}`,
     button: "Enqueue",
     fields: messageFields(),
-    make: (values) => ({ method: "POST", path: path`v1/queues/${name}/messages`, body: messageOf(values) }),
+    buildRequest: (values) => ({ method: "POST", path: path`v1/queues/${name}/messages`, body: readMessage(values) }),
   });
-  if (done) notice(`Enqueued ${done.messages[0].id}.`);
+  if (response) notice(`Enqueued ${response.messages[0].id}.`);
 };
 
 export const redriveAll = (name) =>
-  ask({
+  requestDialog({
     title: `Redrive ${name}`,
     text: "Moves dead letters back to the queues that they come from, in the background.",
     button: "Start",
@@ -120,12 +120,12 @@ export const redriveAll = (name) =>
       field("To another queue", "to", { placeholder: "where each comes from" }),
       field("Messages a second", "messages_per_second", { type: "number", min: 1, placeholder: "no limit" }),
     ],
-    make: (values) => ({
+    buildRequest: (values) => ({
       method: "POST",
       path: path`v1/queues/${name}/redrive`,
       body: {
         ...(values.to && { to: values.to }),
-        ...(values.messages_per_second && { messages_per_second: numberOf("Messages a second", values.messages_per_second) }),
+        ...(values.messages_per_second && { messages_per_second: parseNumber("Messages a second", values.messages_per_second) }),
       },
     }),
   });

@@ -1,41 +1,41 @@
-// Schedules: their next and last ticks. One can be run now.
+// The Schedules view: lists schedules with their next and last ticks, and can create, run, pause and delete them.
 
-import { ask, field } from "./dialog.js";
-import { grid, h, show } from "./dom.js";
+import { field, requestDialog } from "./dialog.js";
+import { h, render, simpleTable } from "./dom.js";
 import { count, duration, time } from "./format.js";
-import { all, path } from "./http.js";
+import { getAll, path } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
-import { bodyFields, bodyOf } from "./message_form.js";
-import { may } from "./rights.js";
-import { steadyRow, steadyRows } from "./steady.js";
+import { bodyFields, readBody } from "./message_form.js";
+import { may } from "./permissions.js";
+import { disableIfGone, stableRows } from "./stable_lists.js";
 
-const LOAD_MS = 5000;
+const POLL_MS = 5000;
 
-const times = (one) => (one.cron ? `${one.cron} (${one.time_zone})` : `every ${duration(one.interval_seconds)}`);
+const times = (schedule) => (schedule.cron ? `${schedule.cron} (${schedule.time_zone})` : `every ${duration(schedule.interval_seconds)}`);
 
 export const schedules = () => {
   let names = new Set();
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Schedules" });
-  const steady = steadyRows(() => list, (one) => one.name);
-  const act = (make, one) => async () => {
-    if (await ask(make(one))) load();
+  const stable = stableRows(() => list, (schedule) => schedule.name);
+  const act = (dialogOptions, schedule) => async () => {
+    if (await requestDialog(dialogOptions(schedule))) load();
   };
-  const runNow = (one) => ({
-    title: `Run ${one.name} now?`,
+  const runNow = (schedule) => ({
+    title: `Run ${schedule.name} now?`,
     text: "Sends its message once more. The next tick stays as it is.",
     button: "Run now",
-    make: () => ({ method: "POST", path: path`v1/schedules/${one.name}/run` }),
+    buildRequest: () => ({ method: "POST", path: path`v1/schedules/${schedule.name}/run` }),
   });
-  const pause = (one) => ({
-    title: `${one.paused ? "Resume" : "Pause"} ${one.name}?`,
-    button: one.paused ? "Resume" : "Pause",
-    make: () => ({ method: "POST", path: path`v1/schedules/${one.name}/${one.paused ? "resume" : "pause"}`, body: {} }),
+  const pause = (schedule) => ({
+    title: `${schedule.paused ? "Resume" : "Pause"} ${schedule.name}?`,
+    button: schedule.paused ? "Resume" : "Pause",
+    buildRequest: () => ({ method: "POST", path: path`v1/schedules/${schedule.name}/${schedule.paused ? "resume" : "pause"}`, body: {} }),
   });
-  const remove = (one) => ({
-    title: `Delete ${one.name}?`,
+  const remove = (schedule) => ({
+    title: `Delete ${schedule.name}?`,
     button: "Delete the schedule",
-    name: one.name,
-    make: () => ({ method: "DELETE", path: path`v1/schedules/${one.name}` }),
+    name: schedule.name,
+    buildRequest: () => ({ method: "DELETE", path: path`v1/schedules/${schedule.name}` }),
   });
   const create = () => ({
     title: "New schedule",
@@ -47,50 +47,50 @@ export const schedules = () => {
       field("Queue", "queue", { required: true }),
       ...bodyFields(),
     ],
-    make: (values) => {
+    buildRequest: (values) => {
       if (names.has(values.name)) throw new Error(`There is a schedule ${values.name} already: choose another name.`);
       return {
         method: "PUT",
         path: path`v1/schedules/${values.name || "NAME"}`,
-        body: { cron: values.cron, time_zone: values.time_zone, queue: values.queue, message: bodyOf(values) },
+        body: { cron: values.cron, time_zone: values.time_zone, queue: values.queue, message: readBody(values) },
       };
     },
   });
-  const row = (one) =>
+  const row = (schedule) =>
     h(
       "tr",
-      { "data-key": one.name },
-      h("td", {}, one.name, one.paused && h("span", { class: "note look" }, "paused")),
-      h("td", {}, times(one)),
-      h("td", {}, one.queue ? queueLink(one.queue) : topicLink(one.topic)),
-      h("td", {}, one.left === 0 ? "ended" : time(one.next_at_ms), one.left > 0 && h("small", {}, `${count(one.left)} left`)),
-      h("td", {}, time(one.last_at_ms), one.failure && h("small", { class: "problem" }, one.failure)),
-      h("td", { class: "number" }, count(one.ticks), one.skipped > 0 && h("small", {}, `${count(one.skipped)} skipped`)),
+      { "data-key": schedule.name },
+      h("td", {}, schedule.name, schedule.paused && h("span", { class: "note look" }, "paused")),
+      h("td", {}, times(schedule)),
+      h("td", {}, schedule.queue ? queueLink(schedule.queue) : topicLink(schedule.topic)),
+      h("td", {}, schedule.left === 0 ? "ended" : time(schedule.next_at_ms), schedule.left > 0 && h("small", {}, `${count(schedule.left)} left`)),
+      h("td", {}, time(schedule.last_at_ms), schedule.failure && h("small", { class: "problem" }, schedule.failure)),
+      h("td", { class: "number" }, count(schedule.ticks), schedule.skipped > 0 && h("small", {}, `${count(schedule.skipped)} skipped`)),
       h(
         "td",
         {},
-        may("produce", one.queue ?? one.topic) && h("button", { class: "link", click: act(runNow, one) }, "Run now"),
-        may("admin", one.name) && [
-          h("button", { class: "link", click: act(pause, one) }, one.paused ? "Resume" : "Pause"),
-          h("button", { class: "link", click: act(remove, one) }, "Delete"),
+        may("produce", schedule.queue ?? schedule.topic) && h("button", { class: "link", click: act(runNow, schedule) }, "Run now"),
+        may("admin", schedule.name) && [
+          h("button", { class: "link", click: act(pause, schedule) }, schedule.paused ? "Resume" : "Pause"),
+          h("button", { class: "link", click: act(remove, schedule) }, "Delete"),
         ],
       ),
     );
   const load = async () => {
-    const found = await all("schedules");
-    names = new Set(found.map((one) => one.name));
-    const rows = steady.keep(found);
-    const heads = { Schedule: "", Times: "", To: "", Next: "", Last: "", Ticks: "number", Actions: "" };
-    show(
+    const items = await getAll("schedules");
+    names = new Set(items.map((schedule) => schedule.name));
+    const rows = stable.stabilize(items);
+    const columns = { Schedule: "", Times: "", To: "", Next: "", Last: "", Ticks: "number", Actions: "" };
+    render(
       list,
       rows.length
-        ? grid(heads, rows.map((one) => steadyRow(row(one), steady.isGone(one))))
+        ? simpleTable(columns, rows.map((schedule) => disableIfGone(row(schedule), stable.isGone(schedule))))
         : h("p", { class: "quiet" }, "There are no schedules. A schedule enqueues a message at set times."),
     );
   };
-  const safe = () => load().catch((error) => show(list, error.message));
-  const timer = setInterval(safe, LOAD_MS);
-  safe();
+  const loadOrShowError = () => load().catch((error) => render(list, error.message));
+  const timer = setInterval(loadOrShowError, POLL_MS);
+  loadOrShowError();
   return {
     title: "Schedules",
     actions: [may("admin", "") && h("button", { class: "main", click: act(create) }, "New schedule")],

@@ -1,23 +1,23 @@
-// Asks for a token, and keeps it for this tab.
+// The sign-in form: prompts for a token, and stores it for this browser tab.
 
-import { h, show } from "./dom.js";
+import { h, render } from "./dom.js";
 import { setToken } from "./http.js";
-import { load } from "./rights.js";
+import { loadToken } from "./permissions.js";
 
-/** Return when the node accepts the token. */
-export const signIn = (why) =>
-  new Promise((done) => {
-    const problem = h("p", { class: "problem", role: "alert" }, why);
+/** Show the form, with `reason` as its error text. Resolves when the node accepts a token. */
+export const signIn = (reason) =>
+  new Promise((resolve) => {
+    const problem = h("p", { class: "problem", role: "alert" }, reason);
     const input = h("input", { id: "token", type: "password", autocomplete: "current-password", required: true, autofocus: true, placeholder: "rq_…" });
     const submit = async (event) => {
       event.preventDefault();
       setToken(input.value.trim());
       try {
-        await load();
-        done();
+        await loadToken();
+        resolve();
       } catch (error) {
         setToken("");
-        show(problem, error.message);
+        render(problem, error.message);
       }
     };
     const form = h(

@@ -1,38 +1,38 @@
-// Small lines of the ready messages in the last hour.
+// Sparklines for table rows, which show a queue's ready messages over the last hour.
 
 import { sparkline } from "./chart.js";
 import { get, path } from "./http.js";
 
-const KEPT_MS = 60000;
-const AT_ONCE = 4;
+const CACHE_MS = 60000;
+const CONCURRENCY = 4;
 
-/** Fetches the history of the queues whose rows can be seen, a few at a time. */
+/** Fetches and caches the history of the queues whose rows are visible, a few requests at a time. */
 export class Sparklines {
-  #known = new Map();
-  #asked = [];
-  #busy = 0;
+  #cache = new Map();
+  #pending = [];
+  #inFlight = 0;
 
-  /** Return the line of a queue, as far as it is known. */
+  /** Return the queue's sparkline from the cache, and start fetching its history if that is missing or stale. */
   cell(name) {
-    const known = this.#known.get(name);
-    if (!known || known.at < Date.now() - KEPT_MS) {
-      this.#known.set(name, { at: Date.now(), values: known?.values ?? [] });
-      this.#asked.push(name);
+    const cached = this.#cache.get(name);
+    if (!cached || cached.at < Date.now() - CACHE_MS) {
+      this.#cache.set(name, { at: Date.now(), values: cached?.values ?? [] });
+      this.#pending.push(name);
       this.#next();
     }
-    return sparkline(known?.values ?? []);
+    return sparkline(cached?.values ?? []);
   }
 
   async #next() {
-    if (this.#busy >= AT_ONCE || !this.#asked.length) return;
-    this.#busy += 1;
-    const name = this.#asked.pop();
+    if (this.#inFlight >= CONCURRENCY || !this.#pending.length) return;
+    this.#inFlight += 1;
+    const name = this.#pending.pop();
     try {
-      this.#known.set(name, { at: Date.now(), values: (await get(path`v1/queues/${name}/history`)).ready });
+      this.#cache.set(name, { at: Date.now(), values: (await get(path`v1/queues/${name}/history`)).ready });
     } catch {
-      // The row stays without a line, and is asked for again later.
+      // Leave the sparkline as it is. The request is retried when the cache entry expires.
     }
-    this.#busy -= 1;
+    this.#inFlight -= 1;
     this.#next();
   }
 }

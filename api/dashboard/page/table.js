@@ -1,14 +1,14 @@
-// A table that shows thousands of rows: it only makes those that can be seen.
+// A sortable, virtualized table for thousands of rows: only the visible rows are rendered.
 
-import { h, show } from "./dom.js";
-import { steadyRow, steadyRows } from "./steady.js";
+import { h, render } from "./dom.js";
+import { disableIfGone, stableRows } from "./stable_lists.js";
 
-const SPARE_ROWS = 4;
+const OVERSCAN_ROWS = 4;
 
 export class Table {
   /**
-   * columns: `{name, label, value, cell, number, kind}`. `value(row)` is what the column is sorted by, `cell(row)` what it shows, and `kind`
-   * a class: `lead` is shown on phones, too. `change` is called when the user has chosen another order.
+   * columns: `{name, label, value, cell, number, kind}`. `value(row)` is the sort key, `cell(row)` the cell's content, and `kind` a CSS class: `lead`
+   * columns are also shown on phones. `change` is called when the user chooses another sort order.
    */
   constructor(label, columns, { sort, descending = false, key = (row) => row.name, change } = {}) {
     this.columns = columns;
@@ -16,7 +16,7 @@ export class Table {
     this.change = change;
     this.sorted = { name: columns.some((column) => column.value && column.name === sort) ? sort : columns[0].name, descending };
     this.rows = [];
-    this.steady = steadyRows(() => this.element, key);
+    this.stable = stableRows(() => this.element, key);
     this.heads = columns.map((column) => this.#head(column));
     this.body = h("tbody");
     this.table = h("table", {}, h("caption", { class: "hidden" }, label), h("thead", {}, h("tr", {}, this.heads)), this.body);
@@ -26,8 +26,8 @@ export class Table {
 
   #head(column) {
     const sort = () => {
-      const again = this.sorted.name === column.name;
-      this.sorted = { name: column.name, descending: again ? !this.sorted.descending : Boolean(column.number) };
+      const isSameColumn = this.sorted.name === column.name;
+      this.sorted = { name: column.name, descending: isSameColumn ? !this.sorted.descending : Boolean(column.number) };
       this.show(this.rows, true);
       this.change?.();
     };
@@ -39,18 +39,18 @@ export class Table {
     return [column.number && "number", column.kind].filter(Boolean).join(" ");
   }
 
-  /** Return the order that the user has chosen, as fields of an address. */
+  /** Return the sort order that the user has chosen, as filter fields for the URL. */
   order() {
     const { name, descending } = this.sorted;
     return { sort: name === this.columns[0].name ? "" : name, order: descending ? "down" : "" };
   }
 
-  /** Show these rows. They are sorted `again` when the user asks for it, and else only while the list is not in use. */
-  show(rows, again = false) {
+  /** Show these rows. They are re-sorted only while the list is not in use, unless `resort` forces it after a user's action. */
+  show(rows, resort = false) {
     const { name, descending } = this.sorted;
-    this.rows = this.steady.keep(this.#sort(rows), again);
-    this.heads.forEach((head, at) => {
-      const order = this.columns[at].name === name ? (descending ? "descending" : "ascending") : null;
+    this.rows = this.stable.stabilize(this.#sort(rows), resort);
+    this.heads.forEach((head, index) => {
+      const order = this.columns[index].name === name ? (descending ? "descending" : "ascending") : null;
       if (order) head.setAttribute("aria-sort", order);
       else head.removeAttribute("aria-sort");
     });
@@ -59,7 +59,7 @@ export class Table {
   }
 
   #sort(rows) {
-    const column = this.columns.find((one) => one.name === this.sorted.name);
+    const column = this.columns.find((candidate) => candidate.name === this.sorted.name);
     const sign = this.sorted.descending ? -1 : 1;
     const valued = rows.map((row) => [column.value(row) ?? -Infinity, row]);
     valued.sort(([a, first], [b, second]) => {
@@ -71,28 +71,28 @@ export class Table {
 
   #row(row, index) {
     const cells = this.columns.map((column) => {
-      const shown = column.cell(row);
-      const isZero = column.number && /^(0|0\/s|–)$/.test(shown);
-      return h("td", { class: `${this.#kind(column)}${isZero ? " zero" : ""}` }, shown);
+      const content = column.cell(row);
+      const isZero = column.number && /^(0|0\/s|–)$/.test(content);
+      return h("td", { class: `${this.#kind(column)}${isZero ? " zero" : ""}` }, content);
     });
     return h("tr", { "aria-rowindex": index, "data-key": this.key(row) }, cells);
   }
 
   #draw() {
     const height = parseFloat(getComputedStyle(this.element).getPropertyValue("--row"));
-    const first = Math.max(0, Math.floor(this.element.scrollTop / height) - SPARE_ROWS);
-    const count = Math.ceil(this.element.clientHeight / height) + 2 * SPARE_ROWS;
-    const part = this.rows.slice(first, first + count);
-    const space = (rows) => {
+    const first = Math.max(0, Math.floor(this.element.scrollTop / height) - OVERSCAN_ROWS);
+    const count = Math.ceil(this.element.clientHeight / height) + 2 * OVERSCAN_ROWS;
+    const visible = this.rows.slice(first, first + count);
+    const spacer = (rows) => {
       const row = h("tr", { "aria-hidden": "true", class: "space" }, h("td", { colspan: this.columns.length }));
       row.style.height = `${rows * height}px`;
       return row;
     };
-    show(
+    render(
       this.body,
-      space(first),
-      part.map((row, at) => steadyRow(this.#row(row, first + at + 2), this.steady.isGone(row))),
-      space(Math.max(this.rows.length - first - part.length, 0)),
+      spacer(first),
+      visible.map((row, index) => disableIfGone(this.#row(row, first + index + 2), this.stable.isGone(row))),
+      spacer(Math.max(this.rows.length - first - visible.length, 0)),
     );
   }
 }

@@ -1,42 +1,43 @@
-// The views of the page, in the order of its menu.
+// The dashboard's views, in menu order.
 
 import { activity } from "./activity.js";
 import { allWorkers } from "./all_workers.js";
 import { batches } from "./batches.js";
 import { cluster } from "./cluster.js";
+import { messageHistoryPage } from "./message_history.js";
 import { overview } from "./overview.js";
-import { queue } from "./queue.js";
-import { queues } from "./queues.js";
-import { mayManageCluster } from "./rights.js";
+import { mayManageCluster } from "./permissions.js";
+import { queues } from "./queue_list.js";
+import { queue } from "./queue_page.js";
 import { schedules } from "./schedules.js";
 import { searchPage } from "./search_page.js";
-import { storyPage } from "./story.js";
 import { tokens } from "./tokens.js";
 import { topic, topics } from "./topics.js";
 
 /**
- * `path` is the first part of the address, and `open` shows it. `openOne` shows one of them, and gets its name.
- * Both get what follows in the address: `{parts, filter}`. They return a view:
+ * `path` is the first part of the URL, and `open` creates its view. `openItem` creates the view of a single item, such as one queue, and gets its
+ * name.
+ * Both get the rest of the URL as `{parts, filter}`, and return a view:
  *
- * title: the name of the view. `above` is the view that it belongs to, `{title, path}`.
+ * title: the view's name. `parent` is the view above it in the breadcrumb, as `{title, path}`.
  * actions: buttons beside the title.
  * element: the content.
- * update: shows the newest figures. It is called several times a second.
- * go: shows another `{parts, filter}` of the same view. Without it, the view is opened again.
- * close: ends timers.
+ * update: shows the newest data. It is called several times a second.
+ * navigate: shows another `{parts, filter}` of the same view. Without it, the view is created again.
+ * close: stops the view's timers.
  *
- * `aside` views are in the menu at the right, and one without a title is in none. `mayOpen` says whether the token allows the view.
+ * `aside` views are in the drop-down menu at the right, and a view without a title is in no menu. `mayOpen` says whether the token allows the view.
  */
 export const VIEWS = [
   { path: "", title: "Overview", open: overview },
-  { path: "queues", title: "Queues", open: queues, openOne: queue },
+  { path: "queues", title: "Queues", open: queues, openItem: queue },
   { path: "workers", title: "Workers", open: allWorkers },
   { path: "batches", title: "Batches", open: batches },
   { path: "schedules", title: "Schedules", open: schedules },
-  { path: "topics", title: "Topics", open: topics, openOne: topic },
+  { path: "topics", title: "Topics", open: topics, openItem: topic },
   { path: "cluster", title: "Cluster", open: cluster },
   { path: "activity", title: "Activity", open: activity, mayOpen: mayManageCluster },
   { path: "search", open: searchPage },
-  { path: "messages", open: searchPage, openOne: storyPage },
+  { path: "messages", open: searchPage, openItem: messageHistoryPage },
   { path: "tokens", title: "Tokens", open: tokens, aside: true, mayOpen: mayManageCluster },
 ];

@@ -42,7 +42,7 @@ async def test_the_page_runs_no_inline_script_and_may_ask_the_nodes_only(client:
 
 async def test_every_file_that_the_page_names_is_served_without_a_token(serve: Serve) -> None:
     client = await guarded(serve)
-    named = set(re.findall(r'"dashboard/([^"]+)"', (FOLDER / "index.html").read_text())) | {"arrival.js"}
+    named = set(re.findall(r'"dashboard/([^"]+)"', (FOLDER / "index.html").read_text())) | {"token_handover.js"}
     for module in FOLDER.glob("*.js"):
         named |= set(re.findall(r'from "\./([^"]+)"', module.read_text()))
     assert named | {"index.html"} == {path.name for path in FOLDER.iterdir()}

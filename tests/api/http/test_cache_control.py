@@ -14,7 +14,7 @@ from tests.api.raw_http_client import GET
 FORM = "application/x-www-form-urlencoded"
 HTML = {"Accept": "text/html"}
 NO_STORE = b"\r\nCache-Control: no-store\r\n"
-FILES = {"/docs/{asset}": "/docs/swagger-ui.css", "/dashboard/{asset}": "/dashboard/live.js"}
+FILES = {"/docs/{asset}": "/docs/swagger-ui.css", "/dashboard/{asset}": "/dashboard/live_state.js"}
 
 
 async def test_no_response_of_any_route_is_stored(client: Client) -> None:

@@ -1,17 +1,17 @@
-// What the token of this tab may do. The node checks every request all the same.
+// Checks what this tab's token may do, to hide unavailable controls. The node still authorizes every request.
 
 import { get } from "./http.js";
 
 let token = null;
 
-export const load = async () => {
+export const loadToken = async () => {
   token = (await get("v1/token")).token;
   return token;
 };
 
 const covers = (names, name) => (names.endsWith("*") ? name.startsWith(names.slice(0, -1)) : names === name);
 
-/** The end of a partition's name. A grant on the queue covers its partitions. */
+/** Suffix of a partition's name. A grant on a queue also covers its partitions. */
 const PARTITION = /\.(\d|[1-5]\d|6[0-3])$/;
 
 /** Return whether the token has the scope on this queue, topic or schedule. */
@@ -27,8 +27,8 @@ export const may = (scope, name) =>
 export const mayManageCluster = () =>
   !token || (token.namespace === "*" && token.grants.some((grant) => grant.scope === "admin" && grant.names === "*"));
 
-/** Return whether the token may read the sums over all queues. */
-export const maySum = () => !token || (token.namespace === "*" && token.grants.some((grant) => grant.names === "*"));
+/** Return whether the token may read statistics that are summed over all queues. */
+export const mayReadTotals = () => !token || (token.namespace === "*" && token.grants.some((grant) => grant.names === "*"));
 
-/** Return whether the tab needs to say which namespace it shows. */
+/** Return whether the token can access several namespaces, so that the user must be able to choose one. */
 export const hasNamespaces = () => !token || token.namespace === "*";

@@ -1,29 +1,29 @@
-// The settings of a queue, and where its messages come from.
+// The Settings tab of a queue: its settings, and the topics and schedules that send to it.
 
 import { fact, h } from "./dom.js";
 import { bytes, duration } from "./format.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
-import { loaded } from "./loaded.js";
+import { may } from "./permissions.js";
+import { polled } from "./polling.js";
 import { editQueue } from "./queue_actions.js";
-import { may } from "./rights.js";
-import { sources } from "./sources.js";
+import { sources } from "./queue_sources.js";
 
-const shownAs = (name, value) => {
+const formatSetting = (name, value) => {
   if (name === "dead_letter_queue") return queueLink(value);
   if (name.endsWith("_seconds")) return duration(value);
   return name === "max_bytes" ? bytes(value) : typeof value === "string" ? value : JSON.stringify(value);
 };
 
 export const settings = (queue) => {
-  let given = null;
-  const facts = loaded(async () => {
-    given = await get(path`v1/queues/${queue}`);
-    const some = Object.entries(given).filter(([name, value]) => name !== "name" && value !== null);
-    return h("dl", { class: "facts" }, some.map(([name, value]) => fact(name.replace("_seconds", "").replaceAll("_", " "), shownAs(name, value))));
+  let current = null;
+  const facts = polled(async () => {
+    current = await get(path`v1/queues/${queue}`);
+    const entries = Object.entries(current).filter(([name, value]) => name !== "name" && value !== null);
+    return h("dl", { class: "facts" }, entries.map(([name, value]) => fact(name.replace("_seconds", "").replaceAll("_", " "), formatSetting(name, value))));
   });
   const edit = async () => {
-    if (given) await editQueue(queue, given);
+    if (current) await editQueue(queue, current);
     facts.load();
   };
   const element = h(

@@ -1,12 +1,12 @@
-// The commands that enqueue and lease a first message, for a cluster without queues.
+// Shows the curl commands that enqueue and lease a first message, for a cluster without queues.
 
 import { h } from "./dom.js";
 import { namespace, token } from "./http.js";
 
-export const firstSteps = () => {
+export const gettingStarted = () => {
   const url = new URL("q/jobs", document.baseURI).href;
-  const given = [token() && '-H "Authorization: Bearer $RAFTQ_TOKEN"', namespace() && `-H "Raftq-Namespace: ${namespace()}"`];
-  const curl = ["curl -L", ...given.filter(Boolean)].join(" ");
+  const headers = [token() && '-H "Authorization: Bearer $RAFTQ_TOKEN"', namespace() && `-H "Raftq-Namespace: ${namespace()}"`];
+  const curl = ["curl -L", ...headers.filter(Boolean)].join(" ");
   const lines = [
     `${curl} -d hello '${url}'                  # enqueue a message into the queue "jobs"`,
     `${curl} -i -X POST '${url}/take?lease=60'  # lease it for 60 s`,

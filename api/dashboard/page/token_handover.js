@@ -1,4 +1,4 @@
-// Keeps the token that the page of a silent node has sent, and opens the dashboard.
+// Runs after a failover: stores the token that the failed node's page has posted to this node, then opens the dashboard.
 
 import { setToken } from "./http.js";
 

@@ -1,0 +1,68 @@
+// The title of each type of cause (a reason why work is stuck), and the button that helps to resolve it.
+
+import { h } from "./dom.js";
+import { endLease, endLeases } from "./end_leases.js";
+import { batchUrl } from "./links.js";
+import { may } from "./permissions.js";
+import { togglePause } from "./queue_actions.js";
+import { urlOf, withFilter } from "./routing.js";
+
+const tab = (path) => (cause) => urlOf("queues", cause.queue, path);
+const message = (cause) => withFilter(urlOf("queues", cause.queue), { state: "any", message: cause.message });
+
+const delayed = (cause) => withFilter(urlOf("queues", cause.queue), { state: "delayed" });
+
+const endOne = (cause) => (cause.message ? endLease(cause.queue, cause.message) : endLeases(cause.queue, cause.worker));
+
+/**
+ * Cause type -> its `title` and its remedy. `button` is the label, and the button either opens a URL (`open`) or runs an action (`act`), which needs
+ * the scope `admin`. If a type has both, `link` is the label for the URL. Types without a remedy link to their queue, schedule, batch or node.
+ */
+const CAUSE_TYPES = {
+  "no-consumer": { title: "No consumer" },
+  "silent-worker": { title: "A worker is silent", button: "End leases", act: (cause) => endLeases(cause.queue, cause.worker) },
+  "long-lease": { title: "A worker takes long", button: "Show workers", open: tab("workers") },
+  "blocked-group": { title: "One message blocks its group", button: "End lease", act: endOne, link: "Open message", open: message },
+  "failing-message": { title: "A message fails", button: "Open message", open: message },
+  "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
+  paused: { title: "Paused", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
+  full: { title: "Full", button: "Show settings", open: tab("settings") },
+  "group-limit": { title: "Groups are at their limit" },
+  "large-group": { title: "One group has most messages" },
+  "rate-limit": { title: "At its rate limit", button: "Show settings", open: tab("settings") },
+  "dead-letters": { title: "Dead letters", button: "Show reasons", open: tab("reasons") },
+  "slow-consumers": { title: "Consumers are too slow", button: "Show workers", open: tab("workers") },
+  "failing-schedule": { title: "A schedule fails" },
+  "waiting-batch": { title: "Waits for dead letters" },
+  "open-batch": { title: "Not closed yet" },
+  "failed-batch": { title: "Failed" },
+  "silent-node": { title: "The node does not answer" },
+  "no-majority": { title: "No majority of the nodes" },
+  disk: { title: "Disk" },
+  "lagging-node": { title: "The node is behind" },
+  clock: { title: "Clock" },
+};
+
+/** Return the title of a cause. Falls back to the type's name, because a newer cluster may report unknown types. */
+export const causeTitle = ({ type }) => CAUSE_TYPES[type]?.title ?? type.replaceAll("-", " ");
+
+const defaultLink = (cause) => {
+  if (cause.queue) return ["Open queue", urlOf("queues", cause.queue)];
+  if (cause.batch) return ["Show batch", batchUrl(cause.batch)];
+  return cause.schedule ? ["Open schedules", urlOf("schedules")] : ["Open cluster", urlOf("cluster")];
+};
+
+/** Return the button that helps to resolve a cause, or false if it would only link to the queue's page that is already open. */
+export const remedyButton = (cause, onQueuePage) => {
+  const { button: text, act, link = text, open } = CAUSE_TYPES[cause.type] ?? {};
+  if (act && may("admin", cause.queue)) return h("button", { click: () => act(cause) }, text);
+  if (onQueuePage && !open) return false;
+  const [label, url] = open ? [link, open(cause)] : defaultLink(cause);
+  return h("a", { class: "button", href: url }, label);
+};
+
+/** Return the link of a cause that has both an action and a link, or false. */
+export const secondaryLink = (cause) => {
+  const { link, open } = CAUSE_TYPES[cause.type] ?? {};
+  return Boolean(link) && h("a", { href: open(cause) }, link);
+};

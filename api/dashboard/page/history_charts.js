@@ -1,0 +1,204 @@
+// Rate and backlog charts for one queue or for all. They join the node's history of up to a day with one point per second from the live events.
+
+import { chart } from "./chart.js";
+import { h } from "./dom.js";
+import { get, namespace, path } from "./http.js";
+import { live } from "./live_state.js";
+import { mayReadTotals } from "./permissions.js";
+
+const SECOND = 1000;
+const MINUTE = 60 * SECOND;
+const HOUR = 60 * MINUTE;
+const RANGES = { "5 min": 5 * MINUTE, "1 h": HOUR, "24 h": 24 * HOUR };
+const RANGE_STORAGE_KEY = "raftq-range";
+/** How long points sampled in the browser are kept. Older data comes from the node's history. */
+const RETENTION_MS = 10 * MINUTE;
+/** Rates are averaged over this time. */
+const RATE_WINDOW_MS = 5 * SECOND;
+const POLL_MS = MINUTE;
+const POINTS_MAX = 200;
+const STEPS = [1, 2, 5, 10, 20, 30, 60, 120, 300, 600].map((count) => count * SECOND);
+
+const RATES = ["in", "done", "failed"];
+const STATES = ["ready", "leased", "delayed"];
+
+const RATE_COUNTERS = { in: ["enqueued"], done: ["acked"], failed: ["nacked", "expired"] };
+
+/** Chart points sampled in the browser from the live state, one for each call of `add`. */
+class LiveSamples {
+  points = [];
+  #totals = [];
+
+  /** Add a point with the sums of these queues. */
+  add(queues) {
+    const now = { at: Date.now() };
+    for (const name of STATES) now[name] = queues.reduce((sum, queue) => sum + queue[name], 0);
+    const totals = { at: now.at };
+    for (const name of RATES)
+      totals[name] = queues.reduce((sum, queue) => RATE_COUNTERS[name].reduce((more, item) => more + (queue.totals[item] ?? 0), sum), 0);
+    while (this.#totals.length > 1 && this.#totals[1].at <= now.at - RATE_WINDOW_MS) this.#totals.shift();
+    const before = this.#totals[0];
+    this.#totals.push(totals);
+    for (const name of RATES)
+      now[name] = before ? Math.max(0, ((totals[name] - before[name]) * SECOND) / Math.max(now.at - before.at, SECOND)) : null;
+    this.points.push(now);
+    while (this.points[0].at < now.at - RETENTION_MS) this.points.shift();
+  }
+}
+
+/** Convert a history response to chart points. */
+const toPoints = (history) => {
+  const step = history.step_seconds * SECOND;
+  const { enqueued, acked, failed, ready, leased, delayed } = history;
+  const speed = (count) => (count === null ? null : (count * SECOND) / step);
+  return ready.map((_, index) => ({
+    at: history.until_ms - (ready.length - 1 - index) * step,
+    in: speed(enqueued[index]),
+    done: speed(acked[index]),
+    failed: speed(failed[index]),
+    ready: ready[index],
+    leased: leased[index],
+    delayed: delayed[index],
+  }));
+};
+
+/** Reduce the points to about POINTS_MAX. A merged point has the average rates and the last message counts. */
+const downsample = (points) => {
+  const step = STEPS.find((item) => (points.at(-1).at - points[0].at) / item <= POINTS_MAX) ?? STEPS.at(-1);
+  const buckets = [];
+  for (const point of points) {
+    const group = Math.floor(point.at / step);
+    if (buckets.at(-1)?.group === group) buckets.at(-1).points.push(point);
+    else buckets.push({ group, points: [point] });
+  }
+  return buckets.map(({ points: bucket }) => {
+    const merged = { ...bucket.at(-1) };
+    for (const name of RATES) {
+      const known = bucket.map((item) => item[name]).filter((value) => value !== null);
+      merged[name] = known.length ? known.reduce((sum, value) => sum + value, 0) / known.length : null;
+    }
+    return merged;
+  });
+};
+
+const MARK_LABELS = {
+  leader: (mark) => `leader ${mark.before} → ${mark.node}`,
+  restart: (mark) => `${mark.node} restarted`,
+  pause: (mark) => `paused by ${mark.by}`,
+  resume: (mark) => `resumed by ${mark.by}`,
+};
+
+/**
+ * Return the rate chart and the backlog chart. `update` redraws them.
+ *
+ * recent: returns the points sampled in the browser.
+ * url: returns the URL of the node's history, or null.
+ * coversSameQueues: returns whether the node's history counts the same queues as the page.
+ * isPaused: the history is reloaded when its result or the leader changes.
+ */
+const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => false }) => {
+  let range = sessionStorage.getItem(RANGE_STORAGE_KEY) ?? "1 h";
+  let rows = [];
+  let marks = [];
+  let sameQueues = true;
+  let loadedAt = -Infinity;
+  let loadedState = "";
+  let drawnAt = 0;
+  const point = (time) => {
+    for (const item of both) item.point(time);
+  };
+  const ranges = h(
+    "span",
+    { class: "ranges", role: "group", "aria-label": "Range" },
+    Object.keys(RANGES).map((name) =>
+      h("button", { "aria-pressed": String(name === range), click: (event) => choose(event.currentTarget) }, name),
+    ),
+  );
+  const both = [
+    chart("Messages a second", RATES, { minStep: 0.1, area: "done", controls: ranges, onPoint: point }),
+    chart("Waiting", STATES, { area: "ready", onPoint: point }),
+  ];
+
+  const draw = () => {
+    const livePoints = sameQueues ? recent() : [];
+    const from = Date.now() - RANGES[range];
+    const points = [...rows.filter((item) => !livePoints.length || item.at < livePoints[0].at), ...livePoints].filter((item) => item.at >= from);
+    const first = points.findIndex((item) => item.ready !== null);
+    if (first >= 0) for (const item of both) item.update(downsample(points.slice(first)), marks);
+  };
+
+  const load = async () => {
+    loadedAt = Date.now();
+    loadedState = `${live.leader} ${isPaused()}`;
+    const historyUrl = url();
+    if (!historyUrl) return;
+    try {
+      const [hour, day] = await Promise.all([get(`${historyUrl}?range=1h`), RANGES[range] > HOUR && get(`${historyUrl}?range=24h`)]);
+      sameQueues = await coversSameQueues();
+      const last = toPoints(hour);
+      const points = day ? [...toPoints(day).filter((item) => item.at < last[0].at), ...last] : last;
+      // Correct for a wrong browser clock, using the fact that the last row is at most one step old.
+      const age = Date.now() - hour.until_ms;
+      const clockOffset = age - Math.min(Math.max(age, 0), (hour.step_seconds + 2) * SECOND);
+      rows = points.map((item) => ({ ...item, at: item.at + clockOffset }));
+      marks = (day || hour).marks.map((mark) => ({ at: mark.at_ms + clockOffset, text: MARK_LABELS[mark.kind](mark) }));
+    } catch {
+      // Without the node's history, the points sampled in the browser are still drawn.
+    }
+    draw();
+  };
+
+  const choose = (button) => {
+    range = button.textContent;
+    sessionStorage.setItem(RANGE_STORAGE_KEY, range);
+    for (const item of ranges.children) item.setAttribute("aria-pressed", String(item === button));
+    draw();
+    load();
+  };
+
+  return {
+    element: h("div", { class: "charts" }, both.map((item) => item.element)),
+    load,
+    update() {
+      if (!live.complete) return;
+      const hasChanged = live.leader !== null && `${live.leader} ${isPaused()}` !== loadedState;
+      if (hasChanged || Date.now() - loadedAt >= (sameQueues ? POLL_MS : RATE_WINDOW_MS)) load();
+      if (Date.now() - drawnAt < SECOND) return;
+      drawnAt = Date.now();
+      draw();
+    },
+  };
+};
+
+let all = { namespace: namespace(), recent: new LiveSamples() };
+setInterval(() => {
+  if (all.namespace !== namespace()) all = { namespace: namespace(), recent: new LiveSamples() };
+  if (live.connected && live.complete) all.recent.add([...live.queues.values()]);
+}, SECOND);
+
+/** Return the charts of all queues together. The node's history covers all namespaces, unlike the live state. */
+export const overviewCharts = () =>
+  charts(
+    () => all.recent.points,
+    () => (mayReadTotals() ? "v1/history" : null),
+    { coversSameQueues: async () => (await get("v1/stats?consistency=stale")).queues === live.queues.size },
+  );
+
+/** Return the charts of a queue, or of all its partitions together. The caller must call `close`. */
+export const queueCharts = (name) => {
+  const recent = new LiveSamples();
+  const isPartition = (queue) => queue.name.startsWith(`${name}.`) && /^\d+$/.test(queue.name.slice(name.length + 1));
+  const add = () => {
+    const queue = live.queues.get(name);
+    const queues = queue ? [queue] : [...live.queues.values()].filter(isPartition);
+    if (live.connected && live.complete && queues.length) recent.add(queues);
+  };
+  const timer = setInterval(add, SECOND);
+  add();
+  const result = charts(
+    () => recent.points,
+    () => (live.queues.has(name) ? path`v1/queues/${name}/history` : null),
+    { isPaused: () => Boolean(live.queues.get(name)?.paused) },
+  );
+  return { ...result, close: () => clearInterval(timer) };
+};

@@ -1,0 +1,62 @@
+// The Groups tab of a queue: the message counts of each group key, and the worker that holds its first message. Blocked groups come first.
+
+import { h, simpleTable } from "./dom.js";
+import { endLease } from "./end_leases.js";
+import { age, count } from "./format.js";
+import { get, path } from "./http.js";
+import { may } from "./permissions.js";
+import { polled, scrollRegion } from "./polling.js";
+import { urlOf, withFilter } from "./routing.js";
+import { disableIfGone, stableRows } from "./stable_lists.js";
+
+const PAGE_SIZE = 100;
+/** Offer "End lease" only for leases at least this old. For short leases the button would vanish before it could be clicked. */
+const END_BUTTON_DELAY_MS = 10000;
+/** Maximum length of a search text that the API accepts. */
+const TEXT_MAX = 200;
+
+const COLUMNS = { Group: "", Ready: "number", Blocked: "number", Leased: "number", Delayed: "number", "First message": "", Since: "number", Actions: "" };
+
+export const groups = (queue) => {
+  let pages = 1;
+  const stable = stableRows(() => tab.element, (group) => group.group);
+  const more = async () => {
+    pages += 1;
+    await tab.load();
+  };
+  const end = (message) => async () => {
+    await endLease(queue, message);
+    tab.load();
+  };
+  const messages = (filter) => withFilter(urlOf("queues", queue), { state: "any", ...filter });
+  const firstMessage = ({ message, worker, delayed }) => {
+    if (message) return [h("a", { href: messages({ message }) }, message), ` leased to ${worker}`];
+    return delayed > 0 && "waits for its next attempt";
+  };
+  const row = (group) =>
+    h(
+      "tr",
+      { "data-key": group.group },
+      h("td", { class: "body", title: group.group }, h("a", { class: "name", href: messages({ text: group.group.slice(0, TEXT_MAX) }) }, group.group)),
+      [group.ready, group.blocked, group.leased, group.delayed].map((value) => h("td", { class: value ? "number" : "number zero" }, count(value))),
+      h("td", {}, firstMessage(group)),
+      h("td", { class: "number" }, age(group.leased_at_ms)),
+      h("td", {}, group.message && may("admin", queue) && Date.now() - group.leased_at_ms > END_BUTTON_DELAY_MS && h("button", { click: end(group.message) }, "End lease")),
+    );
+  const tab = polled(async () => {
+    const byKey = new Map();
+    let cursor = "";
+    for (let index = 0; index < pages && cursor !== null; index += 1) {
+      const page = await get(`${path`v1/queues/${queue}/groups`}?limit=${PAGE_SIZE}&cursor=${encodeURIComponent(cursor)}`);
+      for (const group of page.groups) byKey.set(group.group, group);
+      cursor = page.cursor;
+    }
+    const rows = stable.stabilize([...byKey.values()]);
+    return [
+      rows.length > 0 && scrollRegion("Groups", simpleTable(COLUMNS, rows.map((group) => disableIfGone(row(group), stable.isGone(group))))),
+      !rows.length && cursor === null && h("p", { class: "quiet" }, "No message here has a group key."),
+      cursor !== null && h("button", { click: more }, "Show more"),
+    ];
+  });
+  return tab;
+};

@@ -1,0 +1,73 @@
+// The Queues view: all queues in one sortable table, filtered as the user types.
+
+import { currentCauses } from "./cause_cache.js";
+import { causeTitle } from "./cause_types.js";
+import { h, render } from "./dom.js";
+import { age, count, inLocalTime, pluralize, rate } from "./format.js";
+import { queueLink } from "./links.js";
+import { live, rateOf } from "./live_state.js";
+import { may } from "./permissions.js";
+import { createQueue } from "./queue_actions.js";
+import { storeFilter } from "./routing.js";
+import { Sparklines } from "./sparklines.js";
+import { Table } from "./table.js";
+
+export const queues = (params) => {
+  const sparklines = new Sparklines();
+  /** Queue name -> its worst cause, and dead-letter queue name -> the names of its source queues. */
+  let worst = new Map();
+  let sourcesByDlq = new Map();
+  /** Return the number of a queue's dead letters, or 0 if its dead-letter queue is shared: those count only in that queue's own row. */
+  const deadLetterCount = ({ dead_letter_queue: dlq }) => (sourcesByDlq.get(dlq)?.length === 1 ? (live.queues.get(dlq)?.ready ?? 0) : 0);
+  const note = (queue) => {
+    const cause = worst.get(queue.name);
+    if (cause) return h("span", { class: `note ${cause.level}`, title: inLocalTime(cause.text) }, causeTitle(cause));
+    return queue.paused && h("span", { class: "note look" }, "Paused");
+  };
+  const name = (queue) => [
+    queueLink(queue.name),
+    note(queue),
+    !worst.has(queue.name) && sourcesByDlq.has(queue.name) && h("span", { class: "note" }, `dead letters of ${sourcesByDlq.get(queue.name).join(", ")}`),
+  ];
+  const number = (name, label, value = (queue) => queue[name]) => ({ name, label, number: true, value, cell: (queue) => count(value(queue)) });
+  const speed = (name, label) => ({ ...number(name, label, (queue) => rateOf(queue, name)), cell: (queue) => rate(rateOf(queue, name)) });
+  const table = new Table(
+    "Queues",
+    [
+      { name: "name", label: "Queue", value: (queue) => queue.name, cell: name },
+      { ...number("ready", "Ready"), kind: "lead" },
+      number("leased", "Leased"),
+      number("delayed", "Delayed"),
+      { name: "oldest", label: "Oldest", number: true, kind: "lead", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
+      speed("enqueued", "In"),
+      speed("acked", "Acked"),
+      number("dead", "Dead letters", deadLetterCount),
+      { name: "hour", label: "Last hour", kind: "line-cell", cell: (queue) => sparklines.cell(queue.name) },
+    ],
+    { sort: params.filter.sort, descending: params.filter.order === "down", change: () => saveFilter() },
+  );
+  const status = h("span", { class: "quiet", role: "status" });
+  const label = "Filter by name";
+  const filter = h("input", { type: "search", placeholder: label, "aria-label": label, value: params.filter.name, input: () => search() });
+  const saveFilter = () => storeFilter({ name: filter.value.trim(), ...table.order() });
+  const update = (resort = false) => {
+    worst = new Map((currentCauses() ?? []).map((cause) => [cause.queue, cause]).reverse());
+    sourcesByDlq = new Map();
+    for (const queue of live.queues.values())
+      if (queue.dead_letter_queue) sourcesByDlq.set(queue.dead_letter_queue, [...(sourcesByDlq.get(queue.dead_letter_queue) ?? []), queue.name]);
+    const text = filter.value.trim().toLowerCase();
+    const rows = [...live.queues.values()].filter((queue) => queue.name.toLowerCase().includes(text));
+    render(status, text ? `${count(rows.length)} of ${count(live.queues.size)}` : pluralize(rows.length, "queue"));
+    table.show(rows, resort);
+  };
+  const search = () => {
+    saveFilter();
+    update(true);
+  };
+  return {
+    title: "Queues",
+    actions: [may("admin", "") && h("button", { class: "main", click: createQueue }, "New queue")],
+    element: h("div", { class: "full" }, h("div", { class: "bar" }, filter, status), table.element),
+    update: () => update(),
+  };
+};

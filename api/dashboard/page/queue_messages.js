@@ -1,0 +1,200 @@
+// The Messages tab of a queue: a searchable list, a side panel for one message, and bulk actions on the selection or on all matches.
+
+import { debounce, h, render, simpleTable } from "./dom.js";
+import { age, bodyPreview, clock, count } from "./format.js";
+import { onKey } from "./keyboard_shortcuts.js";
+import { live } from "./live_state.js";
+import { ACTIONS, runBulkAction } from "./message_actions.js";
+import { lastError, messagePanel } from "./message_panel.js";
+import { findMessages, isMessageId, readMessage } from "./message_search.js";
+import { may } from "./permissions.js";
+import { storeFilter, urlOf, withFilter } from "./routing.js";
+
+const PAGE_SIZE = 50;
+const STATES = ["ready", "leased", "delayed", "any"];
+/** Columns that are shown only if some message has a value for them: label -> function that returns the value. */
+const OPTIONAL_COLUMNS = { Group: (message) => message.group, "Last error": lastError, Tries: (message) => message.failures };
+const COLUMNS = { Selected: "check", Id: "id", Body: "", Group: "group", State: "state", "Last error": "error", Tries: "number", Age: "number" };
+
+/** Return the tab. `initial` is the filter from the URL: state, search text, reason, and the `message` that is open. */
+export const messages = (queue, initial) => {
+  if (!may("read", queue)) return { element: h("p", { class: "quiet" }, "This token may not read messages of this queue.") };
+  const parseSearch = ({ state, text = "", reason = "" }) => ({ state: STATES.includes(state) ? state : "ready", text: text.trim(), reason });
+  /** `wanted` is the search that the user has entered, and `shown` the search whose results are listed. They differ while a search runs. */
+  let wanted = parseSearch(initial);
+  let shown = null;
+  let opened = null;
+  let page = { messages: [], cursor: null };
+  let latestRequest = 0;
+  const selected = new Set();
+  const states = h("div", { class: "choice", role: "group", "aria-label": "State" });
+  const search = h("input", {
+    type: "search",
+    placeholder: "Id, text, attribute, group, batch or reason",
+    "aria-label": "Search messages",
+    maxlength: 200,
+    value: wanted.text,
+    input: () => setSearch({ ...wanted, text: search.value.trim() }, loadDebounced),
+  });
+  const reason = h("span", { class: "reason" });
+  const status = h("span", { class: "quiet", role: "status" });
+  const actions = h("div", { class: "buttons" });
+  const table = h("div", { class: "scroll messages", tabindex: "0", role: "region", "aria-label": "Messages" });
+  const more = h("button", { hidden: true, click: () => showMore() }, "Show more");
+  const refresh = h("button", { click: () => load() }, "Refresh");
+  const panel = h("div", { class: "beside", hidden: true });
+
+  const bar = h("div", { class: "bar" }, states, search, reason, status, refresh, actions);
+
+  const isSame = (a, b) => a?.state === b.state && a.text === b.text && a.reason === b.reason;
+  const isShown = () => isSame(shown, wanted);
+  const filter = (message) => ({ ...wanted, state: wanted.state === "ready" ? "" : wanted.state, message });
+  const messageUrl = (message) => withFilter(urlOf("queues", queue), filter(message));
+
+  const load = async (cursor = null) => {
+    latestRequest += 1;
+    const requestId = latestRequest;
+    const criteria = cursor ? shown : wanted;
+    const before = cursor ? page.messages : [];
+    const applyPage = (result, isFinal) => {
+      page = { messages: [...before, ...result.messages], cursor: result.cursor };
+      if (!cursor && isFinal) selected.clear();
+      const number = count(page.messages.length);
+      const text = page.messages.length ? `${number} ${page.cursor ? "shown" : "found"}` : "None found";
+      render(status, isFinal ? `${text}, ${clock(Date.now())}` : `${number} found, searching …`);
+      if (isFinal) shown = criteria;
+      draw();
+    };
+    const onProgress = (result) => {
+      if (requestId === latestRequest) applyPage({ messages: result, cursor: null }, false);
+      return requestId === latestRequest;
+    };
+    try {
+      const result = await findMessages(queue, criteria, { cursor, limit: PAGE_SIZE, onProgress });
+      if (requestId === latestRequest) applyPage(result, true);
+    } catch (error) {
+      if (requestId !== latestRequest) return;
+      applyPage({ messages: [], cursor: null }, true);
+      render(status, error.message);
+    }
+  };
+
+  /** Load the next page, and move the keyboard focus to its first message. */
+  const showMore = async () => {
+    const number = page.messages.length;
+    const hasFocus = document.activeElement === more;
+    await load(page.cursor);
+    if (hasFocus) table.querySelectorAll("td.id a")[number]?.focus({ preventScroll: true });
+  };
+
+  const loadDebounced = debounce(300, () => load());
+  /** Switch to a new search. Bulk actions are disabled until the list shows its results. */
+  const setSearch = (criteria, startLoading) => {
+    wanted = criteria;
+    latestRequest += 1;
+    storeFilter(filter(opened));
+    if (!isShown()) render(status, "Searching …");
+    drawStates();
+    drawActions();
+    startLoading();
+  };
+
+  const act = async (action) => {
+    const ids = selected.size ? [...selected] : page.messages.map((message) => message.id);
+    const targets = { ids, cursor: selected.size ? null : page.cursor, by: shown, selected: selected.size > 0 };
+    if (await runBulkAction(queue, action, targets)) load();
+  };
+  const toggle = (id) => (event) => {
+    if (event.target.checked) selected.add(id);
+    else selected.delete(id);
+    drawActions();
+  };
+
+  const drawStates = () => {
+    const counts = live.queues.get(queue);
+    const label = (state) => (state === "any" ? "all" : counts ? `${state} ${count(counts[state])}` : state);
+    const choose = (state) => () => setSearch({ ...wanted, state }, load);
+    const button = (state) => h("button", { "data-key": state, "aria-pressed": String(state === wanted.state), click: choose(state) }, label(state));
+    render(states, STATES.map(button));
+    const clearReason = () => setSearch({ ...wanted, reason: "" }, load);
+    render(reason, wanted.reason && h("button", { click: clearReason, title: "Show all reasons" }, `failed like “${wanted.reason}” ×`));
+  };
+  const drawActions = () => {
+    const what = selected.size ? `${selected.size} selected` : "all found";
+    const offered = Object.entries(ACTIONS).filter(([, { states: allowedStates }]) => !allowedStates || allowedStates.includes(shown?.state));
+    const button = ([action, { title, danger }]) =>
+      h("button", { "data-key": action, class: danger ? "danger" : null, disabled: !isShown(), click: () => act(action) }, `${title} ${what}`);
+    render(actions, may("admin", queue) && page.messages.length > 0 && shown?.state !== "leased" && offered.map(button));
+    more.disabled = !isShown();
+  };
+  const box = (id) => h("input", { type: "checkbox", "aria-label": `Select ${id}`, checked: selected.has(id), change: toggle(id) });
+  const row = (columns) => (message) => {
+    const cells = {
+      Selected: h("td", { class: "check" }, box(message.id)),
+      Id: h("td", { class: "id" }, h("a", { href: messageUrl(message.id) }, message.id)),
+      Body: h("td", { class: "body" }, bodyPreview(message)),
+      Group: h("td", { class: "group" }, message.group ?? ""),
+      State: h("td", { class: "state", title: message.worker }, message.worker ? `${message.worker}, ${age(message.leased_at_ms)}` : message.state),
+      "Last error": h("td", { class: "error", title: lastError(message) || null }, lastError(message)),
+      Tries: h("td", { class: message.failures ? "number" : "number zero" }, count(message.failures)),
+      Age: h("td", { class: "number" }, age(message.enqueued_at_ms)),
+    };
+    return h("tr", { "data-key": message.id, "aria-current": message.id === opened ? "true" : null }, Object.keys(columns).map((name) => cells[name]));
+  };
+  const draw = () => {
+    const columns = Object.fromEntries(Object.entries(COLUMNS).filter(([name]) => !OPTIONAL_COLUMNS[name] || page.messages.some(OPTIONAL_COLUMNS[name])));
+    render(table, page.messages.length > 0 && simpleTable(columns, page.messages.map(row(columns))));
+    table.hidden = !page.messages.length;
+    more.hidden = !page.cursor || !page.messages.length;
+    drawActions();
+  };
+
+  const close = () => opened && open(null);
+  const move = (step) => {
+    const next = page.messages[page.messages.findIndex((message) => message.id === opened) + step];
+    if (opened && next) open(next.id);
+  };
+  /** Open a message in the side panel, or close the panel if `id` is null. */
+  const open = async (id) => {
+    opened = id;
+    storeFilter(filter(id));
+    panel.hidden = !id;
+    draw();
+    if (!id) return panel.replaceChildren();
+    let message;
+    try {
+      if (!isMessageId(id)) throw new Error(`${id} is not the id of a message.`);
+      message = await readMessage(queue, id);
+    } catch (error) {
+      if (opened !== id) return;
+      const problem = h("p", { class: "problem" }, error.message);
+      const historyLink = isMessageId(id) && h("p", {}, h("a", { href: urlOf("messages", id) }, "What happened to it"));
+      return panel.replaceChildren(h("aside", { class: "card panel" }, problem, historyLink || "", h("button", { click: close }, "Close")));
+    }
+    if (opened !== id) return;
+    const changed = () => {
+      close();
+      load();
+    };
+    panel.replaceChildren(messagePanel(queue, message, { move, close, changed }));
+    panel.firstChild.focus({ preventScroll: true });
+  };
+
+  const unbinders = [onKey("j", () => move(1)), onKey("k", () => move(-1)), onKey("Escape", close)];
+  load();
+  if (initial.message) open(initial.message);
+  return {
+    element: h("div", { class: "with-panel" }, h("div", {}, bar, table, more), panel),
+    load: () => load(),
+    update: drawStates,
+    navigate(next) {
+      const criteria = parseSearch(next);
+      if (!isSame(criteria, wanted)) {
+        search.value = criteria.text;
+        setSearch(criteria, load);
+      }
+      if ((next.message ?? null) !== opened) open(next.message ?? null);
+    },
+    close: () => unbinders.forEach((unbind) => unbind()),
+  };
+};

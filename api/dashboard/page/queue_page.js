@@ -1,0 +1,147 @@
+// The page of one queue: why its work is stuck, its statistics and charts, and tabs for messages, workers, settings and more.
+
+import { causeList } from "./cause_list.js";
+import { fact, h, render } from "./dom.js";
+import { age, bytes, count, duration, rate } from "./format.js";
+import { queueCharts } from "./history_charts.js";
+import { get, path } from "./http.js";
+import { queueLink } from "./links.js";
+import { live, rateOf } from "./live_state.js";
+import { menu } from "./menu.js";
+import { mutedTypes } from "./mute_causes.js";
+import { may } from "./permissions.js";
+import { deleteQueue, enqueue, purgeQueue, redriveAll, togglePause } from "./queue_actions.js";
+import { TABS } from "./queue_tabs.js";
+import { redriveProgress } from "./redrive_progress.js";
+import { urlOf } from "./routing.js";
+
+const POLL_MS = 3000;
+/** Whether the charts are expanded. Collapsed by default on small screens, where they would push the messages out of view. */
+let hasCharts = matchMedia("(min-width: 720px) and (min-height: 900px)").matches;
+
+/** Estimate when the queue will be empty, from the rates of the last seconds. */
+const drainTime = (stats) => {
+  const left = stats.ready + stats.leased;
+  const speed = rateOf(stats, "acked") - rateOf(stats, "enqueued");
+  if (!left || !rateOf(stats, "acked")) return left ? "–" : "now";
+  return speed > 0 ? `in ${duration(left / speed)}` : "never: it grows";
+};
+
+const statFacts = (stats) => [
+  fact("ready", count(stats.ready)),
+  fact("leased", count(stats.leased)),
+  fact("delayed", count(stats.delayed)),
+  fact("oldest", age(stats.oldest_ready_ms)),
+  fact("size", bytes(stats.bytes)),
+  fact("in", rate(rateOf(stats, "enqueued"))),
+  fact("acked", rate(rateOf(stats, "acked"))),
+  fact("empty", drainTime(stats)),
+  fact("failed", rate(rateOf(stats, "nacked") + rateOf(stats, "expired"))),
+];
+
+/** Return the names of the queues whose dead letters go to `name`. */
+const deadLetterSources = (name) => [...live.queues.values()].filter((stats) => stats.dead_letter_queue === name).map((stats) => stats.name);
+
+const links = (names) => names.map((name, index) => [index > 0 && ", ", queueLink(name)]);
+
+export const queue = (name, { parts, filter }) => {
+  let settings = null;
+  let causes = [];
+  let muted = [];
+  let tab = null;
+  let opened = null;
+  const numbers = h("dl", { class: "facts" });
+  const charts = queueCharts(name);
+  const toggle = (event) => (hasCharts = event.currentTarget.open);
+  const chartsSection = h("details", { class: "past", open: hasCharts, toggle }, h("summary", {}, "Charts"), charts.element);
+  const causeView = causeList({ onQueuePage: true });
+  const mutedView = h("div");
+  const problem = h("p", { class: "problem", role: "alert" });
+  const redrive = redriveProgress(name);
+  const bar = h("nav", { class: "tabs", "aria-label": "Tabs" });
+  const content = h("div");
+
+  const load = async () => {
+    if (live.complete && !live.queues.has(name) && !settings?.partitions) return;
+    try {
+      settings = await get(path`v1/queues/${name}`);
+      ({ causes, muted } = await get(path`v1/queues/${name}/causes`));
+      render(problem);
+    } catch (error) {
+      render(problem, error.message);
+    }
+  };
+  const act = (action) => async () => {
+    await action();
+    charts.load();
+    await load();
+    tab.load?.();
+  };
+  const isPaused = () => Boolean((live.queues.get(name) ?? settings)?.paused);
+  const pause = h("button", { click: act(() => togglePause(name, isPaused())) }, "Pause");
+  const menuItems = [
+    h("button", { click: act(() => redriveAll(name)) }, "Redrive"),
+    h("button", { class: "danger", click: act(() => purgeQueue(name)) }, "Purge"),
+    h("button", { class: "danger", click: () => deleteQueue(name) }, "Delete"),
+  ];
+
+  /** Open the tab that the URL names. If that tab is already open, only apply the new filter. */
+  const navigate = ({ parts: [first = ""], filter }) => {
+    const target = TABS.find((candidate) => candidate.path === first) ?? TABS[0];
+    if (target === opened && tab.navigate) tab.navigate(filter);
+    else {
+      tab?.close?.();
+      opened = target;
+      tab = target.open(name, filter);
+      content.replaceChildren(tab.element);
+    }
+    showTabs();
+  };
+  const showTabs = () => {
+    const link = (candidate) => {
+      const stuck = causes.filter((cause) => cause.type === candidate.stuck).length;
+      const props = { href: urlOf("queues", name, ...(candidate.path ? [candidate.path] : [])), "aria-current": candidate === opened ? "page" : null };
+      return h("a", props, candidate.title, stuck > 0 && [" ", h("span", { class: "note stuck" }, `${count(stuck)} blocked`)]);
+    };
+    const isShown = (candidate) => candidate === opened || ((candidate.mayOpen?.(name) ?? true) && (!candidate.appliesTo || candidate.appliesTo(settings)));
+    render(bar, TABS.filter(isShown).map(link));
+  };
+
+  const timer = setInterval(load, POLL_MS);
+  load();
+  navigate({ parts, filter });
+  return {
+    title: name,
+    parent: { title: "Queues", path: "queues" },
+    actions: [
+      may("admin", name) && pause,
+      may("produce", name) && h("button", { class: "main", click: act(() => enqueue(name)) }, "Enqueue a message"),
+      may("admin", name) && menu("More", "…", ...menuItems),
+    ],
+    element: h("div", {}, problem, causeView.element, mutedView, numbers, redrive.element, chartsSection, bar, content),
+    navigate,
+    update() {
+      charts.update();
+      const stats = live.queues.get(name);
+      pause.textContent = isPaused() ? "Resume" : "Pause";
+      causeView.update(causes);
+      render(mutedView, mutedTypes(name, muted, load));
+      showTabs();
+      tab.update?.();
+      if (!stats) {
+        const partitions = Array.from({ length: settings?.partitions ?? 0 }, (_, index) => `${name}.${index}`);
+        const state = partitions.length ? fact("partitions", links(partitions)) : fact("state", "There is no such queue now.");
+        if (live.complete) render(numbers, state);
+        return;
+      }
+      const sources = deadLetterSources(name);
+      render(numbers, sources.length > 0 && fact("dead letters of", links(sources)), stats.paused && fact("state", "paused"), statFacts(stats));
+    },
+    close() {
+      clearInterval(timer);
+      charts.close();
+      redrive.close();
+      tab.close?.();
+    },
+  };
+};

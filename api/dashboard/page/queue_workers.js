@@ -1,0 +1,43 @@
+// The Workers tab of a queue: the workers that request its messages, with their leases, followed by the producers.
+
+import { h, simpleTable } from "./dom.js";
+import { endLeases } from "./end_leases.js";
+import { age, count } from "./format.js";
+import { get, path } from "./http.js";
+import { may } from "./permissions.js";
+import { polled, scrollRegion } from "./polling.js";
+import { disableIfGone, stableRows } from "./stable_lists.js";
+
+const COLUMNS = { Worker: "", Now: "", Leased: "number", Since: "number", "Messages taken in all": "number", Actions: "" };
+const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
+
+const producers = async (queue) => {
+  const { producers: programs } = await get(`v1/producers?queue=${encodeURIComponent(queue)}`);
+  const row = (worker) => h("tr", {}, h("td", {}, worker.worker), h("td", {}, worker.token ?? "–"), h("td", { class: "number" }, count(worker.messages)));
+  return programs.length > 0 && [h("h2", {}, "Enqueued in the last hour"), scrollRegion("Producers", simpleTable(PRODUCER_COLUMNS, programs.map(row)))];
+};
+
+export const workers = (queue) => {
+  const stable = stableRows(() => tab.element, (worker) => worker.worker);
+  const end = (worker) => async () => {
+    await endLeases(queue, worker);
+    tab.load();
+  };
+  const row = (worker) =>
+    h(
+      "tr",
+      { "data-key": worker.worker },
+      h("td", {}, worker.worker),
+      h("td", {}, worker.waiting ? "waits for a message" : `asked ${age(worker.asked_at_ms)} ago`),
+      [count(worker.holds), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),
+      h("td", {}, worker.holds > 0 && may("admin", queue) && h("button", { click: end(worker.worker) }, "End leases")),
+    );
+  const tab = polled(async () => {
+    const [{ consumers }, producerSection] = await Promise.all([get(path`v1/queues/${queue}/consumers`), producers(queue)]);
+    const rows = stable.stabilize(consumers);
+    const none = h("p", { class: "quiet" }, "Nobody has asked for its messages in the last ten minutes.");
+    const table = scrollRegion("Workers", simpleTable(COLUMNS, rows.map((worker) => disableIfGone(row(worker), stable.isGone(worker)))));
+    return [rows.length ? table : none, producerSection];
+  });
+  return tab;
+};

@@ -1,0 +1,42 @@
+// Shows the progress of a queue's running redrive with a Cancel button, or why the redrive failed.
+
+import { notice } from "./dialog.js";
+import { h, render } from "./dom.js";
+import { count, pluralize } from "./format.js";
+import { get, path, request } from "./http.js";
+import { live } from "./live_state.js";
+import { may } from "./permissions.js";
+
+export const redriveProgress = (name) => {
+  const element = h("div", { role: "status" });
+  const draw = (state) => {
+    if (state?.state === "failed") {
+      const text = `The redrive to ${state.to} failed after ${pluralize(state.moved, "message")}: the queue was deleted.`;
+      return render(element, h("div", { class: "bar" }, text));
+    }
+    if (state?.state !== "running") return render(element);
+    const total = state.moved + state.skipped + state.left;
+    const cancel = () =>
+      request("DELETE", path`v1/queues/${name}/redrive`)
+        .then(draw)
+        .catch((error) => notice(error.message));
+    render(
+      element,
+      h(
+        "div",
+        { class: "bar" },
+        `Redriving: ${count(state.moved)} of ${count(total)} moved`,
+        h("progress", { max: total || 1, value: state.moved + state.skipped, "aria-label": "Redrive" }),
+        may("admin", name) && h("button", { click: cancel }, "Cancel"),
+      ),
+    );
+  };
+  const load = async () => {
+    if (live.complete && !live.queues.has(name)) return render(element);
+    // With `if_any`, a queue without a redrive gives an empty response.
+    draw(await get(`${path`v1/queues/${name}/redrive`}?if_any=true`).catch(() => null));
+  };
+  const timer = setInterval(load, 2000);
+  load();
+  return { element, close: () => clearInterval(timer) };
+};

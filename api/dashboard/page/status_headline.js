@@ -1,0 +1,73 @@
+// The headline of the overview: a summary of what is stuck, or that all queues keep up.
+
+import { h } from "./dom.js";
+import { age, compactCount, count, pluralize, rate } from "./format.js";
+import { queueLink } from "./links.js";
+import { live, rateOf } from "./live_state.js";
+
+/** A queue counts as idle only if its oldest ready message has waited this long. A younger message may be leased at any moment. */
+const IDLE_AFTER_MS = 10000;
+
+/** Describe whether the cluster still has a quorum while nodes are down. Return false if all voters are reachable. */
+const quorumText = () => {
+  const voters = live.nodes.filter((node) => node.voter);
+  const run = voters.filter((node) => node.reachable).length;
+  const needed = Math.floor(voters.length / 2) + 1;
+  if (run === voters.length) return false;
+  const nodes = `${run} of ${voters.length} nodes ${run === 1 ? "runs" : "run"}`;
+  if (run >= needed && !live.leader) return `${nodes}, and elect a leader. `;
+  if (run < needed) return `${nodes}. Nothing is enqueued, leased or acked until ${needed} run. You can still look at queues and messages. `;
+  return `${nodes}: everything works, ${run > needed ? `and ${run - needed} more may fail` : "but no other may fail"}. `;
+};
+
+/** The subjects that a cause can have, in order of precedence for the headline, with singular and plural texts. */
+const SUBJECTS = [
+  ["queue", "queue is stuck", "queues are stuck"],
+  ["node", "node needs you", "nodes need you"],
+  ["schedule", "schedule needs you", "schedules need you"],
+  ["batch", "batch is stuck", "batches are stuck"],
+];
+
+const headline = (stuck, healthy) => {
+  if (stuck[0]?.headline) return stuck[0].headline;
+  for (const [kind, singular, plural] of SUBJECTS) {
+    const names = new Set(stuck.map((cause) => cause[kind]).filter(Boolean));
+    if (names.size) return pluralize(names.size, singular, plural);
+  }
+  if (!healthy) return "No queue keeps up";
+  if (healthy < live.queues.size) return `${count(healthy)} of ${pluralize(live.queues.size, "queue keeps up", "queues keep up")}`;
+  return healthy === 1 ? "The only queue keeps up" : `All ${count(healthy)} queues keep up`;
+};
+
+/** Return the headline and a summary sentence for these causes. `causes` is null until they have loaded. */
+export const statusHeadline = (causes) => {
+  if (!live.complete || !causes) return h("h1", {}, "Reading the queues …");
+  if (!live.queues.size) return h("h1", {}, "There are no queues yet");
+  const queues = [...live.queues.values()];
+  const named = new Set(causes.map((item) => item.queue));
+  const others = queues.filter((item) => !named.has(item.name));
+  const idle = others.filter((item) => item.ready && !item.leased && item.oldest_ready_ms < Date.now() - IDLE_AFTER_MS && !rateOf(item, "delivered"));
+  const sum = (value) => queues.reduce((total, queue) => total + value(queue), 0);
+  const oldest = Math.min(...others.map((item) => item.oldest_ready_ms ?? Infinity));
+  const stuck = causes.filter((item) => item.level === "stuck");
+  const subject = (item) => item.queue ?? item.schedule ?? item.batch ?? item.node;
+  const warnings = new Set(causes.map(subject)).size - new Set(stuck.map(subject)).size;
+  // An idle queue still keeps up if it has had deliveries: its workers may run periodically, and the cluster reports a cause if they are late.
+  const healthy = others.length - idle.filter((item) => !item.totals.delivered).length;
+  const waiting = idle.reduce((total, item) => total + item.ready, 0);
+  const where = idle.length === 1 ? queueLink(idle[0].name) : `${count(idle.length)} queues`;
+  const speed = (name) => rate(sum((item) => rateOf(item, name)));
+  return [
+    h("h1", {}, headline(stuck, healthy)),
+    h(
+      "p",
+      { class: "quiet" },
+      quorumText(),
+      warnings > 0 && `${pluralize(warnings, "deserves", "deserve")} a look. `,
+      waiting > 0 && [`${pluralize(waiting, "message waits", "messages wait")} in `, where, " for a worker. "],
+      `${speed("enqueued")} in, ${speed("acked")} done, ${compactCount(sum((item) => item.leased))} leased`,
+      oldest < Infinity && `, oldest ${age(oldest)}`,
+      ".",
+    ),
+  ];
+};
