@@ -137,10 +137,10 @@ async def find_locally(shared: MonitoringState, keys: Sequence[str] | None) -> l
 async def find_worst(shared: MonitoringState, namespace: str, token: TokenRecord | None) -> list[Cause]:
     """Return the worst causes that a client with this token may see, as this node sees them. Raises NotLeader."""
 
-    def look(chunk: Sequence[Finding]) -> list[list[Cause]]:
+    def sort_chunk(chunk: Sequence[Finding]) -> list[list[Cause]]:
         return [_visible_causes(shared.node, namespace, token, _without_muted(shared.node, chunk))]
 
-    chunks = await shared.scanner.map_in_steps(await shared.causes.find_all(), look, _SORT_CHUNK)
+    chunks = await shared.scanner.map_in_steps(await shared.causes.find_all(), sort_chunk, _SORT_CHUNK)
     return await shared.scanner.step(lambda: list(islice(merge(*chunks, key=_sort_key), CAUSES_MAX)))
 
 
@@ -197,10 +197,10 @@ async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
     """Return the current causes as rows for the cause history, computed on this node. Raises NotLeader."""
     now_ms = shared.node.replica.wall_ms()
 
-    def look(chunk: Sequence[Finding]) -> list[PastCause]:
+    def to_rows(chunk: Sequence[Finding]) -> list[PastCause]:
         return condense(cause for finding in chunk if (cause := to_past_cause(finding, now_ms)) is not None)
 
-    return condense(await shared.scanner.map_in_steps(await find_locally(shared, None), look))
+    return condense(await shared.scanner.map_in_steps(await find_locally(shared, None), to_rows))
 
 
 async def mute(ctx: RequestContext) -> Response:

@@ -107,7 +107,7 @@ async def count_reasons(
     cursor: str | None = None
     scanned = 0
 
-    def look() -> int:
+    def count_page() -> int:
         nonlocal cursor
         page, cursor = view().peek(queue, "any", RECORDS_PER_STEP, cursor)
         for message in page:
@@ -115,7 +115,7 @@ async def count_reasons(
         return len(page)
 
     for _ in range(0, messages_max, RECORDS_PER_STEP):  # a step reads fewer messages if they are large
-        step_messages = await scanner.step(look)
+        step_messages = await scanner.step(count_page)
         scanned += step_messages
         if not step_messages:
             return _to_list(counts, scanned, more=False)

@@ -12,8 +12,8 @@ from typing import Literal, NamedTuple, cast
 
 import msgspec
 
-from raftq.api.http import identifiers, problems
-from raftq.api.http.response_schemas import Count, MessagePage, PeekedMessage, ResponseStruct
+from raftq.api.http import identifiers, problems, response_schemas
+from raftq.api.http.response_schemas import Count, MessagePage, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.monitoring import failure_reasons
 from raftq.api.request import grants
@@ -32,8 +32,7 @@ from raftq.queues import message_format
 from raftq.queues.counters import COUNTS
 from raftq.queues.features.topics import filters
 from raftq.queues.views import view
-from raftq.queues.views.view import MessageState, QueueCounters
-from raftq.queues.views.view import PeekedMessage as Peeked
+from raftq.queues.views.view import MessageState, PeekedMessage, QueueCounters
 from raftq.requests import REASON_BYTES_MAX
 
 TEXT_CHARACTERS_MAX = 200
@@ -73,7 +72,7 @@ class _Hit(NamedTuple):
     """A message that a search has found."""
 
     queue_number: int
-    message: Peeked
+    message: PeekedMessage
 
 
 async def peek(ctx: RequestContext) -> Response:
@@ -137,7 +136,7 @@ def _size(hit: _Hit) -> int:
     return len(hit.message.data)
 
 
-async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[PeekedMessage]:
+async def _describe_hits(ctx: RequestContext, hits: Iterable[_Hit]) -> list[response_schemas.PeekedMessage]:
     """Convert the hits to their form in the response."""
     bodies = large_json.BodyConverter(ctx.response_type)
     return [
@@ -206,7 +205,7 @@ class _Page:
 
     def search_next(
         self, queue: str, state: _State, cursor: str | None, bytes_max: int = view.PAGE_BYTES_MAX
-    ) -> Generator[int, None, tuple[list[_Hit], list[Peeked], str | None]]:
+    ) -> Generator[int, None, tuple[list[_Hit], list[PeekedMessage], str | None]]:
         """Search the next messages of a queue.
 
         Return the matches, all messages that were searched, and the next cursor. Raises KeyError for an unknown queue,
@@ -308,7 +307,7 @@ class _Matcher:
         self._normalized_reason = None if reason is None else failure_reasons.normalize(reason)
         self.matches_all = self._filter.matches_all and not self._texts and reason is None
 
-    def matches(self, queue_number: int, peeked: Peeked) -> Generator[int, None, bool]:
+    def matches(self, queue_number: int, peeked: PeekedMessage) -> Generator[int, None, bool]:
         """Return whether the message matches, ignoring the case of ASCII letters.
 
         Yield RECORDS_PER_STEP between the chunks of a large message, which ends the scan step.

@@ -152,7 +152,8 @@ def _filter_causes(key_prefix: str, queues: Container[str], causes: Iterable[Cau
 def _cause_lines(causes: Iterable[CauseLabels]) -> bytes:
     """Return one metric line for each combination of queue, cause type and level."""
     return "".join(
-        f'{CAUSES[0]}{{queue="{identifiers.queue_name(cause.queue or "")}",type="{cause.type}",level="{cause.level}"}} {count}\n'
+        f'{CAUSES[0]}{{queue="{identifiers.queue_name(cause.queue or "")}",'
+        f'type="{cause.type}",level="{cause.level}"}} {count}\n'
         for cause, count in Counter(causes).items()
     ).encode()
 

@@ -60,15 +60,17 @@ async def pending(ctx: RequestContext) -> Response:
         return ctx.respond(PendingParts([], complete=True))
     queues = list(islice(view.queues_to_search(batch.number), _QUEUES_MAX + 1))
     visible = [queue for queue in queues[:_QUEUES_MAX] if _is_visible(ctx, queue)]
-    complete, found = len(visible) == len(queues), list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
+    complete, candidates = len(visible) == len(queues), list[tuple[tuple[bool, bool], part_reads.PendingPart]]()
     with ctx.shared.scanner.permit(ctx):
         for queue in visible:
             parts, is_complete = await _scan_queue(ctx, batch.number, queue, RECORDS_MAX // len(visible))
             view, complete = ctx.node.replica.stale(), complete and is_complete
-            found += [((view.state_of(item.place) != "leased", not item.is_dead_letter), item) for item in parts]
-        found.sort(key=lambda item: item[0])
-        described = [item for _, part in found[:_PARTS_MAX] if (item := await _describe_part(ctx, part)) is not None]
-    return ctx.respond(PendingParts(described, complete and len(described) == len(found)))
+            candidates += [((view.state_of(item.place) != "leased", not item.is_dead_letter), item) for item in parts]
+        candidates.sort(key=lambda item: item[0])
+        described = [
+            item for _, part in candidates[:_PARTS_MAX] if (item := await _describe_part(ctx, part)) is not None
+        ]
+    return ctx.respond(PendingParts(described, complete and len(described) == len(candidates)))
 
 
 def _is_visible(ctx: RequestContext, queue: str) -> bool:
@@ -82,18 +84,20 @@ async def _scan_queue(
     ctx: RequestContext, batch: int, queue: str, records_max: int
 ) -> tuple[list[part_reads.PendingPart], bool]:
     """Return the first pending parts of the batch in one queue, and whether the scan reached the end of the queue."""
-    found: list[part_reads.PendingPart] = []
+    candidates: list[part_reads.PendingPart] = []
 
     def read(cursor: bytes | None) -> tuple[list[part_reads.PendingPart], bytes | None]:
-        return ctx.node.replica.stale().pending_parts(batch, queue, _PARTS_MAX + 1 - len(found), _STEP_RECORDS, cursor)
+        return ctx.node.replica.stale().pending_parts(
+            batch, queue, _PARTS_MAX + 1 - len(candidates), _STEP_RECORDS, cursor
+        )
 
     cursor = None
     for _ in range(0, records_max, _STEP_RECORDS):
         parts, cursor = await ctx.shared.scanner.step(partial(read, cursor))
-        found += parts
-        if cursor is None or len(found) > _PARTS_MAX:
+        candidates += parts
+        if cursor is None or len(candidates) > _PARTS_MAX:
             break
-    return found, cursor is None
+    return candidates, cursor is None
 
 
 async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> PendingPart | None:

@@ -100,7 +100,9 @@ OPERATIONS: Final = {
 }
 #: Operations that are not about an existing queue. AWS refuses them at a queue's URL.
 _ACCOUNT_OPERATIONS: Final = ("CreateQueue", "ListQueues")
-_DECODERS: Final = {name: msgspec.json.Decoder(one.input_type, strict=False) for name, one in OPERATIONS.items()}
+_DECODERS: Final = {
+    name: msgspec.json.Decoder(operation.input_type, strict=False) for name, operation in OPERATIONS.items()
+}
 
 
 class _Protocol:

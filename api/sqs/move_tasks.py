@@ -42,7 +42,7 @@ async def start_message_move_task(
         target = identifiers.queue_key(name)
     try:
         reply, _ = await propose(
-            request.call, commands.Redrive(key, target, per_second=rate), replies.RedriveProgress, key
+            request.ctx, commands.Redrive(key, target, per_second=rate), replies.RedriveProgress, key
         )
     except Problem as problem:
         if problem.fields.get("reason") == "redrive_runs":
@@ -57,7 +57,7 @@ async def start_message_move_task(
 async def _resolve_source(request: SqsRequest, arn: str, scope: commands.Scope | None) -> str:
     """Return the key of a move task's source queue, after checking the token's scope. Raises SqsError."""
     name = aws_identifiers.parse_arn("SourceArn", arn)
-    request.call.parameters = [name]
+    request.ctx.parameters = [name]
     request.require(scope, name)
     key = identifiers.queue_key(name)
     if (await request.linearizable_view()).queue(key) is None:
@@ -99,7 +99,7 @@ async def cancel_message_move_task(
         raise SqsError("ResourceNotFoundException", "Task does not exist.")
     if redrive.state != "running":
         raise SqsError("UnsupportedOperation", "Only active tasks can be cancelled.")
-    reply, _ = await propose(request.call, commands.CancelRedrive(key), replies.RedriveProgress, key)
+    reply, _ = await propose(request.ctx, commands.CancelRedrive(key), replies.RedriveProgress, key)
     return shapes.CancelMessageMoveTaskResult(ApproximateNumberOfMessagesMoved=reply.moved)
 
 

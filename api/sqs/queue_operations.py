@@ -46,7 +46,7 @@ _LABEL_CHARACTERS_MAX: Final = 80
 
 async def create_queue(request: SqsRequest, params: shapes.CreateQueueRequest) -> shapes.CreateQueueResult:
     name = _checked_name(params.QueueName)
-    request.call.parameters = [name]
+    request.ctx.parameters = [name]
     request.require("admin", name)
     wanted = params.Attributes or {}
     is_fifo = name.endswith(FIFO_SUFFIX)
@@ -96,7 +96,7 @@ async def _check_dead_letter_queue(request: SqsRequest, name: str, settings: Que
 
 async def _define_queue(request: SqsRequest, command: DefineQueueWithMetadata) -> replies.QueueDefinedWithMetadata:
     """Propose the command that creates or changes the queue, and record the changes for the audit log."""
-    ctx, queue = request.call, command.queue
+    ctx, queue = request.ctx, command.queue
     previous = read_before_change(ctx, lambda view: (view.queue(queue), dict(view.metadata(queue))))
     info, metadata = previous or (None, {})
     reply, _ = await propose(ctx, command, replies.QueueDefinedWithMetadata, queue)
@@ -173,7 +173,7 @@ async def _list_page(
     """Return the URLs of one page of queues that satisfy `matches` and that the client may see, and the NextToken."""
     if limit is not None and not 1 <= limit <= _PAGE_MAX:
         raise invalid("MaxResults", limit, f"Must be between 1 and {_PAGE_MAX:,}, if provided.")
-    ctx, replica, base_url = request.call, request.call.node.replica, request.base_url
+    ctx, replica, base_url = request.ctx, request.ctx.node.replica, request.base_url
 
     def read(count: int, cursor: str | None) -> tuple[list[str], str | None]:
         infos, cursor = replica.stale().queues(identifiers.namespace(), prefix, count, cursor, oldest=False)
@@ -200,14 +200,14 @@ async def dead_letter_sources(request: SqsRequest, dead_letter_queue: str, limit
 
 async def delete_queue(request: SqsRequest, params: shapes.DeleteQueueRequest) -> None:
     key = identifiers.queue_key(request.resolve_queue(params.QueueUrl, "admin"))
-    reply, _ = await propose(request.call, commands.DeleteQueue(key), replies.QueueDeleted, key)
-    request.call.activity = RequestActivity(changes={"messages": reply.messages})
+    reply, _ = await propose(request.ctx, commands.DeleteQueue(key), replies.QueueDeleted, key)
+    request.ctx.activity = RequestActivity(changes={"messages": reply.messages})
 
 
 async def purge_queue(request: SqsRequest, params: shapes.PurgeQueueRequest) -> None:
     key = identifiers.queue_key(request.resolve_queue(params.QueueUrl, "admin"))
-    reply, _ = await propose(request.call, commands.PurgeQueueAndIds(key, request.idempotency_key), replies.Purged, key)
-    request.call.activity = activity_for_messages(reply.messages)
+    reply, _ = await propose(request.ctx, commands.PurgeQueueAndIds(key, request.idempotency_key), replies.Purged, key)
+    request.ctx.activity = activity_for_messages(reply.messages)
 
 
 async def tag_queue(request: SqsRequest, params: shapes.TagQueueRequest) -> None:

@@ -41,8 +41,8 @@ _ATTEMPT_ID_TTL_MS: Final = 300_000
 async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequest) -> shapes.ReceiveMessageResult:
     name = request.resolve_queue(params.QueueUrl, "consume")
     key = identifiers.queue_key(name)
-    view = request.call.node.replica.stale()
-    if not request.call.node.leads() and _needs_current_attributes(view, key, params):
+    view = request.ctx.node.replica.stale()
+    if not request.ctx.node.leads() and _needs_current_attributes(view, key, params):
         view = await request.linearizable_view()
     wait = params.WaitTimeSeconds
     if wait is None:
@@ -62,7 +62,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
     # With a visibility timeout of 0, lease for one second; the messages are released below, before the response is
     # sent.
     lease_ms = None if visibility is None else max(visibility, 1) * 1000
-    command = kind(key, limit, lease_ms, _attempt_key(params, is_fifo=is_fifo), worker=request.call.worker)
+    command = kind(key, limit, lease_ms, _attempt_key(params, is_fifo=is_fifo), worker=request.ctx.worker)
     leased = await _lease(request, command, float(wait))
     if leased is None or not leased.details:
         return shapes.ReceiveMessageResult()
@@ -76,7 +76,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
         slots = [commands.Slots(leased.reply.lease_id, list(range(len(leased.details))))]
         with suppress(ReplicaError):  # if the release fails, the lease expires in a second anyway
             await propose(
-                request.call, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
+                request.ctx, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
             )
     return shapes.ReceiveMessageResult(Messages=messages or None)
 
@@ -104,11 +104,11 @@ def _attempt_key(params: shapes.ReceiveMessageRequest, *, is_fifo: bool) -> comm
 
 
 async def _lease(request: SqsRequest, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
-    leased = await leases.acquire(request.call, command, wait_seconds)
+    leased = await leases.acquire(request.ctx, command, wait_seconds)
     if leased is None or not leased.reply.repeated or await _renew(request, command, leased):
         return leased
     # This is a retry, and all messages of the first attempt were settled or returned meanwhile: lease new ones.
-    return await leases.acquire(request.call, replace(command, request=None), 0.0)
+    return await leases.acquire(request.ctx, replace(command, request=None), 0.0)
 
 
 async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Committed) -> bool:
@@ -124,7 +124,7 @@ async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Com
     extend = commands.Extend(
         command.queue, reply.queue_number, [commands.Slots(reply.lease_id, held)], command.lease_ms
     )
-    settled, _ = await propose(request.call, extend, replies.Settled, command.queue)
+    settled, _ = await propose(request.ctx, extend, replies.Settled, command.queue)
     for slot, result in zip(held, settled.results[0], strict=True):
         if result == replies.GONE:
             details[slot] = None
@@ -163,7 +163,7 @@ def _to_message(
         body = query_protocol.replace_invalid(body)
         attributes = {query_protocol.replace_invalid(name): _xml_safe(value) for name, value in attributes.items()}
     # Older nodes cannot parse a receipt handle that includes the delivery count.
-    deliveries = delivery.deliveries if request.call.node.replica.stale().version >= commands.ExtendLate.since else 0
+    deliveries = delivery.deliveries if request.ctx.node.replica.stale().version >= commands.ExtendLate.since else 0
     handle = ReceiptHandle(
         identifiers.receipt(reply, slot), reply.queue_number, delivery.priority, delivery.number, deliveries
     )
@@ -188,8 +188,8 @@ def _has_raw_delivery(request: SqsRequest, topic: str, dead: DeadLetter | None) 
 
     Needed for messages published before machine version 7, when raw delivery was not yet decided at publish time.
     """
-    queue = request.call.queue if dead is None else dead.queue
-    return raw_delivery_key(topic) in request.call.node.replica.stale().metadata(queue)
+    queue = request.ctx.queue if dead is None else dead.queue
+    return raw_delivery_key(topic) in request.ctx.node.replica.stale().metadata(queue)
 
 
 def _id_parts(queue_number: int, delivery: Delivery, message: message_codec.SqsMessage) -> tuple[int, int, int]:
@@ -221,7 +221,7 @@ def _system_attributes(
         system["DeadLetterQueueSourceArn"] = aws_identifiers.queue_arn(
             request.region, identifiers.queue_name(message.dead.queue)
         )
-    if request.call.parameters[0].endswith(FIFO_SUFFIX):
+    if request.ctx.parameters[0].endswith(FIFO_SUFFIX):
         # As on AWS, a dead letter reports its message id as its dedup id.
         dedup_id = (
             message.dedup_id if message.dead is None else aws_identifiers.message_id(*_id_parts(0, delivery, message))
@@ -302,7 +302,7 @@ async def _delete(request: SqsRequest, name: str, handles: list[ReceiptHandle]) 
 async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) -> None:
     command = commands.DeleteMessage(key, handle.queue_number, handle.priority, handle.number)
     try:
-        await propose(request.call, command, replies.MessageDeleted, key)
+        await propose(request.ctx, command, replies.MessageDeleted, key)
     except Problem as problem:
         # ignored: the message is already deleted, or another consumer has leased it
         if problem.kind not in ("unknown-message", "conflict"):
@@ -312,7 +312,7 @@ async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) ->
 async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: SettleFactory) -> set[str]:
     """Settle the leases with the command that `make` builds. Return the receipts whose lease has expired."""
     receipts = list(dict.fromkeys(handle.receipt for handle in handles))
-    results, *_ = await settle(request.call, receipts, make)
+    results, *_ = await settle(request.ctx, receipts, make)
     return {receipt for receipt, result in zip(receipts, results, strict=True) if result == replies.GONE}
 
 
@@ -378,7 +378,7 @@ async def _change_visibility(
             if name.endswith(FIFO_SUFFIX):
                 return commands.Extend(key, number, slots, seconds * 1000)
             messages = [[delivered[f"{number}.{item.lease_id}.{slot}"] for slot in item.slots] for item in slots]
-            return commands.ExtendLate(key, number, slots, seconds * 1000, None, messages, request.call.worker)
+            return commands.ExtendLate(key, number, slots, seconds * 1000, None, messages, request.ctx.worker)
 
         gone |= await _settle(request, [handle for handle, timeout in changes if timeout == seconds], make)
     return [await _visibility_error(request, key, *item) if item[0].receipt in gone else None for item in changes]

@@ -27,7 +27,7 @@ _RETRY_WINDOW_MS: Final = 300_000
 
 
 class SqsRequest(Struct):
-    call: RequestContext
+    ctx: RequestContext
     #: The region that the client has signed for. It only appears in ARNs.
     region: str
     #: True if the response is XML, which cannot represent all characters.
@@ -39,7 +39,7 @@ class SqsRequest(Struct):
 
         Queue URLs in responses use it, because clients send later requests to them.
         """
-        headers, transport = self.call.request.headers, self.call.connection.transport
+        headers, transport = self.ctx.request.headers, self.ctx.connection.transport
         # Each proxy on the way may append the scheme that it was called with. The first one is the client's.
         scheme = headers.get("X-Forwarded-Proto", "").partition(",")[0].strip().lower()
         if scheme not in ("http", "https"):
@@ -50,7 +50,7 @@ class SqsRequest(Struct):
     @property
     def idempotency_key(self) -> RequestKey | None:
         """The key that makes a retry after a lost response idempotent. None if the SDK sends no invocation id."""
-        headers = self.call.request.headers
+        headers = self.ctx.request.headers
         invocation = headers.get(_INVOCATION_HEADER) or headers.get(_OLD_INVOCATION_HEADER)
         return RequestKey(f"sqs {invocation:.100}", _RETRY_WINDOW_MS) if invocation else None
 
@@ -63,28 +63,28 @@ class SqsRequest(Struct):
         namespace, name = aws_identifiers.parse_url(url)
         if namespace is not None and namespace != identifiers.current_namespace.get():
             self.enter_namespace(namespace)
-        auth.require(self.call, scope, name)
-        self.call.parameters = [name]
+        auth.require(self.ctx, scope, name)
+        self.ctx.parameters = [name]
         return name
 
     def enter_namespace(self, namespace: str) -> None:
         """Make `namespace` the request's namespace. Raises SqsError if the token is limited to another namespace."""
-        token = self.call.token
+        token = self.ctx.token
         if token is not None and token.namespace not in (grants.ALL, namespace):
             raise SqsError("AccessDeniedException", f"This token is limited to the namespace {token.namespace}.")
         identifiers.set_namespace(namespace)
 
     def require(self, scope: Scope | None, name: str) -> None:
-        auth.require(self.call, scope, name)
+        auth.require(self.ctx, scope, name)
 
     def may_see(self, name: str) -> bool:
         """Return whether the client may see the queue."""
-        token = self.call.token
-        return token is None or grants.allows(self.call.node, token, None, identifiers.namespace(), name)
+        token = self.ctx.token
+        return token is None or grants.allows(self.ctx.node, token, None, identifiers.namespace(), name)
 
     async def linearizable_view(self) -> View:
         """Return a view of the tables that includes every write acknowledged before this call."""
-        return await linearizable_view(self.call)
+        return await linearizable_view(self.ctx)
 
     async def read_queue(self, name: str) -> tuple[View, QueueInfo]:
         """Return a linearizable view and the queue's state in it. Raises SqsError if the queue does not exist."""

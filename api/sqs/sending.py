@@ -27,26 +27,26 @@ SendInput = shapes.SendMessageRequest | shapes.SendMessageBatchRequestEntry
 class _PreparedMessage:
     """A validated and encoded message with its checksums, ready to be enqueued."""
 
-    __slots__ = ("given", "md5", "md5_of_attributes", "md5_of_system", "packed", "placed")
+    __slots__ = ("md5", "md5_of_attributes", "md5_of_system", "options", "packed", "params")
 
     def __init__(self, request: SqsRequest, params: SendInput, size: int, name: str, metadata: Metadata) -> None:
         """Validate and encode the message. Raises SqsError."""
-        self.given = params
+        self.params = params
         is_fifo = name.endswith(FIFO_SUFFIX)
         attributes = message_codec.validate_attributes(params.MessageAttributes)
         system = params.MessageSystemAttributes or {}
         _check_send(params, size, is_fifo, metadata)
         # A message without its own trace attribute inherits the request's trace header.
-        trace = request.call.request.headers.get("X-Amzn-Trace-Id", "")
+        trace = request.ctx.request.headers.get("X-Amzn-Trace-Id", "")
         if TRACE_ATTRIBUTE in system:
             trace = system[TRACE_ATTRIBUTE].StringValue or ""
         dedup_id = params.MessageDeduplicationId or ""
         extras = message_codec.SqsExtras(dedup_id=dedup_id, trace=trace) if dedup_id or trace else None
         self.packed = message_codec.encode(params.MessageBody, attributes, params.MessageGroupId or "", extras)
         if is_fifo:  # FIFO queues allow no per-message delay
-            self.placed = MessageRequest(dedup_id=_dedup_id(params, metadata))
+            self.options = MessageRequest(dedup_id=_dedup_id(params, metadata))
         else:
-            self.placed = MessageRequest(delay_seconds=params.DelaySeconds)
+            self.options = MessageRequest(delay_seconds=params.DelaySeconds)
         self.md5 = message_codec.body_md5(params.MessageBody)
         self.md5_of_attributes = message_codec.attributes_md5(attributes) if attributes else None
         self.md5_of_system = message_codec.attributes_md5(system) if system else None
@@ -94,17 +94,17 @@ def _dedup_id(params: SendInput, metadata: Metadata) -> str:
 async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMessage]) -> list[tuple[str, str | None]]:
     """Enqueue the messages. Return each message's id and, in a FIFO queue, its sequence number."""
     parts = split_into_parts(
-        [entry.placed for entry in prepared], [entry.packed for entry in prepared], sender_name(request.call)
+        [entry.options for entry in prepared], [entry.packed for entry in prepared], sender_name(request.ctx)
     )
     command = commands.Enqueue(key, parts, request.idempotency_key, auto_create=False)
-    reply, committed = await propose(request.call, command, replies.Enqueued, key)
+    reply, committed = await propose(request.ctx, command, replies.Enqueued, key)
     view, sent = None, []
     for entry, (queue_number, priority, number, duplicate) in zip(prepared, reply.messages(), strict=True):
         enqueued_at_ms = None
         # a duplicate must get the original's id, which contains the original enqueue time
         if duplicate or reply.repeated:
             view = view or await request.linearizable_view()
-            enqueued_at_ms = view.enqueued_before_ms(command, (queue_number, priority, number), entry.placed.dedup_id)
+            enqueued_at_ms = view.enqueued_before_ms(command, (queue_number, priority, number), entry.options.dedup_id)
         sequence = aws_identifiers.sequence_number(queue_number, number) if key.endswith(FIFO_SUFFIX) else None
         sent.append((aws_identifiers.message_id(enqueued_at_ms or committed.wall_ms, queue_number, number), sequence))
     return sent
@@ -117,10 +117,10 @@ async def _read_metadata(request: SqsRequest, key: str, size: int) -> Metadata:
     copy would refuse the message.
     """
     if not key.endswith(FIFO_SUFFIX):
-        metadata = request.call.node.replica.stale().metadata(key)
+        metadata = request.ctx.node.replica.stale().metadata(key)
         if size <= int(metadata.get("MaximumMessageSize", MAX_BYTES)):
             return metadata
-    return (await up_to_date_view(request.call)).metadata(key)
+    return (await up_to_date_view(request.ctx)).metadata(key)
 
 
 async def send_message(request: SqsRequest, params: shapes.SendMessageRequest) -> shapes.SendMessageResult:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import msgspec
 
 
-class Given(msgspec.Struct, gc=False):
+class Input(msgspec.Struct, gc=False):
     """Base class of requests and of the structures nested in them."""
 
 
@@ -19,20 +19,20 @@ class Output(msgspec.Struct, omit_defaults=True, gc=False):
     """
 
 
-class Entry(Given):
+class Entry(Input):
     """Base class of the entries of a batch request."""
 
     Id: str
 
 
-class AddPermissionRequest(Given):
+class AddPermissionRequest(Input):
     QueueUrl: str
     Label: str
     AWSAccountIds: list[str]
     Actions: list[str]
 
 
-class CancelMessageMoveTaskRequest(Given):
+class CancelMessageMoveTaskRequest(Input):
     TaskHandle: str
 
 
@@ -40,7 +40,7 @@ class CancelMessageMoveTaskResult(Output):
     ApproximateNumberOfMessagesMoved: int | None = None
 
 
-class ChangeMessageVisibilityRequest(Given):
+class ChangeMessageVisibilityRequest(Input):
     QueueUrl: str
     ReceiptHandle: str
     VisibilityTimeout: int
@@ -51,7 +51,7 @@ class ChangeMessageVisibilityBatchRequestEntry(Entry):
     VisibilityTimeout: int | None = None
 
 
-class ChangeMessageVisibilityBatchRequest(Given):
+class ChangeMessageVisibilityBatchRequest(Input):
     QueueUrl: str
     Entries: list[ChangeMessageVisibilityBatchRequestEntry]
 
@@ -72,7 +72,7 @@ class ChangeMessageVisibilityBatchResult(Output):
     Failed: list[BatchResultErrorEntry] | None = None
 
 
-class CreateQueueRequest(Given):
+class CreateQueueRequest(Input):
     QueueName: str
     Attributes: dict[str, str] | None = None
     tags: dict[str, str] | None = None
@@ -82,7 +82,7 @@ class CreateQueueResult(Output):
     QueueUrl: str | None = None
 
 
-class DeleteMessageRequest(Given):
+class DeleteMessageRequest(Input):
     QueueUrl: str
     ReceiptHandle: str
 
@@ -91,7 +91,7 @@ class DeleteMessageBatchRequestEntry(Entry):
     ReceiptHandle: str
 
 
-class DeleteMessageBatchRequest(Given):
+class DeleteMessageBatchRequest(Input):
     QueueUrl: str
     Entries: list[DeleteMessageBatchRequestEntry]
 
@@ -105,11 +105,11 @@ class DeleteMessageBatchResult(Output):
     Failed: list[BatchResultErrorEntry] | None = None
 
 
-class DeleteQueueRequest(Given):
+class DeleteQueueRequest(Input):
     QueueUrl: str
 
 
-class GetQueueAttributesRequest(Given):
+class GetQueueAttributesRequest(Input):
     QueueUrl: str
     AttributeNames: list[str] | None = None
 
@@ -118,7 +118,7 @@ class GetQueueAttributesResult(Output):
     Attributes: dict[str, str] | None = None
 
 
-class GetQueueUrlRequest(Given):
+class GetQueueUrlRequest(Input):
     QueueName: str
     QueueOwnerAWSAccountId: str | None = None
 
@@ -127,7 +127,7 @@ class GetQueueUrlResult(Output):
     QueueUrl: str | None = None
 
 
-class ListDeadLetterSourceQueuesRequest(Given):
+class ListDeadLetterSourceQueuesRequest(Input):
     QueueUrl: str
     NextToken: str | None = None
     MaxResults: int | None = None
@@ -138,7 +138,7 @@ class ListDeadLetterSourceQueuesResult(Output):
     NextToken: str | None = None
 
 
-class ListMessageMoveTasksRequest(Given):
+class ListMessageMoveTasksRequest(Input):
     SourceArn: str
     MaxResults: int | None = None
 
@@ -159,7 +159,7 @@ class ListMessageMoveTasksResult(Output):
     Results: list[ListMessageMoveTasksResultEntry] | None = None
 
 
-class ListQueueTagsRequest(Given):
+class ListQueueTagsRequest(Input):
     QueueUrl: str
 
 
@@ -167,7 +167,7 @@ class ListQueueTagsResult(Output):
     Tags: dict[str, str] | None = None
 
 
-class ListQueuesRequest(Given):
+class ListQueuesRequest(Input):
     QueueNamePrefix: str | None = None
     NextToken: str | None = None
     MaxResults: int | None = None
@@ -178,11 +178,11 @@ class ListQueuesResult(Output):
     NextToken: str | None = None
 
 
-class PurgeQueueRequest(Given):
+class PurgeQueueRequest(Input):
     QueueUrl: str
 
 
-class ReceiveMessageRequest(Given):
+class ReceiveMessageRequest(Input):
     QueueUrl: str
     AttributeNames: list[str] | None = None
     MessageSystemAttributeNames: list[str] | None = None
@@ -193,7 +193,7 @@ class ReceiveMessageRequest(Given):
     ReceiveRequestAttemptId: str | None = None
 
 
-class MessageAttributeValue(Given):
+class MessageAttributeValue(Input):
     DataType: str
     StringValue: str | None = None
     BinaryValue: bytes | None = None
@@ -213,12 +213,12 @@ class ReceiveMessageResult(Output):
     Messages: list[Message] | None = None
 
 
-class RemovePermissionRequest(Given):
+class RemovePermissionRequest(Input):
     QueueUrl: str
     Label: str
 
 
-class SendMessageRequest(Given):
+class SendMessageRequest(Input):
     QueueUrl: str
     MessageBody: str
     DelaySeconds: int | None = None
@@ -245,7 +245,7 @@ class SendMessageBatchRequestEntry(Entry):
     MessageGroupId: str | None = None
 
 
-class SendMessageBatchRequest(Given):
+class SendMessageBatchRequest(Input):
     QueueUrl: str
     Entries: list[SendMessageBatchRequestEntry]
 
@@ -264,12 +264,12 @@ class SendMessageBatchResult(Output):
     Failed: list[BatchResultErrorEntry] | None = None
 
 
-class SetQueueAttributesRequest(Given):
+class SetQueueAttributesRequest(Input):
     QueueUrl: str
     Attributes: dict[str, str]
 
 
-class StartMessageMoveTaskRequest(Given):
+class StartMessageMoveTaskRequest(Input):
     SourceArn: str
     DestinationArn: str | None = None
     MaxNumberOfMessagesPerSecond: int | None = None
@@ -279,11 +279,11 @@ class StartMessageMoveTaskResult(Output):
     TaskHandle: str | None = None
 
 
-class TagQueueRequest(Given):
+class TagQueueRequest(Input):
     QueueUrl: str
     Tags: dict[str, str]
 
 
-class UntagQueueRequest(Given):
+class UntagQueueRequest(Input):
     QueueUrl: str
     TagKeys: list[str]

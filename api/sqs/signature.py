@@ -53,7 +53,7 @@ class Signature(Struct):
     scope: CredentialScope
     #: Time of the request, in the format of `X-Amz-Date`.
     time: str
-    headers: str
+    signed_headers: str
     signature: str
     #: The query parameters except X-Amz-Signature. In a presigned URL they include the other signature fields.
     query: list[tuple[str, str]]
@@ -156,7 +156,7 @@ def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: 
     Raises SqsError if the client's signature differs.
     """
     headers = ctx.request.headers
-    header_names = signature.headers.split(";")
+    header_names = signature.signed_headers.split(";")
     if "host" not in header_names:
         raise _incomplete("host")
     hashed = sha256(body).hexdigest()
@@ -172,7 +172,7 @@ def verify(ctx: RequestContext, signature: Signature, token: TokenRecord, body: 
         ),
         *[f"{name}:{_canonical_header_value(headers.getall(name, []))}" for name in header_names],
         "",
-        signature.headers,
+        signature.signed_headers,
         hashed,
     ]
     _, date, region, service = signature.scope

@@ -172,7 +172,7 @@ class CauseFinder:
             [queue for queue in queues if queue.holds_dead_letters], count_deadline
         )
 
-        def look(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
+        def evaluate(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
             findings: list[Finding] = []
             for queue in chunk:
                 facts = QueueFacts(
@@ -190,7 +190,7 @@ class CauseFinder:
                 findings += self._apply_rules(facts)
             return findings
 
-        return await self._scanner.map_in_steps(queues, look, RECORDS_PER_STEP)
+        return await self._scanner.map_in_steps(queues, evaluate, RECORDS_PER_STEP)
 
     def _old_leases_by_queue(
         self, started_before_ms: int, queues: Sequence[QueueDiagnostics]
@@ -235,7 +235,7 @@ class CauseFinder:
         """
         queue = facts.queue
         # not cacheable: these rules and texts depend on the current time
-        if facts.named or queue.leased or queue.failing is not None:
+        if facts.detailed or queue.leased or queue.failing is not None:
             return list(queue_rules.find(facts))
         cached, findings = self._idle_cache.get(queue.key, (None, ()))
         ttl_ms = _QUEUE_CACHE_LONG_MS if findings and not queue.delayed else _QUEUE_CACHE_MS

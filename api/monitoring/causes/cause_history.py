@@ -207,13 +207,13 @@ class CauseHistory:
         With a queue key, return only causes of that queue.
         """
 
-        def counts(cause: PastCause) -> bool:
+        def is_relevant(cause: PastCause) -> bool:
             if cause.since_ms > until_ms or (cause.is_over and cause.until_ms < since_ms):
                 return False
             changed = cause.since_ms >= since_ms or (cause.is_over and cause.until_ms <= until_ms)
             return (cause.stuck or changed) and (queue is None or queue == f"{cause.namespace}/{cause.name}")
 
-        return condense(filter(counts, self._causes))
+        return condense(filter(is_relevant, self._causes))
 
     async def _save(self) -> None:
         self._saved_ms = self._node.replica.wall_ms()

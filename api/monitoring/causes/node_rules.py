@@ -87,7 +87,7 @@ def _health_cause(issue: MemberProblem, now_ms: int) -> Finding:
             return make_finding("clock", None, since_ms, node=node, state=state, advice="Set it, and let NTP keep it.")
         case "ahead":
             state = (
-                f"Cluster time is {format_duration(amount)} ahead of the nodes' clocks, because these were ahead. Until they "
-                "have caught up, delays, retries and schedules take up to twice as long"
+                f"Cluster time is {format_duration(amount)} ahead of the nodes' clocks, because these were ahead. "
+                "Until they have caught up, delays, retries and schedules take up to twice as long"
             )
             return make_finding("clock", None, since_ms, state=state, advice="Nothing is to be done.")

@@ -51,11 +51,11 @@ class MinuteStats(NamedTuple):
 class QueueFacts(msgspec.Struct, frozen=True, gc=False):
     queue: QueueDiagnostics
     now_ms: int
-    asked: ConsumerActivity
+    consumers: ConsumerActivity
     #: The queue's oldest leases. Empty unless they are old enough for `worker_rules`, or `detailed` is set.
-    held: Sequence[LeaseFacts]
+    leases: Sequence[LeaseFacts]
     #: Average lease duration. None if no message was acked recently, or `leases` is empty.
-    usual_ms: int | None
+    average_lease_ms: int | None
     #: When the queue was paused, if that is known.
     paused_ms: int | None
     #: Failure reasons of the dead letters in this queue, most frequent first.
@@ -64,21 +64,21 @@ class QueueFacts(msgspec.Struct, frozen=True, gc=False):
     minutes: Sequence[MinuteStats]
     #: True if the client queries only this queue. The rules then also report causes that are too recent or too harmless
     #: for the list of all queues.
-    named: bool
+    detailed: bool
     #: In a fair queue, the group with the most messages. Set only if `detailed`.
-    largest: LargestGroup | None = None
+    largest_group: LargestGroup | None = None
 
 
 def find(facts: QueueFacts) -> Iterator[Finding]:
     queue = facts.queue
     waiting = 0 if queue.settings.paused else queue.ready - queue.blocked
-    workload = Workload(facts.usual_ms, waiting, queue.oldest_ready_ms)
+    workload = Workload(facts.average_lease_ms, waiting, queue.oldest_ready_ms)
     worker_findings = list(
-        worker_rules.find(queue.key, facts.held, facts.asked, workload, facts.now_ms, detailed=facts.named)
+        worker_rules.find(queue.key, facts.leases, facts.consumers, workload, facts.now_ms, detailed=facts.detailed)
     )
     yield from worker_findings
     if queue.settings.paused:
-        if queue.ready or facts.named:
+        if queue.ready or facts.detailed:
             yield _paused_cause(facts)
     elif queue.holds_dead_letters:
         yield _dead_letters_cause(facts)
@@ -94,10 +94,10 @@ def find(facts: QueueFacts) -> Iterator[Finding]:
 def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
     """Yield the reasons why messages are not leased, or not leased fast enough."""
     queue = facts.queue
-    if facts.largest is not None:
-        yield _large_group_cause(facts, facts.largest)
+    if facts.largest_group is not None:
+        yield _large_group_cause(facts, facts.largest_group)
     if queue.rate is not None:
-        if facts.named:
+        if facts.detailed:
             yield _rate_limit_cause(facts, queue.rate)
         return
     if queue.ready > queue.blocked and not queue.leased:
@@ -105,9 +105,9 @@ def _backlog_causes(facts: QueueFacts) -> Iterator[Finding]:
         if missing is not None:
             yield missing
             return
-    if facts.named and queue.delayed and not queue.ready and not queue.leased and queue.failing is None:
+    if facts.detailed and queue.delayed and not queue.ready and not queue.leased and queue.failing is None:
         yield _all_delayed_cause(facts)
-    if facts.named and queue.blocked and queue.blocked == queue.ready:
+    if facts.detailed and queue.blocked and queue.blocked == queue.ready:
         yield _group_limit_cause(facts)
     if (slow := _slow_consumers_cause(facts)) is not None:
         yield slow
@@ -118,7 +118,7 @@ def _group_limit_cause(facts: QueueFacts) -> Finding:
     lease.
     """
     queue, first = facts.queue, ""
-    for lease, waiting in facts.held:
+    for lease, waiting in facts.leases:
         if waiting:
             message = identifiers.message_id(lease.queue_number, lease.priority, lease.number)
             since = format_time(lease.since_ms, facts.now_ms)
@@ -172,14 +172,16 @@ def _format_waiting(count: int) -> str:
 
 
 def _no_consumer_cause(facts: QueueFacts) -> Finding | None:
-    queue, consumers, now_ms = facts.queue, facts.asked, facts.now_ms
+    queue, consumers, now_ms = facts.queue, facts.consumers, facts.now_ms
     if not consumers.complete or queue.oldest_ready_ms is None:
         return None
     since_ms = max(queue.oldest_ready_ms, consumers.last_request_ms or 0)
     known = since_ms >= consumers.known_since_ms
     since_ms = max(since_ms, consumers.known_since_ms)
     late = now_ms - since_ms >= max(NO_CONSUMER_MS, 2 * consumers.usual_wait_ms)
-    if not late and (not facts.named or (consumers.last_request_ms is not None and now_ms - since_ms < _POLL_GAP_MS)):
+    if not late and (
+        not facts.detailed or (consumers.last_request_ms is not None and now_ms - since_ms < _POLL_GAP_MS)
+    ):
         return None
     waiting = queue.ready - queue.blocked
     since = f"{'since' if known else 'at least since'} {format_time(since_ms, now_ms)}"

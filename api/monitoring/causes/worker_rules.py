@@ -103,8 +103,8 @@ def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: b
 
 def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms: int, level: Level) -> Finding:
     usual = "No other was acked lately"
-    if workload.average_lease_ms is not None:
-        usual = f"Others take {f'about {format_duration(workload.average_lease_ms)}' if workload.average_lease_ms >= 1000 else 'less than 1 s'}"
+    if (average_ms := workload.average_lease_ms) is not None:
+        usual = f"Others take {f'about {format_duration(average_ms)}' if average_ms >= 1000 else 'less than 1 s'}"
     return make_finding(
         "long-lease",
         queue,

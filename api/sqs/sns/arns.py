@@ -60,7 +60,7 @@ def resolve_topic(request: SqsRequest, arn: str | None, scope: Scope | None, par
 def _authorize_topic(request: SqsRequest, parts: list[str], scope: Scope | None) -> TopicKey:
     *_, account, name = parts[:6]
     request.enter_namespace(aws_identifiers.namespace_of(account))
-    request.call.parameters = [name]
+    request.ctx.parameters = [name]
     request.require(scope, name)
     return topic_key(name)
 

@@ -11,7 +11,7 @@ import msgspec
 
 from raftq.api.sqs import message_codec
 from raftq.api.sqs.errors import SqsError
-from raftq.api.sqs.shapes import Given, MessageAttributeValue
+from raftq.api.sqs.shapes import Input, MessageAttributeValue
 
 _NAME_BYTES_MAX: Final = 256
 _NOT_IN_NAMES: Final = re.compile(r"[^A-Za-z0-9_.-]")
@@ -19,7 +19,7 @@ _TYPE: Final = re.compile(r"(String|Number|Binary)(\..+)?", re.DOTALL)
 _ARRAY: Final = "String.Array"
 
 
-class AttributeInput(Given):
+class AttributeInput(Input):
     DataType: str | None = None
     StringValue: str | None = None
     BinaryValue: bytes | None = None

@@ -13,7 +13,7 @@ from raftq.api.http import identifiers
 from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter
 from raftq.api.sqs.request import SqsRequest
-from raftq.api.sqs.shapes import Given
+from raftq.api.sqs.shapes import Input
 from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import resolve_topic
 from raftq.queues.commands import TopicKey
@@ -24,14 +24,14 @@ _ACTIONS: Final = (
 )
 
 
-class AddPermissionInput(Given):
+class AddPermissionInput(Input):
     TopicArn: str
     Label: str
     AWSAccountId: list[str]
     ActionName: list[str]
 
 
-class RemovePermissionInput(Given):
+class RemovePermissionInput(Input):
     TopicArn: str
     Label: str
 

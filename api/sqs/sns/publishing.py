@@ -23,7 +23,7 @@ from raftq.api.sqs import aws_identifiers, message_codec
 from raftq.api.sqs.errors import SqsError, invalid_parameter
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
-from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry, Given, Output
+from raftq.api.sqs.shapes import BatchResultErrorEntry, Entry, Input, Output
 from raftq.api.sqs.sns import message_attributes
 from raftq.api.sqs.sns.arns import resolve_topic
 from raftq.api.sqs.sns.message_attributes import AttributeInput
@@ -34,7 +34,7 @@ from raftq.queues.features.metadata import Metadata
 from raftq.queues.views.view import View
 
 
-class PublishInput(Given):
+class PublishInput(Input):
     Message: str
     TopicArn: str | None = None
     TargetArn: str | None = None
@@ -59,7 +59,7 @@ class PublishBatchRequestEntry(Entry):
     MessageGroupId: str | None = None
 
 
-class PublishBatchInput(Given):
+class PublishBatchInput(Input):
     TopicArn: str
     PublishBatchRequestEntries: list[PublishBatchRequestEntry]
 
@@ -151,7 +151,7 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             identifiers.queue_name(topic),
             item.Subject or "",
         )
-        extras.trace = request.call.request.headers.get("X-Amzn-Trace-Id", "")
+        extras.trace = request.ctx.request.headers.get("X-Amzn-Trace-Id", "")
         notification = None
         if strips_raw_copies:
             notification = message_codec.Notification(name, subject, message_id, now_ms)
@@ -163,15 +163,13 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
         if dedup_id and metadata.get(THROUGHPUT_SCOPE) == "MessageGroup":
             dedup_id = message_codec.group_dedup_id(item.MessageGroupId, dedup_id)
         options.append(MessageRequest(dedup_id=dedup_id))
-    parts = split_into_parts(options, packed, sender_name(request.call))
+    parts = split_into_parts(options, packed, sender_name(request.ctx))
     command = commands.PublishStripped(
         topic, parts, idempotency_key, raw_delivery_key(topic), message_codec.NOTIFICATION_ATTRIBUTE
     )
     if filter_values and view.version < commands.PublishWithOptions.since:
         if any(item.filter != b"{}" for _, item in (await request.linearizable_view()).subscriptions(topic)):
-            check_version(
-                request.call, commands.PublishWithOptions.since, "Filters on arrays, and on numbers like 1e3,"
-            )
+            check_version(request.ctx, commands.PublishWithOptions.since, "Filters on arrays, and on numbers like 1e3,")
     elif filter_values:
         command = commands.PublishWithOptions(
             topic,
@@ -181,12 +179,12 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             command.attribute,
             filter_attributes=filter_values,
         )
-    _, committed = await propose(request.call, command, replies.Published, topic)
+    _, committed = await propose(request.ctx, command, replies.Published, topic)
     if not topic.endswith(FIFO_SUFFIX):
         return [(message_id, None) for message_id in ids]
     # a restored cluster skips ahead in its numbers at its first write, which this follower has not applied yet
     if view.is_skip_pending():
-        view = await up_to_date_view(request.call)
+        view = await up_to_date_view(request.ctx)
     position = committed.index + view.skipped_numbers()
     return [(message_id, f"{position:016d}{index:04d}") for index, message_id in enumerate(ids)]
 
@@ -197,14 +195,14 @@ async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[
     A follower first catches up with the leader if the metadata controls deduplication (FIFO topics), if it does not
     know the topic, or if its local metadata would refuse the messages.
     """
-    await confirm_version(request.call, commands.PublishWithOptions.since)
-    view = request.call.node.replica.stale()
+    await confirm_version(request.ctx, commands.PublishWithOptions.since)
+    view = request.ctx.node.replica.stale()
     if (
         topic.endswith(FIFO_SUFFIX)
         or view.topic(topic) is None
         or _exceeded_size_limit(messages, view.topic_metadata(topic))
     ):
-        return await up_to_date_view(request.call)
+        return await up_to_date_view(request.ctx)
     return view
 
 

@@ -20,7 +20,7 @@ from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter, not_found
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
-from raftq.api.sqs.shapes import Given, Output
+from raftq.api.sqs.shapes import Input, Output
 from raftq.api.sqs.sns import filter_policies
 from raftq.api.sqs.sns.arns import (
     SubscriptionKey,
@@ -53,7 +53,7 @@ _ATTRIBUTE_NAMES: Final = (_RAW, _FILTER, _SCOPE, _REDRIVE, _DELIVERY)
 _UNSUPPORTED_PROTOCOLS: Final = ("application", "email", "email-json", "firehose", "http", "https", "lambda", "sms")
 
 
-class SubscribeInput(Given):
+class SubscribeInput(Input):
     TopicArn: str
     Protocol: str
     Endpoint: str = ""
@@ -64,22 +64,22 @@ class SubscribeResponse(Output):
     SubscriptionArn: str
 
 
-class SubscriptionInput(Given):
+class SubscriptionInput(Input):
     SubscriptionArn: str | None = None
 
 
-class SetSubscriptionAttributesInput(Given):
+class SetSubscriptionAttributesInput(Input):
     SubscriptionArn: str
     AttributeName: str
     AttributeValue: str = ""
 
 
-class ListByTopicInput(Given):
+class ListByTopicInput(Input):
     TopicArn: str
     NextToken: str | None = None
 
 
-class ListSubscriptionsInput(Given):
+class ListSubscriptionsInput(Input):
     NextToken: str | None = None
 
 
@@ -96,7 +96,7 @@ class ListSubscriptionsResponse(Output):
     NextToken: str | None = None
 
 
-class ConfirmSubscriptionInput(Given):
+class ConfirmSubscriptionInput(Input):
     TopicArn: str
     Token: str
 
@@ -119,7 +119,7 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
         if view.version < SubscribeDurable.since:
             await request.read_queue(name)
         await _put_subscription(request, view, SubscriptionKey(topic, queue), wanted, error_prefix)
-        request.call.activity = subscription_activity(queue, "subscribed")
+        request.ctx.activity = subscription_activity(queue, "subscribed")
     else:
         current, is_durable = _read_attributes(view, topic, queue), bool(view.subscription_metadata(topic, queue))
         # A subscription from before machine version 10 did not store these attributes, so they are set now instead of
@@ -196,7 +196,7 @@ def _validate_and_build_filter(
     if _FILTER not in wanted and _SCOPE not in wanted:
         return None
     merged = {_SCOPE: filter_policies.ATTRIBUTES_SCOPE} | dict(current) | dict(wanted)
-    return filter_text(request.call, filter_policies.to_filter(merged.get(_FILTER, ""), merged[_SCOPE], error_prefix))
+    return filter_text(request.ctx, filter_policies.to_filter(merged.get(_FILTER, ""), merged[_SCOPE], error_prefix))
 
 
 async def _put_subscription(
@@ -220,7 +220,7 @@ async def _put_subscription(
             await _set_legacy_raw_delivery(request, key, raw)
         if is_new or new_filter is not None:
             await propose(
-                request.call, commands.Subscribe(topic, queue, new_filter or b"{}"), replies.TopicDefined, topic
+                request.ctx, commands.Subscribe(topic, queue, new_filter or b"{}"), replies.TopicDefined, topic
             )
         return
     if raw is not None:
@@ -235,15 +235,15 @@ async def _put_subscription(
         create=is_new,
         replaces_filter=new_filter is not None,
     )
-    await propose(request.call, command, replies.TopicDefined, topic)
+    await propose(request.ctx, command, replies.TopicDefined, topic)
 
 
 async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, raw: bool) -> None:
     """Store the raw delivery flag in the queue's metadata, where it was kept before machine version 10."""
-    check_version(request.call, DefineQueueWithMetadata.since, "Subscriptions of SNS")
+    check_version(request.ctx, DefineQueueWithMetadata.since, "Subscriptions of SNS")
     metadata = {raw_delivery_key(key.topic): "raw" if raw else None}
     command = DefineQueueWithMetadata(key.queue, QueueSettings(), create=False, only=[], metadata=metadata)
-    await propose(request.call, command, replies.QueueDefinedWithMetadata, command.queue)
+    await propose(request.ctx, command, replies.QueueDefinedWithMetadata, command.queue)
 
 
 async def _resolve_dead_letter_queue(
@@ -276,8 +276,8 @@ async def unsubscribe(request: SqsRequest, params: SubscriptionInput) -> None:
     if queue is None:
         return
     try:
-        await propose(request.call, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
-        request.call.activity = subscription_activity(queue, "unsubscribed")
+        await propose(request.ctx, commands.Unsubscribe(topic, queue), replies.TopicDeleted, topic)
+        request.ctx.activity = subscription_activity(queue, "unsubscribed")
     except Problem as problem:
         if problem.kind not in ("unknown-topic", "unknown-subscription"):
             raise
@@ -311,7 +311,7 @@ async def list_by_topic(request: SqsRequest, params: ListByTopicInput) -> ListSu
 
 async def list_all(request: SqsRequest, params: ListSubscriptionsInput) -> ListSubscriptionsResponse:
     """List the subscriptions of all topics. The subscriptions of one topic are never split across pages."""
-    replica = request.call.node.replica
+    replica = request.ctx.node.replica
 
     def read(_count: int, cursor: str | None) -> tuple[list[Subscription], str | None]:
         view = replica.stale()
@@ -322,7 +322,7 @@ async def list_all(request: SqsRequest, params: ListSubscriptionsInput) -> ListS
         ], cursor
 
     await request.linearizable_view()
-    page = await request.call.shared.scanner.page(request.call, _PAGE_SIZE, params.NextToken, read)
+    page = await request.ctx.shared.scanner.page(request.ctx, _PAGE_SIZE, params.NextToken, read)
     return ListSubscriptionsResponse(*page)
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from raftq.api.sqs.errors import invalid_parameter
 from raftq.api.sqs.queue_attributes import TAG_PREFIX
 from raftq.api.sqs.request import SqsRequest
-from raftq.api.sqs.shapes import Given, Output
+from raftq.api.sqs.shapes import Input, Output
 from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import resolve_topic
 
@@ -18,22 +18,22 @@ TAGS_STORED_KEY: Final = "tags"
 _TAGS_MAX: Final = 50
 
 
-class Tag(Given):
+class Tag(Input):
     Key: str
     Value: str
 
 
-class TagResourceInput(Given):
+class TagResourceInput(Input):
     ResourceArn: str
     Tags: list[Tag]
 
 
-class UntagResourceInput(Given):
+class UntagResourceInput(Input):
     ResourceArn: str
     TagKeys: list[str]
 
 
-class ListTagsForResourceInput(Given):
+class ListTagsForResourceInput(Input):
     ResourceArn: str
 
 

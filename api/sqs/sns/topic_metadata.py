@@ -24,7 +24,7 @@ async def read(request: SqsRequest, key: TopicKey) -> Metadata:
 async def change(request: SqsRequest, key: TopicKey, changes: Mapping[str, str | None]) -> None:
     """Change the metadata of an existing topic. A value of None removes the entry."""
     command = commands.DefineTopicWithMetadata(key, metadata=dict(changes), create=False)
-    await propose(request.call, command, replies.TopicDefinedWithMetadata, key)
-    if not request.call.node.leads():
+    await propose(request.ctx, command, replies.TopicDefinedWithMetadata, key)
+    if not request.ctx.node.leads():
         # read-your-writes: the client's next request to this node must see the new attributes
-        await try_to_catch_up(request.call)
+        await try_to_catch_up(request.ctx)

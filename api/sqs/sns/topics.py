@@ -17,7 +17,7 @@ from raftq.api.sqs import aws_identifiers
 from raftq.api.sqs.errors import invalid_parameter, not_found
 from raftq.api.sqs.queue_attributes import FIFO_SUFFIX
 from raftq.api.sqs.request import SqsRequest
-from raftq.api.sqs.shapes import Given, Output
+from raftq.api.sqs.shapes import Input, Output
 from raftq.api.sqs.sns import topic_metadata
 from raftq.api.sqs.sns.arns import is_topic_name, resolve_topic, topic_key
 from raftq.api.sqs.sns.permissions import default_policy
@@ -59,7 +59,7 @@ _DEFAULT_DELIVERY_POLICY: Final = {
 }
 
 
-class CreateTopicInput(Given):
+class CreateTopicInput(Input):
     Name: str
     Attributes: dict[str, str] | None = None
     Tags: list[Tag] | None = None
@@ -69,17 +69,17 @@ class CreateTopicResponse(Output):
     TopicArn: str
 
 
-class TopicInput(Given):
+class TopicInput(Input):
     TopicArn: str
 
 
-class SetTopicAttributesInput(Given):
+class SetTopicAttributesInput(Input):
     TopicArn: str
     AttributeName: str
     AttributeValue: str = ""
 
 
-class ListTopicsInput(Given):
+class ListTopicsInput(Input):
     NextToken: str | None = None
 
 
@@ -101,23 +101,23 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
     is_fifo = str(name.endswith(FIFO_SUFFIX)).lower()
     if not is_topic_name(name) or wanted.pop(_FIFO_TOPIC, is_fifo).lower() != is_fifo:
         raise invalid_parameter("Topic Name")
-    request.call.parameters = [name]
+    request.ctx.parameters = [name]
     request.require("admin", name)
     wanted = {attribute: _validate_attribute(name, attribute, text) for attribute, text in wanted.items()}
     tags = tag_metadata(params.Tags or [], {})
     key = topic_key(name)
-    existed = read_before_change(request.call, lambda view: view.topic(key) is not None)
-    if request.call.node.replica.stale().version < AWS_VERSION and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
+    existed = read_before_change(request.ctx, lambda view: view.topic(key) is not None)
+    if request.ctx.node.replica.stale().version < AWS_VERSION and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
         # The cluster's machine version cannot store attributes yet. Skip them: a program that creates its topic again
         # after the upgrade sets them.
-        await propose(request.call, commands.DefineTopic(key), replies.TopicDefined, key)
+        await propose(request.ctx, commands.DefineTopic(key), replies.TopicDefined, key)
     else:
         # Always store some metadata, so that a topic without attributes differs from an older topic whose attributes
         # are unknown.
         command = commands.DefineTopicWithMetadata(
             key, metadata={_FIFO_TOPIC: is_fifo, TAGS_STORED_KEY: "", **wanted, **tags}
         )
-        reply, _ = await propose(request.call, command, replies.TopicDefinedWithMetadata, key)
+        reply, _ = await propose(request.ctx, command, replies.TopicDefinedWithMetadata, key)
         if TAGS_STORED_KEY not in reply.metadata and tags:
             await topic_metadata.change(request, key, {TAGS_STORED_KEY: "", **tags})
         elif not tags.items() <= reply.metadata.items():
@@ -128,7 +128,7 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
             attributes[CONTENT_DEDUP] = "false"
         if any(_normalize(text) != _normalize(attributes.get(attribute, "")) for attribute, text in wanted.items()):
             raise invalid_parameter("Attributes Reason: Topic already exists with different attributes")
-    request.call.activity = RequestActivity("" if existed else "created")
+    request.ctx.activity = RequestActivity("" if existed else "created")
     return CreateTopicResponse(aws_identifiers.topic_arn(request.region, name))
 
 
@@ -162,20 +162,20 @@ async def set_topic_attributes(request: SqsRequest, params: SetTopicAttributesIn
     key, attribute = resolve_topic(request, params.TopicArn, "admin"), params.AttributeName
     text = _validate_attribute(identifiers.queue_name(key), attribute, params.AttributeValue)
     await topic_metadata.change(request, key, {attribute: text or None})
-    request.call.activity = RequestActivity(changes={attribute: text or None})
+    request.ctx.activity = RequestActivity(changes={attribute: text or None})
 
 
 async def delete_topic(request: SqsRequest, params: TopicInput) -> None:
     key = resolve_topic(request, params.TopicArn, "admin")
     try:
-        await propose(request.call, commands.DeleteTopic(key), replies.TopicDeleted, key)
+        await propose(request.ctx, commands.DeleteTopic(key), replies.TopicDeleted, key)
     except Problem as problem:
         if problem.kind != "unknown-topic":
             raise
 
 
 async def list_topics(request: SqsRequest, params: ListTopicsInput) -> ListTopicsResponse:
-    replica, region = request.call.node.replica, request.region
+    replica, region = request.ctx.node.replica, request.region
 
     def read(count: int, cursor: str | None) -> tuple[list[Topic], str | None]:
         page, cursor = replica.stale().topics(identifiers.namespace(), "", count, cursor)
@@ -183,7 +183,7 @@ async def list_topics(request: SqsRequest, params: ListTopicsInput) -> ListTopic
         return [Topic(aws_identifiers.topic_arn(region, name)) for name in topic_names if request.may_see(name)], cursor
 
     await request.linearizable_view()
-    return ListTopicsResponse(*await request.call.shared.scanner.page(request.call, _PAGE_SIZE, params.NextToken, read))
+    return ListTopicsResponse(*await request.ctx.shared.scanner.page(request.ctx, _PAGE_SIZE, params.NextToken, read))
 
 
 async def get_topic_attributes(request: SqsRequest, params: TopicInput) -> AttributesResponse:
