@@ -31,8 +31,9 @@ def related(files: set[str]) -> set[str]:
     graph = grimp.build_graph("raftq", "tests", cache_dir=None)
     found: set[str] = set()
     for file in map(Path, files):
-        # The innermost folder that has tests: those of api/sqs/ are in tests/api/sqs/.
-        folders = [f"tests/{name}" for name in file.parts[:-1] if Path("tests", name).is_dir()]
+        # tests/ mirrors the source folders. Use the innermost folder that exists there, such as tests/api/sqs.
+        mirrored = Path("tests", file.as_posix().removeprefix("src/raftq/").removeprefix("tests/"))
+        folders = [folder.as_posix() for folder in reversed(mirrored.parents[:-2]) if folder.is_dir()]
         tests = {"tests/docs"} if file.suffix == ".md" else set(folders[-1:])
         module = ".".join(file.with_suffix("").parts).removeprefix("src.raftq.").removesuffix(".__init__")
         module = module if module.startswith("tests.") else f"raftq.{module}"
