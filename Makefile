@@ -1,4 +1,4 @@
-# What a developer does, by name. `make help` lists the usual targets; CONTRIBUTING.md names the others.
+# Development tasks. `make help` lists the common targets; CONTRIBUTING.md names the others.
 
 .DEFAULT_GOAL := help
 .PHONY: help setup run test test-changed test-long test-lowest test-django test-browser screenshots test-bench lint format types contracts check hostile fuzz lock audit release publish bench failover steady catchup stream scale client crowd overload fairness turns nodes peers sqs workers outbox dashboard stalls docker-test filecopy compared deadletters underfire power rolling upgrades simulate swarm teeth chaos soak chaos-teeth ci-cluster docs site test-site clean
@@ -8,17 +8,17 @@ unexport PYTHONDONTWRITEBYTECODE
 
 DATA ?= data
 MINUTES ?= 10
-# What raftq needs to run, and what its developers need beside that.
+# Stamp files: raftq is installed with its runtime dependencies, and with the development tools.
 INSTALLED := .venv/.installed
 DEVELOP := .venv/.installed-dev
 LOWEST := .venv/lowest
 DJANGO := .venv/django
 TOOLS := server,chaos,examples,dev
-# uv installs in a third of pip's time. pip is tried as well: it may know a package index that uv does not.
+# uv installs in a third of pip's time. pip is the fallback: it may be configured with a package index that uv is not.
 UV := $(or $(shell command -v uv),.venv/bin/uv)
 PIP := .venv/bin/python -m pip install --quiet --disable-pip-version-check
 install = { test -x $(UV) || $(PIP) uv; } && $(UV) pip install --quiet --python .venv/bin/python -e '.[$(1)]' || $(PIP) -e '.[$(1)]'
-# A Python that is newer than its packages has to build some of them.
+# On a very new Python, some dependencies have no wheels yet and must be compiled.
 NOT_INSTALLED := raftq was not installed, for the reason above. If a package could not be built: install a C compiler and the headers of Python, or take an older Python: rm -r .venv; make run PYTHON=python3.13
 # The first Python that is 3.11 or newer.
 PYTHON ?= $(shell for each in python3 python3.15 python3.14 python3.13 python3.12 python3.11; do \
@@ -69,19 +69,19 @@ test-long: $(DEVELOP)
 test-lowest: $(LOWEST)/.installed
 	$(LOWEST)/bin/pytest -n 2 --dist loadgroup -m "not long and not bench" tests/api tests/node/test_cluster_file.py tests/node/test_exit_codes.py tests/node/test_https.py
 
-# Tasks of Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.
+# Test the task backend with Django 6, which needs Python 3.12 or newer. `make test` runs the same with Django 5.2.
 test-django: $(DJANGO)/.installed
 	$(DJANGO)/bin/pytest tests/django
 
-# The dashboard in Chromium, in front of a real cluster.
+# Test the dashboard in Chromium, against a real cluster.
 test-browser: $(INSTALLED)-browser
 	.venv/bin/pytest -m browser tests/browser
 
-# The dashboard as pictures, in docs/pictures; needs chromium.
+# Take screenshots of the dashboard into docs/pictures; needs chromium.
 screenshots: $(INSTALLED)-browser
 	.venv/bin/python -m tests.browser.screenshots
 
-# Each benchmark, with a small cluster and load.
+# Smoke-test each benchmark with a small cluster and load.
 test-bench: $(DEVELOP)
 	.venv/bin/pytest -m bench
 
@@ -105,11 +105,11 @@ contracts: $(DEVELOP)
 hostile: $(DEVELOP)
 	.venv/bin/python -m tests.hostile
 
-# Fuzz each decoder of input from the network for SECONDS=30; HARNESS=NAME for one.
+# Fuzz each decoder of network input for SECONDS=30; HARNESS=NAME selects one harness.
 fuzz: $(INSTALLED)-fuzz
 	.venv/bin/python -m tests.fuzz $(if $(SECONDS),--seconds $(SECONDS)) $(HARNESS)
 
-# Write deploy/requirements.lock; UPGRADE=1 takes newer versions.
+# Write deploy/requirements.lock; UPGRADE=1 upgrades the locked versions.
 lock: $(DEVELOP)
 	.venv/bin/python -m tests.release.lock $(if $(UPGRADE),--upgrade)
 
@@ -120,7 +120,7 @@ audit: $(INSTALLED)-release
 release: $(INSTALLED)-release ## Build the packages into dist/, and try them in an empty environment
 	REPOSITORY=$(URL) .venv/bin/python -m tests.release.build
 
-# Upload the packages to PyPI, or where TWINE_REPOSITORY_URL says. URL=https://... is that of the public repository.
+# Upload the packages to PyPI, or where TWINE_REPOSITORY_URL says. URL=https://... is the public repository's URL.
 publish:
 	@test -n "$(URL)" || { echo "say where the repository is, for the links: make publish URL=https://..."; exit 1; }
 	@$(MAKE) --no-print-directory release
@@ -149,7 +149,7 @@ failover: $(DEVELOP)
 steady: $(DEVELOP)
 	.venv/bin/python -m raftq.bench steady --data $(DATA) --minutes $(MINUTES)
 
-# How long a follower that lacks MESSAGES=1000000, and an empty node, take to catch up under load.
+# How long a follower that is MESSAGES=1000000 behind, and an empty node, take to catch up under load.
 catchup: $(DEVELOP)
 	.venv/bin/python -m raftq.bench catchup --data $(DATA) $(if $(MESSAGES),--messages $(MESSAGES))
 
@@ -157,7 +157,7 @@ catchup: $(DEVELOP)
 scale: $(DEVELOP)
 	.venv/bin/python -m raftq.bench scale --data $(DATA) $(if $(MESSAGES),--messages $(MESSAGES)) $(if $(QUEUES),--queues $(QUEUES))
 
-# Benchmarks that others replaced.
+# Aliases for benchmarks that were replaced.
 stalls: scale
 stream client: bench
 
@@ -173,11 +173,11 @@ docker-test: $(DEVELOP)
 overload: $(DEVELOP)
 	.venv/bin/python -m raftq.bench overload --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
 
-# The latency of a quiet client next to greedy ones.
+# The latency of a quiet client next to noisy neighbours.
 fairness: $(DEVELOP)
 	.venv/bin/python -m raftq.bench fairness --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
 
-# How long a customer waits behind another one with many messages, and the CPU of a fair queue.
+# Fair queues: how long a customer waits behind another customer's backlog, and the CPU cost.
 turns: $(DEVELOP)
 	.venv/bin/python -m raftq.bench turns --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
 
@@ -190,7 +190,7 @@ sqs: $(DEVELOP)
 	.venv/bin/pip install --quiet 'moto[server]'
 	.venv/bin/python -m raftq.bench sqs --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS))
 
-# raftq's workers and Celery's. Needs Debian's redis-server.
+# Compare raftq's workers with Celery's. Needs Debian's redis-server.
 workers: $(DEVELOP)
 	.venv/bin/pip install --quiet 'celery[redis]'
 	.venv/bin/python -m raftq.bench workers --data $(DATA)
@@ -199,7 +199,7 @@ workers: $(DEVELOP)
 outbox: $(DEVELOP)
 	.venv/bin/python -m raftq.bench outbox --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
 
-# raftq beside today's RabbitMQ and NATS on this machine. Needs root, Debian and Go, and says what to install.
+# Compare raftq with current RabbitMQ and NATS on this machine. Needs root, Debian and Go, and prints what to install.
 peers: $(DEVELOP)
 	.venv/bin/python -m raftq.bench peers --data $(DATA) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ROUNDS),--rounds $(ROUNDS))
 
@@ -230,7 +230,7 @@ rolling: $(DEVELOP)
 upgrades: $(DEVELOP)
 	UPGRADE_TESTS=all .venv/bin/pytest tests/released/test_upgrade.py
 
-# Run one command for each feature that other queues have; WORD=redrive for some.
+# Demonstrate each feature that other queues have with one command; WORD=redrive selects features by name.
 compared: $(DEVELOP)
 	.venv/bin/python -m tests.cluster.features $(WORD)
 
@@ -245,7 +245,7 @@ simulate: $(DEVELOP) ## Simulate SEEDS=100 clusters under random faults
 swarm: $(DEVELOP)
 	.venv/bin/python -m tests.queues.swarm --minutes $(MINUTES) $(if $(FIRST),--first $(FIRST)) $(if $(SEED),--seed $(SEED))
 
-# Show that the simulator finds errors that are put into the code; NAME=PART of a mutation's name.
+# Mutation tests: check that the simulator finds deliberate bugs. NAME=PART selects mutations by a part of their name.
 teeth: $(DEVELOP)
 	.venv/bin/python -m raftq.chaos.simulation.mutation_runner $(if $(JOBS),--jobs $(JOBS)) $(if $(NAME),--name $(NAME))
 
@@ -256,17 +256,17 @@ chaos: $(DEVELOP) ## Kill, pause and partition real nodes under load; writes cha
 soak: $(DEVELOP)
 	.venv/bin/raftq chaos run --nemesis mixed --seconds $$(($(MINUTES) * 60)) --cluster $(or $(CLUSTER),local) $(if $(SEED),--seed $(SEED))
 
-# Show that chaos runs find nodes with deliberate errors; NAME=PART of an error's name. Needs fuse3.
+# Mutation tests: check that chaos runs find deliberate bugs. NAME=PART selects bugs by a part of their name. Needs fuse3.
 chaos-teeth: $(DEVELOP)
 	.venv/bin/python -m tests.chaos.run_mutation_tests $(if $(NAME),--name "$(NAME)",--page chaos/DESIGN.md)
 
-# Write the generated tables of docs/, and client/sync.py.
+# Run the generators in tools/: they write the reference tables of docs/, and client/sync.py.
 docs: $(DEVELOP)
 	.venv/bin/python -m tools.docs_tables docs
 	.venv/bin/python -m tools.command_table docs
 	.venv/bin/python -m tools.sync_client_generator
 
-# The program that draws the diagrams of the manual.
+# The JavaScript library that renders the diagrams of the manual.
 MERMAID := build/mermaid
 
 site: $(INSTALLED)-site $(MERMAID) ## Build the manual as pages with a search, into build/site

@@ -4,7 +4,7 @@
     python -m examples.celery_app 'to be or not to be'
 
 Where the cluster requires tokens, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY to what `raftq tokens aws` prints.
-A task is acked when it has run. If its worker dies, or an answer is lost, it runs again after `visibility_timeout`
+A task is acked when it has run. If its worker dies, or a response is lost, it runs again after `visibility_timeout`
 seconds: make that longer than any task.
 """
 

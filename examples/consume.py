@@ -1,10 +1,10 @@
-"""Three kinds of consumers: their work succeeds, fails permanently, or fails for now.
+"""Three kinds of consumers: their work succeeds, fails permanently, or fails temporarily.
 
     python -m examples.consume succeed --workers 4
     python -m examples.consume reject
     python -m examples.consume retry
 
-Each consumer prints what it does with every message. After SIGTERM or Ctrl-C it finishes the messages that it has.
+Each consumer prints what it does with every message. After SIGTERM or Ctrl-C it finishes its leased messages.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftq.client.models import LeasedMessage
 
 Work = Callable[[LeasedMessage], Awaitable[None]]
 
-#: How long a lease request waits for a message. An idle worker needs this time to stop.
+#: How long a lease request waits for a message. An idle worker takes up to this long to stop.
 WAIT_SECONDS = 1.0
 
 
@@ -43,7 +43,7 @@ async def retry(_message: LeasedMessage) -> None:
 
 class Consumer:
     """Leases messages, and settles each by the result of its work: it acks after a return, rejects after a
-    PermanentError, and nacks after any other error. Call `run` several times at once for several workers."""
+    PermanentError, and nacks after any other error. For several workers, call `run` concurrently."""
 
     def __init__(self, client: AsyncClient, queue: str, work: Work) -> None:
         self._client, self._queue, self._work = client, queue, work
@@ -60,7 +60,7 @@ class Consumer:
                 if not messages and until_empty and await self._is_empty():
                     return
             except (Unavailable, OutcomeUnknown) as error:
-                # If the lease or the ack did not happen, the message comes again.
+                # If the lease or the ack failed, the message is delivered again.
                 print(f"continuing after an error: {error}", flush=True)
 
     def stop(self) -> None:

@@ -63,7 +63,7 @@ async def main(folder: str, number: str, *ports: str) -> None:
         while True:
             try:
                 print((await replica.propose(Add(int(line)))).reply, flush=True)
-            except NotLeader:  # it was not added: try again until there is a leader
+            except NotLeader:  # the number was not added: retry until there is a leader
                 await asyncio.sleep(0.1)
                 continue
             except OutcomeUnknown:

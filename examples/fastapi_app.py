@@ -3,8 +3,8 @@
     uvicorn examples.fastapi_app:app --port 8080
     raftq worker examples.fastapi_app:worker
 
-Database and queue cannot commit together. So the request can be repeated: the client chooses the order's id, and
-neither the database nor the queue stores it twice. After any answer but 200, the client repeats the request.
+Database and queue cannot commit together. So the request is idempotent: the client chooses the order's id, and
+neither the database nor the queue stores an order twice. After any response but 200, the client retries the request.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def execute(statement: str, *values: object) -> list[tuple[str, int]]:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    """Create one client for all requests. Its timeout is short, since a person waits for the answer."""
+    """Create one client for all requests. Its timeout is short, since a person waits for the response."""
     async with AsyncClient(URLS, patience=Patience(timeout_seconds=3, attempt_seconds=1)) as client:
         app.state.confirmations = client.queue("confirmations")
         yield

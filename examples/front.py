@@ -26,7 +26,7 @@ CLIENT = web.AppKey("client", AsyncClient)
 class Publish(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     body: Any
     queue: Literal["succeed", "reject", "retry"] = "succeed"
-    #: Chosen by the caller. Within five minutes, a second message with the same id is not enqueued.
+    #: Dedup id, chosen by the caller. Within five minutes, a second message with the same id is not enqueued.
     dedup_id: str | None = None
 
 
@@ -44,7 +44,7 @@ async def publish(request: web.Request) -> web.Response:
 
 
 async def health(request: web.Request) -> web.Response:
-    """Return 503 while the cluster does not answer."""
+    """Return 503 while the cluster is unavailable."""
     try:
         stats = {queue: await request.app[CLIENT].stats(queue) for queue in QUEUES}
     except RaftqError as error:
@@ -54,7 +54,7 @@ async def health(request: web.Request) -> web.Response:
 
 
 def failed(error: RaftqError) -> web.Response:
-    """Return the error. If `published` is "unknown", it is safe to repeat the request with the same `dedup_id`."""
+    """Return an error response. If `published` is "unknown", it is safe to retry with the same `dedup_id`."""
     status = 503 if isinstance(error, Unavailable | OutcomeUnknown) else 500
     if isinstance(error, Refused):
         status = error.status

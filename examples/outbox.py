@@ -65,7 +65,7 @@ async def pay(account: str, cents: int) -> None:
 @worker.handler("payments", backoff_seconds=1, lease_seconds=10)
 async def post(delivery: Delivery, payment: Payment) -> None:
     async with await database() as db:
-        # If a worker died between this commit and the ack, the payment comes again, and is already posted.
+        # If a worker died between this commit and the ack, the payment is redelivered, but already posted.
         new = await db.execute("INSERT INTO posted VALUES (%s) ON CONFLICT DO NOTHING", (payment.id,))
         if not new.rowcount:
             return

@@ -5,7 +5,7 @@
     python -m examples.pipeline show
 
 Each stage acks its messages and enqueues the results in one transaction, so that both happen or neither does. Run as
-many processes as you like, and kill them at any moment: no word is lost or counted twice.
+many processes as you like, and kill them at any time: no word is lost or counted twice.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from typing import Any
 from examples.queues import URLS
 from raftq import Ack, AsyncClient, Enqueue, NewMessage, Refused
 
-#: Converts the bodies of a batch into the bodies for the next queue.
+#: A pipeline stage: converts the bodies of the leased messages into the bodies for the next queue.
 Work = Callable[[list[Any]], Iterable[Any]]
 
 
 def words(texts: list[str]) -> Iterable[list[str]]:
-    """One message for each text, since a transaction takes at most 1,000 messages."""
+    """Split texts into words. Each text becomes one message, since a transaction takes at most 1,000 messages."""
     return (text.split() for text in texts)
 
 
@@ -57,7 +57,7 @@ async def put(text: str) -> None:
 
 
 async def show() -> None:
-    """Print the sum of all counts. They stay in their queue."""
+    """Print the sum of all counts. The counts stay in their queue."""
     total: Counter[str] = Counter()
     async with AsyncClient(URLS) as client:
         cursor = None

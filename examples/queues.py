@@ -1,4 +1,4 @@
-"""Queues of the examples: one for each result of the work, and the dead-letter queue."""
+"""Defines the queues of the examples: one for each outcome of the work, and the dead-letter queue."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 from raftq.client.client import AsyncClient
 
-#: One or more nodes, separated by commas. The client finds the others.
+#: URLs of one or more nodes, separated by commas. The client discovers the other nodes.
 URLS = os.environ.get("RAFTQ_URL", "http://127.0.0.1:7701").split(",")
 
 DEAD = "dead"

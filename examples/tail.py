@@ -1,6 +1,6 @@
 """Prints and acks the messages of a queue, which a node pushes over a WebSocket.
 
-To end after ten messages: `python -m examples.tail lines --count 10`
+To exit after ten messages: `python -m examples.tail lines --count 10`
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ import asyncio
 from examples.queues import URLS
 from raftq.client.client import AsyncClient
 
-#: Maximum number of pushed messages that are not acked.
+#: Prefetch limit: the maximum number of pushed messages that are not acked yet.
 CREDIT = 100
 
 
 async def tail(queue: str, count: int | None) -> None:
-    """Print messages until `count`, or until the connection breaks. Messages that were not acked come again."""
+    """Print `count` messages, or fewer if the connection breaks. Messages that were not acked are redelivered."""
     async with AsyncClient(URLS) as client, client.stream() as stream:
         printed = 0
         async for message in await stream.subscribe(queue, credit=min(CREDIT, count or CREDIT)):

@@ -12,5 +12,5 @@
     curl -F file=@products.csv http://127.0.0.1:8080/catalogues    # in parts: raftq batches show catalogue --wait 1h
     curl -F file=@lamp.jpg http://127.0.0.1:8080/thumbnails
 
-Each answer names the URL that shows what became of it. The files of the shop are in ./shop-files.
+Each response has a URL that shows the status of the work. The files of the shop are in ./shop-files.
 """

@@ -6,7 +6,7 @@ from django.db import models
 class Order(models.Model):
     customer = models.EmailField()
     cents = models.PositiveIntegerField()
-    #: None: not yet. False: the partner has declined.
+    #: None until the payment is processed. False if the payment partner declined it.
     paid = models.BooleanField(null=True, editable=False)
 
 

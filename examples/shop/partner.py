@@ -27,5 +27,5 @@ async def charge(given: Charge, idempotency_key: Annotated[str, Header()]) -> Ch
 
 @app.get("/charges")
 async def show() -> list[Charge]:
-    """Return the charges in the order in which they came."""
+    """Return the charges in the order in which they arrived."""
     return list(charges.values())

@@ -9,13 +9,13 @@ FILES = Path(os.environ.get("SHOP", "shop-files"))
 FILES.mkdir(parents=True, exist_ok=True)
 
 
-#: PostgreSQL, or a SQLite file.
+#: URL of the database: PostgreSQL, or a SQLite file.
 DATABASE_URL = os.environ.get("DATABASE_URL", f"sqlite:///{FILES / 'shop.db'}")
 
 
 def database() -> dict[str, object]:
     if DATABASE_URL.startswith("sqlite:"):
-        # The default mode fails with "database is locked" when two transactions read and then write.
+        # SQLite's default mode fails with "database is locked" when two transactions read and then write.
         options = {"transaction_mode": "IMMEDIATE", "timeout": 30}
         return {"ENGINE": "django.db.backends.sqlite3", "NAME": FILES / "shop.db", "OPTIONS": options}
     given = conninfo_to_dict(DATABASE_URL)

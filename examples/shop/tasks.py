@@ -1,4 +1,4 @@
-"""Django's tasks. Those that a transaction enqueues are sent if it commits."""
+"""The shop's Django tasks. A task that is enqueued in a transaction is sent only if the transaction commits."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from examples.shop.models import Order
 
 @task
 def thank(pk: int) -> None:
-    """A task may run twice. Mail programs show a mail with the same Message-ID once."""
+    """Send a thank-you mail. A task may run twice, but mail programs show mails with the same Message-ID once."""
     order = Order.objects.get(pk=pk)
     headers = {"Message-ID": f"<order-{pk}@shop.example>"}
     EmailMessage("Thank you", f"You have paid order {pk}.", to=[order.customer], headers=headers).send()

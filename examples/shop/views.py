@@ -30,7 +30,7 @@ class UploadForm(Form):
 @require_POST
 @transaction.atomic
 def order(request: HttpRequest) -> JsonResponse:
-    """Store an order. It is paid if, and only if, it commits."""
+    """Store an order. Its payment is enqueued if, and only if, the transaction commits."""
     form = OrderForm(request.POST)
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
@@ -63,7 +63,7 @@ def show_report(_request: HttpRequest, signed: str) -> JsonResponse:
 
 @require_POST
 def upload(request: HttpRequest, handler: Any, queue: str) -> JsonResponse:
-    """Store a file, and let the handler work on it."""
+    """Store a file, and enqueue a job for `handler` to process it."""
     form = UploadForm(request.POST, request.FILES)
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
@@ -73,7 +73,7 @@ def upload(request: HttpRequest, handler: Any, queue: str) -> JsonResponse:
 
 @require_http_methods(["GET", "DELETE"])
 def show_job(request: HttpRequest, pk: str, queue: str) -> JsonResponse:
-    """Show what a job does, or has returned. DELETE cancels it."""
+    """Show the progress or the result of a job. DELETE cancels the job."""
     try:
         if request.method == "DELETE":
             client.cancel_message(queue, pk)
@@ -85,7 +85,7 @@ def show_job(request: HttpRequest, pk: str, queue: str) -> JsonResponse:
 
 @require_POST
 def catalogue(request: HttpRequest) -> JsonResponse:
-    """Store a file with products, and import its parts at the same time. Parts with invalid rows fail alone."""
+    """Store a file with products, and import its parts in parallel. An invalid row fails only its own part."""
     form = UploadForm(request.POST, request.FILES)
     if not form.is_valid():
         return JsonResponse(form.errors, status=400)
@@ -104,7 +104,7 @@ def show_catalogue(_request: HttpRequest, name: str) -> JsonResponse:
 
 
 def summary(name: str) -> str | None:
-    """None: it is not written yet."""
+    """Return the summary of a catalogue import, or None if it is not written yet."""
     if not default_storage.exists(f"{name}.txt"):
         return None
     with default_storage.open(f"{name}.txt", "r") as file:

@@ -1,4 +1,4 @@
-"""Work that needs more than Django's tasks have: groups, processes, progress, batches."""
+"""The shop's raftq worker, for features that Django's tasks lack: groups, processes, progress, batches."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ worker = Worker()
 
 @worker.on_start
 async def define() -> None:
-    """Take one payment of a customer at a time, in the order of the orders, and 10 a second for the partner."""
+    """Define the payments queue: one payment per customer at a time, in order, and at most 10 per second in total."""
     payments = worker.client.queue("payments")
     await payments.define(max_leased_per_group=1, rate_limit=10, dead_letter_queue="payments.dead")
 
@@ -41,8 +41,8 @@ outbox.relay(worker, settings.DATABASE_URL)
 def pay(pk: int) -> None:
     """Pay an order, whose message commits together with it.
 
-    If the worker is killed at any point, the next one repeats this: the partner charges once for each key, and only the
-    transaction that changes `paid` enqueues the mail.
+    If the worker is killed at any point, the job runs again. It is idempotent: the partner charges once per key, and
+    only the transaction that changes `paid` enqueues the mail.
     """
     order = Order.objects.get(pk=pk)
     if order.paid is not None:
@@ -51,7 +51,7 @@ def pay(pk: int) -> None:
     headers = {"Idempotency-Key": f"order-{order.pk}"}
     answer = requests.post(f"{settings.PARTNER_URL}/charges", json=charge, headers=headers, timeout=10)
     if answer.status_code != HTTPStatus.PAYMENT_REQUIRED:
-        answer.raise_for_status()  # to try again, while the customer's next orders wait
+        answer.raise_for_status()  # the job is retried, and the customer's later orders wait
     with transaction.atomic():
         if Order.objects.filter(pk=order.pk, paid=None).update(paid=answer.ok) and answer.ok:
             thank.enqueue(order.pk)
@@ -69,8 +69,8 @@ def shrink(name: str) -> str:
 
 @worker.handler("imports", retries=3, dead_letter_queue="imports.dead", result_seconds=DAY)
 def import_products(delivery: SyncDelivery, name: str) -> int:
-    """Store the rows of a CSV file, and return their number. The next attempt continues after the last `report`, which
-    also ends a cancelled import."""
+    """Store the rows of a CSV file, and return their number. A retry resumes from the progress of the last `report`.
+    `report` also stops an import that was cancelled."""
     done = delivery.progress["rows"] if delivery.progress else 0
     for rows in parts(name, done):
         done += store(rows)
@@ -88,7 +88,7 @@ def parts(name: str, first: int = 0) -> Iterator[list[dict[str, str]]]:
 
 @worker.handler("catalogues", lease_seconds=10, retries=3, dead_letter_queue="catalogues.dead")
 def split(delivery: SyncDelivery, name: str) -> int:
-    """Add the rows of a catalogue to its batch. If this is repeated within 5 minutes, the ids keep each part
+    """Add the rows of a catalogue to its batch. If this is retried within 5 minutes, dedup ids keep each part
     from being added twice."""
     for number, rows in enumerate(parts(name)):
         store.enqueue(rows, batch=delivery.batch, dedup_id=f"{name} {number}")
