@@ -53,7 +53,7 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
             "a message of the outbox cannot be part of a batch, which may end before the message is sent: "
             "enqueue a job that adds the parts"
         )
-    found: AddressedMessage = recipient.enqueuing((body,), options)(_Capture())
+    found: AddressedMessage = recipient.prepare_enqueue((body,), options)(_Capture())
     return found
 
 

@@ -113,8 +113,8 @@ async def test_messages_that_the_program_leased_but_could_not_read_go_back(node:
 async def test_the_guard_ends_with_a_killed_program_whose_forks_live() -> None:
     program = """
 import os, signal, time
-from raftq.client.lease_guard.guard import Access, LeaseGuard
-guard = LeaseGuard(lambda: Access([], {}, None))
+from raftq.client.lease_guard.guard import ClusterAccess, LeaseGuard
+guard = LeaseGuard(lambda: ClusterAccess([], {}, None))
 guard.add("jobs 1.2.3", 1.0, 0.0, 0.0)
 fork = os.fork()
 if not fork:

@@ -156,7 +156,7 @@ async def test_a_program_ends_although_the_coroutine_never_does(
     client: AsyncClient, node: Node, tmp_path: Path
 ) -> None:
     program = """
-from raftq.client.worker import threads
+from raftq.client.worker import thread_pool
 from raftq.client.worker.delivery import WorkerLoop
 
 async def ask():
@@ -171,7 +171,7 @@ async def deaf(body: int) -> None:
         except:
             pass
 
-threads.CLEAN_UP_SECONDS = 0.01
+thread_pool.CLEAN_UP_SECONDS = 0.01
 asyncio.run(worker.run(until_empty=True, queues=["deaf"]))
 print("end")
 """
