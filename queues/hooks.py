@@ -11,17 +11,28 @@ features pays nothing for them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, ClassVar, Final, Literal
+from typing import TYPE_CHECKING, ClassVar, Final, Literal
 
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, QueueSettings
 from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    # These modules call the hooks, so importing them at run time would be circular.
+    from raftq.queues.definitions import DefineQueue
+    from raftq.queues.enqueue import EnqueuePart
+    from raftq.queues.leases import Lease, Leased
+    from raftq.queues.reads import Delivery
+    from raftq.queues.ready_messages import LeaseSelection
 
 #: Maximum number of queues for which the list of applicable features is cached.
 _CACHE_MAX: Final = 10_000
 
 #: The ways in which a lease can end without an ack.
 AttemptOutcome = Literal["failed", "expired", "released", "rejected"]
+#: What a feature attaches to a new message while it is stored: True for a plain flag, or a key together with the
+#: message's index in its part.
+Mark = bool | tuple[str, int]
 
 
 class Feature:
@@ -38,7 +49,7 @@ class Feature:
 
     # Hooks for storing new messages
 
-    def mark_new_messages(self, queue: QueueRecord, part: Any) -> Sequence[Any] | None:
+    def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> Sequence[Mark | None] | None:
         """Return a mark or None for each message of a part that is about to be stored. Return None if no message is
         marked.
 
@@ -46,10 +57,10 @@ class Feature:
         part has replace keys, this hook is called even for queues that the feature does not apply to.
         """
 
-    def before_store(self, meta: Meta, queue: QueueRecord, mark: Any) -> None:
+    def before_store(self, meta: Meta, queue: QueueRecord, mark: Mark) -> None:
         """Called before messages with this mark, from `mark_new_messages`, are stored."""
 
-    def after_store(self, queue: QueueRecord, mark: Any, priority: int, number: int) -> None:
+    def after_store(self, queue: QueueRecord, mark: Mark, priority: int, number: int) -> None:
         """Called after messages with this mark were stored. `number` is the sequence number of the first."""
 
     # Hooks for ready messages
@@ -71,30 +82,30 @@ class Feature:
         The cost must not grow with the size of the queue.
         """
 
-    def before_take(self, queue: QueueRecord, selection: Any = None) -> None:
+    def before_take(self, queue: QueueRecord, selection: LeaseSelection | None = None) -> None:
         """Called before ready messages are taken out of the queue: into `selection`, or individually if `selection` is
         None.
 
         A feature with its own delivery order takes ownership of the messages in the queue's main list here.
         """
 
-    def next_ready_key(self, queue: QueueRecord, priority: int, selection: Any) -> bytes | None:
+    def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
         """Return the key (see `keys.position_key`) of the first ready message that the feature owns and that the
         selection may take.
 
         If the selection has `enqueued_ms_max`, the record at this key must be a `MessageRange`.
         """
 
-    def take_ready(self, queue: QueueRecord, key: bytes, selection: Any) -> None:
+    def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
         """Move the message at `key`, which `next_ready_key` returned, into the selection if it fits."""
 
-    def take_from_groups(self, queue: QueueRecord, groups: list[str], selection: Any) -> None:
+    def take_from_groups(self, queue: QueueRecord, groups: list[str], selection: LeaseSelection) -> None:
         """Fill the selection with messages that have one of these group keys."""
 
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         """Remove and return one ready message that the feature owns, or return None if it does not own the message."""
 
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Any] | None = None) -> int:
+    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
         """Return how many messages can be leased now, given that `count` could be leased without this feature.
 
         `kind` is the type of the lease command.
@@ -106,7 +117,7 @@ class Feature:
     def on_lease(self, queue: QueueRecord, count: int) -> None:
         """Called after `count` messages of the queue were leased."""
 
-    def before_delivery(self, leased: Any, deliveries: list[Any]) -> None:
+    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Called before the messages of a lease are sent to the worker.
 
         The feature may replace items of `deliveries`, which is indexed by slot, to add information.
@@ -177,12 +188,12 @@ class Feature:
 
     # Hooks for the life cycle of queues, called for every queue
 
-    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: Any) -> QueueSettings:
+    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: DefineQueue) -> QueueSettings:
         """Return the settings that an existing queue actually gets when a command requests `settings`."""
         return settings
 
     def validate_settings(
-        self, queue: QueueRecord | None, settings: QueueSettings, command: Any
+        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
     ) -> tuple[str, str] | None:
         """Return (reason, detail) of a refusal if the queue cannot have these settings, else None.
 

@@ -15,7 +15,7 @@ Owns the table RETURNED, and the heads in the queue records.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import TYPE_CHECKING
 
 from raftq.queues import keys, records
 from raftq.queues.blocks import Block, BlockStore
@@ -25,6 +25,9 @@ from raftq.queues.message_age import AgeIndex
 from raftq.queues.records import Head, MessageRange, QueueRecord
 from raftq.queues.timer_index import FirstKeyCaches
 from raftq.replication.state_machine import Tables
+
+if TYPE_CHECKING:
+    from raftq.queues.leases import Lease
 
 #: Maximum number of messages that one lease may skip. After that, the lease returns the messages that it has found so
 #: far.
@@ -42,7 +45,7 @@ class LeaseSelection:
     __slots__ = ("blocks", "bytes_left", "count_left", "enqueued_ms_max", "full", "kind", "ranges", "skips_left")
 
     def __init__(
-        self, count_max: int, bytes_max: int, kind: type[Any] | None = None, enqueued_ms_max: int | None = None
+        self, count_max: int, bytes_max: int, kind: type[Lease] | None = None, enqueued_ms_max: int | None = None
     ) -> None:
         self.ranges: list[MessageRange] = []
         #: The block of each range in `ranges`, or None if the block was not read.

@@ -30,6 +30,7 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, WorkerLeaseRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, sequence number) -> HistoryRecord of a live message that had an unsuccessful attempt, was
@@ -122,6 +123,7 @@ class MessageHistory(Feature):
         self._worker: tuple[tuple[int, ...], str | None, int | None] = (), None, None
         state.component(Results).listeners.append(self)
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
@@ -137,6 +139,7 @@ class MessageHistory(Feature):
             self._queues.add(position[0])
             self._state.hooks.by_queue.pop(position[0], None)
 
+    @override
     def on_attempt_end(
         self,
         meta: Meta,
@@ -197,6 +200,7 @@ class MessageHistory(Feature):
             if self._txn.get(key) is not None:
                 self._txn.delete(key)
 
+    @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
         found = self._records_of_range(queue.number, message_range)
         for number, value in found.items():
@@ -216,6 +220,7 @@ class MessageHistory(Feature):
             if isinstance(entry, Move) and self._txn.get(old := _key_of(MOVED, entry)) == key[1:]:
                 self._txn.delete(old)
 
+    @override
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:

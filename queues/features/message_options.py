@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cache
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 import msgspec
 
@@ -18,6 +18,9 @@ from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_packed
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
+
+if TYPE_CHECKING:
+    from raftq.queues.features.batches.follow_ups import FollowUp
 
 
 class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -41,7 +44,7 @@ class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True,
         """
         return self
 
-    def on_drop(self, state: State) -> Sequence[Any]:
+    def on_drop(self, state: State) -> Sequence[FollowUp]:
         """Called when a follow-up message with this option will never be sent. Return that message's own follow-ups."""
         return ()
 

@@ -27,6 +27,7 @@ from raftq.queues.reads import Reads
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, first sequence number) -> ExpirationRecord, for live messages with a TTL.
@@ -59,9 +60,11 @@ class Expires(MessageOption, tag=2):
     #: The TTL: time from the enqueue until the message expires. At least 1.
     after_ms: int
 
+    @override
     def validate(self, state: State) -> Refused | None:
         return None if self.after_ms >= 1 else Refused("invalid", "expires_seconds: must be at least 0.001")
 
+    @override
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         expires_ms = keys.after(meta.wall_ms, self.after_ms)
         for position, _, count in consecutive_runs(sorted(positions)):
@@ -74,6 +77,7 @@ class MessageTtls(Feature):
         #: Numbers of the queues that may have records in EXPIRATION. The hooks are skipped for other queues.
         self._queues = set(queues_in(state.txn, EXPIRATION))
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
@@ -111,6 +115,7 @@ class MessageTtls(Feature):
             if count > 0:
                 yield key, record, count
 
+    @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
         """Set a timer for messages that become ready after their TTL has passed.
 
@@ -121,6 +126,7 @@ class MessageTtls(Feature):
                 self._put(key, record, keys.after(self._state.cluster.wall_ms, 1))
         return False
 
+    @override
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
         cluster = self._state.cluster
         if cluster.version >= OVERDUE_VERSION:
@@ -130,6 +136,7 @@ class MessageTtls(Feature):
                     return range(first, first + count)
         return None
 
+    @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
         for key, record, count in self._overlapping_records(queue, message_range):
             record.live_count -= count

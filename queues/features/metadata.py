@@ -22,6 +22,7 @@ from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueSettings
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta, Tables
 
 #: Table: queue key -> the named strings that clients store with the queue.
@@ -95,6 +96,7 @@ class QueueMetadata(NamedValueTable[str], Feature):
     def __init__(self, state: State) -> None:
         super().__init__(state.txn, METADATA, str)
 
+    @override
     def on_queue_delete(self, key: str) -> None:
         self.put(key, {})
 

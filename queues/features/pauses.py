@@ -19,6 +19,7 @@ from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: queue key -> Pause, for each queue that an operator paused.
@@ -47,16 +48,19 @@ class Pauses(Feature):
     def _has(self, key: str) -> bool:
         return self._txn.get(PAUSE + key.encode()) is not None
 
+    @override
     def before_define(self, queue: QueueRecord, settings: QueueSettings, command: DefineQueue) -> QueueSettings:
         if command.only is None and queue.settings.paused and self._has(queue.key):
             return msgspec.structs.replace(settings, paused=True)
         return settings
 
-    def on_define(self, _meta: Meta, queue: QueueRecord, before: QueueSettings, _of_queues: int) -> bool:
+    @override
+    def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         if before.paused and not queue.settings.paused:
             self.on_queue_delete(queue.key)
         return False
 
+    @override
     def on_queue_delete(self, key: str) -> None:
         if self._has(key):
             self._txn.delete(PAUSE + key.encode())

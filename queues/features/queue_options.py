@@ -27,6 +27,7 @@ from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: queue key -> the queue's options by name, see `OPTIONS`.
@@ -101,6 +102,7 @@ class QueueOptions(NamedValueTable[int], Feature):
         for key, value in state.txn.scan(OPTIONS_TABLE, OPTIONS_TABLE + b"\xff"):
             self._index(key[1:].decode(), self._decode(value))
 
+    @override
     def put(self, key: str, values: dict[str, int]) -> None:
         super().put(key, values)
         self._index(key, values)
@@ -118,10 +120,12 @@ class QueueOptions(NamedValueTable[int], Feature):
         else:
             self.rate_limits[key] = limits
 
+    @override
     def on_queue_delete(self, key: str) -> None:
         if self.get(key):
             self.put(key, {})
 
+    @override
     def validate_settings(
         self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
     ) -> tuple[str, str] | None:
@@ -211,6 +215,7 @@ class OptionReads(Reads):
 
     __slots__ = ()
 
+    @override
     def options(self, key: str) -> Mapping[str, int]:
         """Return the options of the queue."""
         return self._state.component(QueueOptions).get(key)

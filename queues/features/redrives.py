@@ -18,8 +18,7 @@ import msgspec
 
 from raftq.queues import keys, message_format, records, retries
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, unknown_queue
-from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS
-from raftq.queues.expiry import ExpiryStep as ExpiryStep
+from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION
 from raftq.queues.features.topics import topics
 from raftq.queues.keys import table

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 from raftq.queues import keys, retries
 from raftq.queues.enqueue import EnqueuePart
-from raftq.queues.hooks import Feature
+from raftq.queues.hooks import Feature, Mark
 from raftq.queues.keys import table
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: (queue, priority, sequence number) -> the replace key of a live message, or empty if a newer message
@@ -35,19 +36,23 @@ class ReplaceKeys(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.with_replace_key > 0
 
+    @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[_Mark | None] | None:
         if part.replace_keys is None:
             return None
         return [None if key is None else (key, offset) for offset, key in enumerate(part.replace_keys)]
 
-    def before_store(self, meta: Meta, queue: QueueRecord, mark: _Mark) -> None:
+    @override
+    def before_store(self, meta: Meta, queue: QueueRecord, mark: Mark) -> None:
         """Remove the older message with the same replace key.
 
         If it is leased, mark it to be removed instead of requeued.
         """
+        assert isinstance(mark, tuple), mark
         position_key = self._txn.get(_newest_key(queue.number, mark[0])) if queue.with_replace_key else None
         if position_key is None:
             return
@@ -57,7 +62,9 @@ class ReplaceKeys(Feature):
         else:
             retries.remove(self._state, meta, queue, message_range, "replaced")
 
-    def after_store(self, queue: QueueRecord, mark: _Mark, priority: int, number: int) -> None:
+    @override
+    def after_store(self, queue: QueueRecord, mark: Mark, priority: int, number: int) -> None:
+        assert isinstance(mark, tuple), mark
         position_key = keys.position_key(REPLACE_KEY, queue.number, priority, number)
         self._txn.put(position_key, mark[0].encode())
         self._txn.put(_newest_key(queue.number, mark[0]), position_key)
@@ -65,6 +72,7 @@ class ReplaceKeys(Feature):
             self._state.hooks.by_queue.pop(queue.number, None)
         queue.with_replace_key += 1
 
+    @override
     def before_requeue(
         self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
     ) -> list[MessageRange]:
@@ -76,6 +84,7 @@ class ReplaceKeys(Feature):
                 remaining.append(message_range)
         return remaining
 
+    @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
         replace_key = self._replace_key_of(queue, message_range)
         if replace_key is None:

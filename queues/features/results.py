@@ -32,6 +32,7 @@ from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery, Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta, Tables
 
 #: Table: (queue, priority, sequence number) -> JobRecord, with the progress and cancellation state of a live message.
@@ -70,6 +71,7 @@ class AckWithResults(Ack, tag=39):
     #: For each item of `leases`, the result of each slot as JSON text. An empty text means no result.
     results: list[list[bytes]] = []
 
+    @override
     def needs_disk_space(self) -> bool:
         """Return True only for large results. Other acks must be accepted on a full disk, because they free space."""
         return len(records.encode(self)) > SMALL_BYTES_MAX
@@ -217,6 +219,7 @@ class Results(Feature):
         self.pending_results: dict[int, dict[int, bytes]] = {}
         self.listeners: list[OutcomeListener] = []
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self.queues or queue.key in self._retention_ms
 
@@ -240,6 +243,7 @@ class Results(Feature):
         high = keys.position_key(JOB, queue, message_range.priority, message_range.first + message_range.count)
         return [(keys.position_of(key)[1], decode_job(value)) for key, value in self._txn.scan(low, high)]
 
+    @override
     def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Add the progress that earlier attempts reported to the deliveries of a lease."""
         first_slot = 0
@@ -250,10 +254,12 @@ class Results(Feature):
                     deliveries[slot] = replace(delivery, progress=job.progress)
             first_slot += leased_range.count
 
+    @override
     def on_free(self, queue: QueueRecord, message_range: MessageRange) -> None:
         for number, _ in self._jobs(queue.number, message_range):
             self._txn.delete(keys.position_key(JOB, queue.number, message_range.priority, number))
 
+    @override
     def before_requeue(
         self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], failure: str | None
     ) -> list[MessageRange]:
@@ -296,6 +302,7 @@ class Results(Feature):
             return ()
         return [texts.get(slot, b"") for first, n in records.bit_runs(slots) for slot in range(first, first + n)]
 
+    @override
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
         results = self.results_of_slots(lease_id, slots)
         keep_ms = self._retention_ms.get(queue.key)
@@ -317,6 +324,7 @@ class Results(Feature):
                 ) is not None:
                     self._notify_listeners(meta, first, queue, message_range, number, 1, lease_id)
 
+    @override
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
@@ -395,6 +403,7 @@ class Results(Feature):
         self._state.cleanup_timers.add(outcome.expires_ms, key)
         self.completed.append((position, outcome.count))
 
+    @override
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:

@@ -45,6 +45,7 @@ from raftq.queues.features.results import SMALL_BYTES_MAX, AckWithResults
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.leases import DONE, GONE, Ack, Extend, Nack, Reject, Release, Settle, Settled, Slots
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 if TYPE_CHECKING:
@@ -75,10 +76,12 @@ class Transact(QueueCommand, tag=18):
     operations: list[Operation]
     request: RequestKey | None = None
 
+    @override
     def needs_disk_space(self) -> bool:
         growing = (Enqueue, AckWithResults) if len(records.encode(self)) > SMALL_BYTES_MAX else Enqueue
         return any(isinstance(item, growing) for item in self.operations)
 
+    @override
     def request_scope(self, state: State) -> tuple[int, str] | None:
         """Cache the reply under the queue number 0, which no queue has, scoped by namespace."""
         return None if self.request is None else (0, f"{self.namespace}\0{self.request.id}")
@@ -104,6 +107,7 @@ class Transacted(Reply, tag=13):
     failures: list[OperationFailure] = []
     repeated: bool = False
 
+    @override
     def has_effect(self) -> bool:
         return not self.failures
 

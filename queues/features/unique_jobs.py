@@ -23,6 +23,7 @@ from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessagePosition, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 
@@ -45,6 +46,7 @@ def until_of(dedup_id: str | None) -> DedupUntil | None:
 class HoldsId(MessageOption, tag=3):
     """Message option that marks a unique job: the message's dedup id has one of the `PREFIXES`."""
 
+    @override
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         """Do nothing: the dedup id was already assigned when the message was stored."""
 

@@ -37,6 +37,7 @@ from raftq.queues.reads import Delivery
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: batch number -> BatchRecord.
@@ -146,6 +147,7 @@ class Batches(Feature):
         self._dirty: dict[int, BatchRecord] = {}
         self._backlog = follow_up_backlog.FollowUpBacklog(state)
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.number in self._queues
 
@@ -227,6 +229,7 @@ class Batches(Feature):
             record.closed = True
             self._state.wall_timers.remove(record.due_ms, _key(number))
 
+    @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
         """Complete the closed batches whose parts have all finished, the oldest first, and write all
         changed batches.
@@ -467,6 +470,7 @@ class Batches(Feature):
             for number in range(max(first, begin), min(first + count, begin + record.count)):
                 yield number - first, batch
 
+    @override
     def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Add the batch key to each delivery that is a part, and tell the worker whether its result is needed."""
         lease_id, _, _, acked_at_once = self._state.last_lease
@@ -558,6 +562,7 @@ class Batches(Feature):
             for begin, stop in split_into_records(count, results):
                 self._txn.put(part_key(number, first + begin), records.encode(list(results[begin:stop])))
 
+    @override
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
         results, before = self._results.results_of_slots(lease_id, slots), 0
         for message_range in ranges:
@@ -571,6 +576,7 @@ class Batches(Feature):
                     self.part_ended((record.batch, record.part), count, "acked", part_results, dead=record.dead)
             before += message_range.count
 
+    @override
     def on_drop(
         self, meta: Meta, queue: QueueRecord, message_range: MessageRange, reason: str, is_dead_letter: bool
     ) -> None:
@@ -581,6 +587,7 @@ class Batches(Feature):
             ):
                 self.part_ended((record.batch, record.part), count, outcome, dead=record.dead)
 
+    @override
     def on_move(
         self, meta: Meta, queue: QueueRecord, position: MessagePosition, origin: DeadLetter
     ) -> MoveCallback | None:

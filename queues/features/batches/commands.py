@@ -18,6 +18,7 @@ from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, Foll
 from raftq.queues.features.message_options import MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum number of named batches that run at the same time.
@@ -53,6 +54,7 @@ class CreateBatch(QueueCommand, tag=44):
     #: removed.
     dead_letter_ends_part: bool = False
 
+    @override
     def needs_disk_space(self) -> bool:
         return True
 
@@ -80,9 +82,11 @@ class InBatch(MessageOption, tag=1):
     is_reserved: bool = False
     part: PartId | None = None
 
+    @override
     def validate(self, state: State) -> Refused | None:
         return _validate_option(state, self)
 
+    @override
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         batches = state.component(Batches)
         parent = self.part
@@ -103,12 +107,14 @@ class InBatch(MessageOption, tag=1):
             )
             batches.add((number, 0), position, 1)
 
+    @override
     def on_reserve(self, state: State) -> InBatch:
         batches = state.component(Batches)
         number = None if self.batch is None else batches.number_of(self.batch)
         part = None if number is None else (number, batches.reserve(number, 1))
         return InBatch(self.batch, _reserve_follow_ups(state, self.then), is_reserved=True, part=part)
 
+    @override
     def on_drop(self, state: State) -> list[FollowUp]:
         if self.part is not None:
             state.component(Batches).part_ended(self.part, 1, "lost")

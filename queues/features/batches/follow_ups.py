@@ -21,6 +21,7 @@ from raftq.queues.features import message_options
 from raftq.queues.features.message_options import MessageOption
 from raftq.queues.records import MessagePosition, QueueKey
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 from raftq.requests import When
 
@@ -47,9 +48,11 @@ class SendCondition(MessageOption, tag=87):
     since = OUTCOME_VERSION
     when: When
 
+    @override
     def validate(self, state: State) -> Refused | None:
         return Refused("conflict", TOO_EARLY) if state.cluster.version < self.since else None
 
+    @override
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         """Do nothing: the option has no effect once its message is enqueued."""
 
@@ -62,9 +65,11 @@ class FailureMessageAhead(MessageOption, tag=88):
 
     since = OUTCOME_VERSION
 
+    @override
     def validate(self, state: State) -> Refused | None:
         return Refused("invalid", "options: only the state machine marks messages")
 
+    @override
     def on_store(self, state: State, meta: Meta, positions: Sequence[MessagePosition]) -> None:
         """Do nothing: the option has no effect once its message is enqueued."""
 

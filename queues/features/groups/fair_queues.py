@@ -38,6 +38,7 @@ from raftq.queues.leases import Nack, Settled, nack, settle_weight
 from raftq.queues.ready_messages import LeaseSelection
 from raftq.queues.records import Head, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table: queue -> wall time of its timer, for a queue that became fair and still has messages to move into subqueues.
@@ -66,11 +67,13 @@ class FairQueues(Feature):
         #: them.
         self._overfull_queues: list[QueueRecord] = []
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.key in self._rotation.fair_queues or queue.number in self._subqueues.queues
 
     # Hooks for queues
 
+    @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         """Remove surplus turns (see `fair_rotation`) before `FairSchedules` relies on the rotation's counts."""
         if queue.settings.max_leased_per_group is None and self._state.cluster.version >= EXACT_TURNS_VERSION:
@@ -79,6 +82,7 @@ class FairQueues(Feature):
                     self._rotation.drop_all(queue.number, head.priority)
         return False
 
+    @override
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
         """Start migrating the messages of a queue that became fair, or stop scheduling a queue that is
         no longer fair.
@@ -93,6 +97,7 @@ class FairQueues(Feature):
             self._schedules.spill_to_subqueues(queue)
             self.before_clear(queue)
 
+    @override
     def before_clear(self, queue: QueueRecord) -> None:
         if queue.number in self._rotation.migrating:
             self._rotation.migrating.remove(queue.number)
@@ -109,6 +114,7 @@ class FairQueues(Feature):
 
     # Hooks for messages
 
+    @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool] | None:
         """Mark new messages so that they join their groups at once, if a migration is running or the queue limits
         groups.
@@ -123,6 +129,7 @@ class FairQueues(Feature):
             self._state.hooks.pending_flush.append(self)
         return None
 
+    @override
     def on_flush(self) -> None:
         overfull, self._overfull_queues = self._overfull_queues, []
         for queue in overfull:
@@ -130,6 +137,7 @@ class FairQueues(Feature):
                 self._move_to_groups(queue, _select_all(queue))
         self._schedules.flush()
 
+    @override
     def before_take(self, queue: QueueRecord, selection: LeaseSelection | None = None) -> None:
         if self._rotation.is_active(queue) and _ungrouped_count(queue):
             self._move_to_groups(queue, _select_all(queue))
@@ -145,6 +153,7 @@ class FairQueues(Feature):
             self._add_to_groups(queue, message_range, is_new=self._rotation.is_active(queue))
         return sum([message_range.count for message_range in selection.ranges])
 
+    @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
         if queue.key not in self._rotation.fair_queues:
             return False
@@ -163,12 +172,14 @@ class FairQueues(Feature):
                 self._subqueues.put(queue, group, message_range, numbers[0], bits_of(numbers))
                 self._rotation.add(queue.number, message_range.priority, group, len(numbers))
 
+    @override
     def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
         found = self._subqueues.ranges(queue, priority, number)
         return merge(
             found, self._schedules.ready_ranges(queue, priority, number), key=lambda message_range: message_range.first
         )
 
+    @override
     def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         block_range = self._blocks.find_live(queue.number, priority, number)
         if block_range is None:
@@ -180,6 +191,7 @@ class FairQueues(Feature):
         entry = self._subqueues.find(queue, group, priority, number)
         return None if entry is None else subrange(entry, number, 1, block)
 
+    @override
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
         """Return a key in FAIR_SCHEDULE or ROTATION, or in SUBQUEUE_ENTRY while round robin is not in effect."""
         schedule, entry = self._schedules.get(queue, priority), self._subqueues.first(queue, priority)
@@ -193,6 +205,7 @@ class FairQueues(Feature):
             return schedule_key(queue, priority)
         return entry
 
+    @override
     def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
         priority, _ = keys.position_of(key)
         if key[:1] == FAIR_SCHEDULE:
@@ -211,6 +224,7 @@ class FairQueues(Feature):
             elif self._subqueues.take(queue, group, found, selection, 1):
                 self._rotation.remove(queue.number, priority, group, 1, served=True)
 
+    @override
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         block_range = self._blocks.find_live(queue.number, priority, number)
         if block_range is None:

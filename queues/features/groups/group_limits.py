@@ -20,9 +20,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import merge
-from typing import Any
 
 from raftq.queues import keys, records
+from raftq.queues.definitions import DefineQueue
 from raftq.queues.enqueue import EnqueuePart
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, ExpiryStep
 from raftq.queues.features.groups import tables
@@ -46,6 +46,7 @@ from raftq.queues.ready_messages import LeaseSelection
 from raftq.queues.records import MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Maximum value of a queue's `max_leased_per_group`.
@@ -76,13 +77,15 @@ class GroupLimits(Feature):
 
     weight_per_message = 1.0
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.settings.max_leased_per_group is not None
 
     # Hooks for queue settings
 
+    @override
     def validate_settings(
-        self, queue: QueueRecord | None, settings: QueueSettings, _command: Any
+        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
     ) -> tuple[str, str] | None:
         limit = settings.max_leased_per_group
         if limit is not None and not 1 <= limit <= LEASED_PER_GROUP_MAX:
@@ -91,6 +94,7 @@ class GroupLimits(Feature):
             return None
         return ("not_empty", NOT_EMPTY) if (limit is None) != (queue.settings.max_leased_per_group is None) else None
 
+    @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         limits = before.max_leased_per_group, queue.settings.max_leased_per_group
         # If an earlier change of the limit is still being applied, wake long polls for all ready messages: a lease may
@@ -102,29 +106,34 @@ class GroupLimits(Feature):
             self.returned_heads.notify_again(queue)
         return notify_all
 
+    @override
     def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
         """Apply changed rate limits to the first groups now, and to the other groups in later steps."""
         if queue.settings.max_leased_per_group is not None:
             self._begin_regrouping(queue, meta.wall_ms, 1)
         self.returned_heads.notify_again(queue)
 
+    @override
     def before_clear(self, queue: QueueRecord) -> None:
         """Cancel the regrouping that applies a changed limit, if one is running."""
         if queue.regroup_due_ms is not None:
             self._wall_timers.remove(queue.regroup_due_ms, keys.queue_prefix(GROUP, queue.number))
         queue.regroup_due_ms, queue.regroup_cursor = None, b""
 
-    def after_command(self, _meta: Meta) -> Iterator[QueueRecord]:
+    @override
+    def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
         return self.returned_heads.queues_with_new_heads()
 
     # Hooks for messages that are stored, become ready, and are leased
 
+    @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool | None] | None:
         """Mark the messages that have a group key, so that they never share a block with messages without one."""
         if queue.settings.max_leased_per_group is None:
             return None
         return [True if group_of(message) else None for message in unpack(part.blob)]
 
+    @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
         if not self.group_key_of(queue, message_range):
             return False
@@ -133,20 +142,24 @@ class GroupLimits(Feature):
             self._add(queue, single, self.group_key_of(queue, single))
         return True
 
+    @override
     def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
         low, high = keys.priority_bounds(MEMBER, queue.number, priority)
         for _, value in self._txn.scan(low[:-8] + number.to_bytes(8, "big"), high):
             yield records.decode_range(value)
 
+    @override
     def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         value = self._txn.get(keys.position_key(MEMBER, queue.number, priority, number))
         return None if value is None else records.decode_range(value)
 
+    @override
     def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
         """For a `LeaseGroups`, add 1 for each priority that has messages in RETURNED_HEAD."""
         is_group_lease = kind is not None and issubclass(kind, LeaseGroups)
         return count + len(self.returned_heads.first_keys(queue)) if is_group_lease else count
 
+    @override
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
         """Return a key in ELIGIBLE or RETURNED_HEAD, or in MEMBER if the selection is for retention, which ignores
         group limits.
@@ -163,6 +176,7 @@ class GroupLimits(Feature):
             else first
         )
 
+    @override
     def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
         """Move the message at `key` into the selection.
 
@@ -211,6 +225,7 @@ class GroupLimits(Feature):
         self.take_ready(queue, keys.queue_prefix(ELIGIBLE, queue.number) + found[0][len(key) :], selection)
         self._is_serving_turn = False
 
+    @override
     def take_from_groups(self, queue: QueueRecord, groups: list[str], selection: LeaseSelection) -> None:
         for key in self._eligible_keys(queue, groups):
             if selection.full:
@@ -398,6 +413,7 @@ class GroupLimits(Feature):
         self._txn.delete(key + tables.position_in_group(member))
         self._unmark_eligible(queue, record, member, tables.group_of(key))
 
+    @override
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         """Remove a ready message from its group and return it, or return None if the message is in no group."""
         member = keys.position_key(MEMBER, queue.number, priority, number)
@@ -415,6 +431,7 @@ class GroupLimits(Feature):
         self._remove_blocked(queue, key, record, member)
         return message_range
 
+    @override
     def on_lease_end(self, queue: QueueRecord, ranges: list[MessageRange]) -> None:
         for message_range in ranges:
             if group := self.group_key_of(queue, message_range):
@@ -422,11 +439,13 @@ class GroupLimits(Feature):
                 record.leased -= 1
                 self.returned_heads.on_lease_end(key, message_range)
 
+    @override
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
         """Count delayed messages that hold back their group. Only messages that were delivered before do so."""
         if message_range.deliveries and (group := self.group_key_of(queue, message_range)):
             self.get_for_update(queue, group).held_back += change
 
+    @override
     def on_flush(self) -> None:
         """Write the changed groups, after making exactly as many messages eligible as each group's limit allows.
 

@@ -11,7 +11,7 @@ starts a new window.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from raftq.queues import records
 from raftq.queues.expiry import TIMER_LOOKUPS
@@ -19,8 +19,10 @@ from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.tables import RATE_WINDOW, RateWindowRecord, decode_rate_window
 from raftq.queues.features.queue_options import QueueOptions, RateLimit
 from raftq.queues.hooks import Feature
+from raftq.queues.leases import Lease
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 
 #: Number of buckets into which the sliding window is divided.
 BUCKETS: Final = 100
@@ -36,10 +38,12 @@ class RateLimits(Feature):
         #: The rate limits by queue key. Queues without an entry skip this feature.
         self.limits = state.component(QueueOptions).rate_limits
 
+    @override
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.key in self.limits
 
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Any] | None = None) -> int:
+    @override
+    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
         return self.allowed(queue, count)
 
     def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:
@@ -51,6 +55,7 @@ class RateLimits(Feature):
         used = 0 if window is None else sum([taken for _, taken in window.buckets])
         return max(min(count, rate - used), 0)
 
+    @override
     def on_lease(self, queue: QueueRecord, count: int, group: bytes = b"") -> None:
         """Count newly leased messages against the rate limit."""
         limits = self.limits.get(queue.key)

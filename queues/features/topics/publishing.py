@@ -36,6 +36,7 @@ from raftq.queues.features.topics.topics import TopicKey, Topics
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Limits of one publish: the total cost of its copies, where a plain copy costs 1 (about 3 µs), and its bytes times the
@@ -63,9 +64,11 @@ class Publish(QueueCommand, tag=23):
     parts: list[EnqueuePart]
     request: RequestKey | None = None
 
+    @override
     def needs_disk_space(self) -> bool:
         return True
 
+    @override
     def request_scope(self, state: State) -> tuple[int, str] | None:
         topic = state.component(Topics).find(self.topic)
         return None if topic is None or self.request is None else (topic.number, self.request.id)

@@ -27,6 +27,7 @@ from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State
+from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
 #: Table of topics: topic key -> TopicRecord.
@@ -208,6 +209,7 @@ class Topics(Feature):
     def put_subscription_metadata(self, topic: str, queue: str, metadata: dict[str, str]) -> None:
         self._subscription_metadata.put(_pair(topic, queue), metadata)
 
+    @override
     def on_queue_delete(self, key: str) -> None:
         for topic in self.topics_of(key):
             if not self.subscription_metadata(topic, key):
