@@ -35,7 +35,7 @@ from raftq.queues.records import (
     decode_bits,
     encode_bits,
 )
-from raftq.queues.state import State
+from raftq.queues.state import LastLease, State
 from raftq.replication.state_machine import Meta
 
 #: Maximum size of the name of a worker, in UTF-8.
@@ -277,7 +277,7 @@ def _store_lease(
     state.txn.put(key, records.encode(lease))
     state.deadlines.add(deadline_ms, key)
     queue.leased += count
-    state.last_lease = (lease_id, selection.ranges, selection.blocks, None)
+    state.last_lease = LastLease(lease_id, selection.ranges, selection.blocks)
 
 
 def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection, count: int) -> None:
@@ -291,7 +291,7 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
         state.waiting.reasons.find_all(queue.number, message_range) if message_range.failures else {}
         for message_range in ranges
     ]
-    state.last_lease = (state.cluster.last_lease, ranges, blocks, reasons)
+    state.last_lease = LastLease(state.cluster.last_lease, ranges, blocks, reasons)
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_lease_end(queue, ranges)
         feature.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)

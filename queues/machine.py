@@ -36,7 +36,7 @@ from raftq.queues.hooks import Feature
 from raftq.queues.invariants import InvariantBroken, raise_invariant_broken
 from raftq.queues.leases import Leased
 from raftq.queues.records import QueueRecord
-from raftq.queues.state import State
+from raftq.queues.state import NO_LEASE, State
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.state_machine import Meta, Tables
 
@@ -110,7 +110,7 @@ class Machine:
         return list(found.values())
 
     def _begin(self, meta: Meta) -> None:
-        self._state.last_lease = (0, [], [], None)
+        self._state.last_lease = NO_LEASE
         cluster = self._state.cluster
         if self._entry is not None or meta.index <= cluster.index:
             raise_invariant_broken(
@@ -164,17 +164,17 @@ class Machine:
 
     def _read_deliveries(self, leased: Leased) -> list[Delivery | None]:
         state = self._state
-        lease_id, ranges, blocks, reasons = state.last_lease
-        if leased.repeated or leased.lease_id != lease_id:
+        last = state.last_lease
+        if leased.repeated or leased.lease_id != last.lease_id:
             return reads.deliveries_still_leased(state, leased)
         found: list[Delivery | None] = []
-        for offset, (message_range, block) in enumerate(zip(ranges, blocks, strict=True)):
+        for offset, (message_range, block) in enumerate(zip(last.ranges, last.blocks, strict=True)):
             stored_reasons: dict[int, str] = {}
             if message_range.failures:
                 stored_reasons = (
                     state.waiting.reasons.find_all(leased.queue_number, message_range)
-                    if reasons is None
-                    else reasons[offset]
+                    if last.auto_ack_reasons is None
+                    else last.auto_ack_reasons[offset]
                 )
             block = block or state.blocks.block_of(leased.queue_number, message_range)
             found += reads.deliveries_of_range(message_range, block, stored_reasons)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
+
+import msgspec
 
 from raftq.queues import keys, records
 from raftq.queues.active_leases import ActiveLeases
@@ -18,9 +20,21 @@ from raftq.replication.state_machine import Tables
 
 F = TypeVar("F")
 
-#: The latest lease: its id, its ranges, and the blocks that it read. For an auto-acked lease, also the nack reasons of
-#: each range by sequence number, because blocks and reasons are already deleted.
-LastLease = tuple[int, list[MessageRange], list[Block | None], list[dict[int, str]] | None]
+
+class LastLease(msgspec.Struct, gc=False, frozen=True):
+    """What the latest lease command selected, so that `Machine.deliveries` need not read it from the tables again."""
+
+    lease_id: int
+    ranges: list[MessageRange]
+    #: The block of each range, or None if the lease did not have to read it.
+    blocks: list[Block | None]
+    #: Set only if the lease acked its messages at once, which deleted their nack reasons from the tables: for each
+    #: range, sequence number -> reason.
+    auto_ack_reasons: list[dict[int, str]] | None = None
+
+
+#: The value of `State.last_lease` until a command of the log entry leases messages. No lease has the id 0.
+NO_LEASE: Final = LastLease(0, [], [])
 
 
 class PartitionedName(NamedTuple):
@@ -77,7 +91,7 @@ class State:
         #: Key of each partitioned queue -> its partitions.
         self.partitioned: dict[str, PartitionedName] = {}
         #: The most recent lease of the current or latest log entry, from which `Machine.deliveries` reads its messages.
-        self.last_lease: LastLease = (0, [], [], None)
+        self.last_lease = NO_LEASE
         #: The lease records that the current transaction settles, by key, so that each is decoded and written only
         #: once.
         self.open_leases: dict[bytes, LeaseRecord] = {}

@@ -473,8 +473,8 @@ class Batches(Feature):
     @override
     def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
         """Add the batch key to each delivery that is a part, and tell the worker whether its result is needed."""
-        lease_id, _, _, acked_at_once = self._state.last_lease
-        if leased.lease_id == lease_id and acked_at_once is not None:
+        last = self._state.last_lease
+        if leased.lease_id == last.lease_id and last.auto_ack_reasons is not None:
             return
         slot, keeps_results = 0, {"": False}
         for leased_range in leased.ranges:
