@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftq.queues import dedup, expiry, reads
+from raftq.queues import dedup, expiry
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, QueueReady, Reply, unknown_version
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.features import partitions
@@ -35,6 +35,7 @@ from raftq.queues.features.unique_jobs import UniqueJobs
 from raftq.queues.hooks import Feature
 from raftq.queues.invariants import InvariantBroken, raise_invariant_broken
 from raftq.queues.leases import Leased
+from raftq.queues.reads.deliveries import deliveries_of_range, deliveries_still_leased
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import NO_LEASE, State
 from raftq.queues.views.view import Delivery, View
@@ -166,7 +167,7 @@ class Machine:
         state = self._state
         last = state.last_lease
         if leased.repeated or leased.lease_id != last.lease_id:
-            return reads.deliveries_still_leased(state, leased)
+            return deliveries_still_leased(state, leased)
         found: list[Delivery | None] = []
         for offset, (message_range, block) in enumerate(zip(last.ranges, last.blocks, strict=True)):
             stored_reasons: dict[int, str] = {}
@@ -177,7 +178,7 @@ class Machine:
                     else last.auto_ack_reasons[offset]
                 )
             block = block or state.blocks.block_of(leased.queue_number, message_range)
-            found += reads.deliveries_of_range(message_range, block, stored_reasons)
+            found += deliveries_of_range(message_range, block, stored_reasons)
         return found
 
     def weight_of(self, command: Command) -> int:

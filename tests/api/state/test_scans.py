@@ -11,9 +11,10 @@ import pytest
 
 from raftq.api.state import scans
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
-from raftq.queues import commands, reads
+from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart
 from raftq.queues.message_format import pack, pack_message
+from raftq.queues.reads import peeked_message
 from raftq.queues.views.view import View
 from raftq.replication.replica import NotLeader
 from tests.api.conftest import Client, Serve
@@ -98,7 +99,7 @@ async def test_a_step_reads_a_bounded_number_of_records(
     fill_all(client)
     in_step = total = most = 0
     scan: Callable[..., Any] = MemoryTxn.scan
-    found: Callable[..., Any] = reads._to_peeked
+    found: Callable[..., Any] = peeked_message.from_delivery
 
     def scanned(*given: Any, **options: Any) -> Any:
         for item in scan(*given, **options):
@@ -121,7 +122,7 @@ async def test_a_step_reads_a_bounded_number_of_records(
             await asyncio.sleep(0)
 
     monkeypatch.setattr(MemoryTxn, "scan", scanned)
-    monkeypatch.setattr(reads, "_to_peeked", peeked)
+    monkeypatch.setattr(peeked_message, "from_delivery", peeked)
     looking = asyncio.create_task(look())
     namespace = "other" if "messages" in path else "default"
     reply = await client("GET", path, headers={"Raftq-Namespace": namespace})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.queues import keys, message_format, reads
+from raftq.queues import keys, message_format
 from raftq.queues.commands import (
     Ack,
     DefineQueue,
@@ -17,6 +17,7 @@ from raftq.queues.commands import (
     QueueSettings,
     RequestKey,
 )
+from raftq.queues.reads import leased_messages
 from raftq.queues.replies import Leased
 from raftq.queues.views.view import PeekedMessage
 from tests.queues.conftest import QUEUE, Driver, blob
@@ -120,7 +121,7 @@ def test_leased_messages_are_shown_by_lease(driver: Driver) -> None:
 
 def test_a_page_reads_a_bounded_number_of_leases(driver: Driver, monkeypatch) -> None:
     """Settled leases stay until their deadline. Reading all of them for one page would block the event loop."""
-    monkeypatch.setattr(reads, "LEASES_SCANNED_MAX", 2)
+    monkeypatch.setattr(leased_messages, "LEASES_SCANNED_MAX", 2)
     driver.enqueue(*[b"%d" % at for at in range(4)])
     for _ in range(3):
         driver.settle(driver.lease(1), 0)
@@ -132,7 +133,7 @@ def test_a_page_reads_a_bounded_number_of_leases(driver: Driver, monkeypatch) ->
 
 
 def test_a_message_whose_lease_is_not_found_is_still_leased(driver: Driver, monkeypatch) -> None:
-    monkeypatch.setattr(reads, "LEASES_SCANNED_MAX", 1)
+    monkeypatch.setattr(leased_messages, "LEASES_SCANNED_MAX", 1)
     driver.enqueue(b"a", b"b")
     driver.lease(1)
     driver.settle(driver.lease(1), 0, kind=Ack)
@@ -143,7 +144,7 @@ def test_a_message_whose_lease_is_not_found_is_still_leased(driver: Driver, monk
 
 def test_long_leases_are_looked_through_by_their_bytes(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """The record of such a lease names each message with a replace key."""
-    monkeypatch.setattr(reads, "LEASES_BYTES_MAX", 200)
+    monkeypatch.setattr(leased_messages, "LEASES_BYTES_MAX", 200)
     driver.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(*[b"x"] * 30), replace_keys=[f"k{at}" for at in range(30)])]))
     for _ in range(3):
         driver.settle(driver.lease(10), 0, 7)

@@ -1,0 +1,78 @@
+"""Reads the messages of a lease, as they are delivered to its worker."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import repeat
+
+import msgspec
+
+from raftq.queues import keys, records
+from raftq.queues.blocks import Block
+from raftq.queues.leases import Leased
+from raftq.queues.records import MessageRange
+from raftq.queues.state import State
+
+
+class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
+    """A leased message with everything that its worker receives."""
+
+    priority: int
+    number: int
+    #: Number of deliveries so far, including this delivery.
+    deliveries: int
+    failures: int
+    enqueued_at_ms: int
+    #: The packed message. Decode it with `message_format.unpack_message`.
+    data: bytes
+    #: The reason given with the message's last nack in this queue, if any. See `message_format.Extension.last_reason`.
+    nack_reason: str | None = None
+    #: The progress that an earlier attempt reported last, as JSON text, or b"".
+    progress: bytes = b""
+    #: Key of the batch that the message is a part of. "" if it is in no batch but has follow-up messages, and None if
+    #: it has neither.
+    batch: str | None = None
+    #: True if the job's result is not needed: its batch retains no results, and no follow-up takes the result.
+    drops_result: bool = False
+
+
+def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | None]:
+    """Return the messages of an earlier lease by slot, with None for each slot that the lease no longer holds."""
+    found: list[Delivery | None] = [None] * sum(leased_range.count for leased_range in leased.ranges)
+    value = state.txn.get(keys.lease(leased.queue_number, leased.lease_id))
+    # Check the queue too: after a purge, the lease record may still exist until the cleanup removes it.
+    if value is not None and state.queues.by_number(leased.queue_number) is not None:
+        for slot, message_range, number in records.unsettled_slots(records.decode_lease(value)):
+            found[slot] = read_delivery(state, leased.queue_number, message_range, number)
+    return found
+
+
+def deliveries_of_range(message_range: MessageRange, block: Block, reasons: Mapping[int, str]) -> list[Delivery]:
+    """Return a `Delivery` for each message of a leased range.
+
+    `reasons` maps the sequence number of a message to the reason of its last nack.
+    """
+    data = block.messages(message_range.first - message_range.block, message_range.count)
+    numbers = range(message_range.first, message_range.first + message_range.count)
+    shared_fields = repeat(message_range.deliveries), repeat(message_range.failures), repeat(block.enqueued_at_ms)
+    if not reasons:
+        return list(map(Delivery, repeat(message_range.priority), numbers, *shared_fields, data))
+    return list(map(Delivery, repeat(message_range.priority), numbers, *shared_fields, data, map(reasons.get, numbers)))
+
+
+def read_delivery(
+    state: State, queue: int, message_range: MessageRange, number: int, block: Block | None = None
+) -> Delivery:
+    """Read the message with this sequence number from a range. Pass `block` if it is already loaded."""
+    block = block or state.blocks.block_of(queue, message_range)
+    [data] = block.messages(number - message_range.block, 1)
+    reason = state.waiting.reasons.find(queue, message_range.priority, number) if message_range.failures else None
+    return Delivery(
+        message_range.priority,
+        number,
+        message_range.deliveries,
+        message_range.failures,
+        block.enqueued_at_ms,
+        data,
+        reason,
+    )
