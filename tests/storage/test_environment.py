@@ -281,13 +281,13 @@ import hashlib, sys
 from pathlib import Path
 from raftq.storage.environment import Environment
 from raftq.storage.errors import EnvironmentDamaged
-from raftq.chaos.simulation.reference.data_folder_check import log_of, verify
+from raftq.chaos.simulation.reference.data_folder_check import read_log, verify
 for folder in sys.argv[1:]:
     try:
         environment = Environment(Path(folder))
         verify(environment)
         reader = environment.tables_reader()
-        read = [log_of(environment), environment.value("applied"), *reader.scan(b"", b"z")]
+        read = [read_log(environment), environment.value("applied"), *reader.scan(b"", b"z")]
         print(hashlib.sha256(repr(read).encode()).hexdigest(), flush=True)
     except EnvironmentDamaged:
         print("damaged", flush=True)
