@@ -500,7 +500,7 @@ class BlockStore:
             if block is not None:
                 break
         else:
-            raise_invariant_broken(f"bitmap {key.hex()} has no batch")
+            raise_invariant_broken(f"bitmap {key.hex()} has no block")
         if gone.bit_count() * 4 > block.count * 3:
             blob = message_format.without_removed(block.value, gone, BLOB_OFFSET)
             if len(blob) < len(block.value) - BLOB_OFFSET:

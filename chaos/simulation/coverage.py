@@ -33,7 +33,7 @@ def add_counters(name: str, tree: ast.Module) -> ast.Module:
     module = name.rpartition(".")[2]
     _BranchInstrumenter(module).visit(tree)
     after = next(index for index, node in enumerate(tree.body) if not _must_stay_first(node))
-    tree.body.insert(after, ast.parse(f"from {__name__} import met as __met__").body[0])
+    tree.body.insert(after, ast.parse(f"from {__name__} import hits as __hits__").body[0])
     return tree
 
 
@@ -97,4 +97,4 @@ class _BranchInstrumenter(ast.NodeVisitor):
         function = ".".join(self._function_names)
         branches.append(f"{self._module}:{line} {function} {condition}".rstrip())
         hits.append(0)
-        body.insert(index, ast.parse(f"__met__[{len(hits) - 1}] += 1").body[0])
+        body.insert(index, ast.parse(f"__hits__[{len(hits) - 1}] += 1").body[0])
