@@ -173,7 +173,7 @@ class QueueCopier:
             report.leave_out("counters", detail=f"enqueued was {source.info.enqueued:,}, acked {source.info.acked:,}")
 
     async def _copy_metadata(self) -> None:
-        metadata = self._source.notes
+        metadata = self._source.metadata
         if not metadata:
             return
         try:
@@ -193,7 +193,7 @@ class QueueCopier:
                 reason = f"a queue with another name is not subscribed. Its filter was {subscription.filter.decode()}"
             elif any(item["queue"] == queue for item in await self._client.subscriptions(topic)):
                 return
-            elif subscription.notes:
+            elif subscription.metadata:
                 reason = "subscribe the queue again with an SNS client"
             else:
                 await self._client.subscribe(topic, queue, msgspec.json.decode(subscription.filter))

@@ -69,7 +69,7 @@ class ActiveLeases:
 
     def reactivate(self, queue: int, lease_id: int) -> None:
         """Mark a lease as active again, because it has regained a message after it had none left."""
-        self.ended = [item for item in self.ended if item != (queue, lease_id)]
+        self.ended = [lease for lease in self.ended if lease != (queue, lease_id)]
         self.begun.append((queue, lease_id))
 
     def flush(self) -> None:

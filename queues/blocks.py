@@ -291,7 +291,7 @@ class BlockStore:
         block = self.find(self.key_of(queue, message_range))
         if block is None:
             raise_invariant_broken(
-                f"queue {queue}: no batch {message_range.priority}-{message_range.block} under {message_range}"
+                f"queue {queue}: no block {message_range.priority}-{message_range.block} under {message_range}"
             )
         return block
 

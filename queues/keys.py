@@ -39,7 +39,7 @@ def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bo
     if prefix in _TABLES or (
         cleanup_order is not None and cleanup_order in {other.cleanup_order for other in _TABLES.values()}
     ):
-        raise TypeError(f"two tables have the letter {prefix!r} or the position {cleanup_order}")
+        raise TypeError(f"two tables have the prefix {prefix!r} or the cleanup order {cleanup_order}")
     _TABLES[prefix] = _Table(cleanup_order, survives_purge)
     return prefix
 
@@ -47,9 +47,9 @@ def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bo
 def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
     """Return the tables whose keys begin with a queue number, in cleanup order."""
     found = [
-        (item.cleanup_order, prefix)
-        for prefix, item in _TABLES.items()
-        if item.cleanup_order and (with_ids or not item.survives_purge)
+        (spec.cleanup_order, prefix)
+        for prefix, spec in _TABLES.items()
+        if spec.cleanup_order and (with_ids or not spec.survives_purge)
     ]
     return [prefix for _, prefix in sorted(found)]
 

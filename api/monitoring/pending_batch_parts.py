@@ -65,7 +65,9 @@ async def pending(ctx: RequestContext) -> Response:
         for queue in visible:
             parts, is_complete = await _scan_queue(ctx, batch.number, queue, RECORDS_MAX // len(visible))
             view, complete = ctx.node.replica.stale(), complete and is_complete
-            candidates += [((view.state_of(item.place) != "leased", not item.is_dead_letter), item) for item in parts]
+            candidates += [
+                ((view.state_of(item.position) != "leased", not item.is_dead_letter), item) for item in parts
+            ]
         candidates.sort(key=lambda item: item[0])
         described = [
             item for _, part in candidates[:_PARTS_MAX] if (item := await _describe_part(ctx, part)) is not None
@@ -102,14 +104,14 @@ async def _scan_queue(
 
 async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> PendingPart | None:
     """Build the response entry for a pending part. Return None if the part has completed since the scan."""
-    if ctx.node.replica.stale().key_of(part.place[0]) != part.queue:
+    if ctx.node.replica.stale().key_of(part.position[0]) != part.queue:
         return None
-    message = await job_status.find(ctx, part.queue, part.place)
+    message = await job_status.find(ctx, part.queue, part.position)
     if message is None:
         return None
     return PendingPart(
         queue=identifiers.queue_name(part.queue),
-        id=identifiers.message_id(*part.place),
+        id=identifiers.message_id(*part.position),
         state=message.state,
         dead_letter=part.is_dead_letter,
         failures=message.failures,

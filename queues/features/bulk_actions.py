@@ -72,16 +72,16 @@ def manage(state: State, meta: Meta, command: ManageMessages) -> tuple[Managed |
         return refusal, []
     found = [_find(state, queue, *position) for position in command.messages]
     if command.action == "redrive":
-        sizes = [item.size for item in found if isinstance(item, WaitingMessage)]
+        sizes = [message.size for message in found if isinstance(message, WaitingMessage)]
         if len(sizes) > 1 and sum(sizes) > retries.MOVED_BYTES_MAX:
             return Refused("too_large", TOO_LARGE), []
     action = _BulkAction(state, meta, queue, command)
     if command.action == "redrive":
         # read all messages before moving the first
-        messages = [item if isinstance(item, int) else item.read() for item in found]
-        results = bytes(item if isinstance(item, int) else action.redrive(item) for item in messages)
+        messages = [message if isinstance(message, int) else message.read() for message in found]
+        results = bytes(message if isinstance(message, int) else action.redrive(message) for message in messages)
     else:
-        results = bytes(item if isinstance(item, int) else action.apply(item) for item in found)
+        results = bytes(message if isinstance(message, int) else action.apply(message) for message in found)
     return Managed(results), action.finish()
 
 

@@ -189,7 +189,7 @@ class MessageHistory(Feature):
     def _add(self, record: HistoryRecord, entry: Entry) -> None:
         """Append an entry, and drop an old entry if the history exceeds `ATTEMPTS_MAX` or `MOVES_MAX`."""
         entries = record.entries = [*record.entries, entry]
-        same = [offset for offset, item in enumerate(entries) if type(item) is type(entry)]
+        same = [offset for offset, other in enumerate(entries) if type(other) is type(entry)]
         if isinstance(entry, Attempt) and len(same) > ATTEMPTS_MAX:
             del entries[same[0]]
             record.dropped_attempts += 1

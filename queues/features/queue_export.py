@@ -58,12 +58,12 @@ class SubscriptionCopy(NamedTuple):
     #: The subscription's filter, as JSON text.
     filter: bytes
     #: Metadata of the subscription. Only subscriptions made through the SNS API have any.
-    notes: Mapping[str, str]
+    metadata: Mapping[str, str]
 
 
 class QueueCopy(NamedTuple):
     info: QueueInfo
-    notes: Mapping[str, str]
+    metadata: Mapping[str, str]
     subscriptions: list[SubscriptionCopy]
     #: Number of dedup ids that are still in effect, although their messages are gone.
     finished_dedup_ids: int

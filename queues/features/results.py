@@ -81,7 +81,7 @@ class AckWithResults(Ack, tag=39):
 
         Nodes accept it while a disk is almost full, so the jobs are not repeated.
         """
-        small = [[item if len(item) <= _TINY_BYTES_MAX else NO_ROOM for item in of_lease] for of_lease in self.results]
+        small = [[result if len(result) <= _TINY_BYTES_MAX else NO_ROOM for result in texts] for texts in self.results]
         return AckWithResults(self.queue, self.queue_number, self.leases, self.request, small)
 
 

@@ -79,7 +79,7 @@ class Transact(QueueCommand, tag=18):
     @override
     def needs_disk_space(self) -> bool:
         growing = (Enqueue, AckWithResults) if len(records.encode(self)) > SMALL_BYTES_MAX else Enqueue
-        return any(isinstance(item, growing) for item in self.operations)
+        return any(isinstance(operation, growing) for operation in self.operations)
 
     @override
     def request_scope(self, state: State) -> tuple[int, str] | None:
@@ -115,8 +115,10 @@ class Transacted(Reply, tag=13):
 def _weight(state: State, command: Transact) -> int:
     return sum(
         [
-            message_options.weight(state, item) if isinstance(item, Enqueue) else leases.settle_weight(state, item)
-            for item in command.operations
+            message_options.weight(state, operation)
+            if isinstance(operation, Enqueue)
+            else leases.settle_weight(state, operation)
+            for operation in command.operations
         ]
     )
 
@@ -134,7 +136,7 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
     # of queues.
     for key in validator.created:
         if state.queues.create(key, DEFAULTS, meta.index) is None:
-            raise_invariant_broken(f"no place for queue {key} in a transaction that was checked")
+            raise_invariant_broken(f"no room for queue {key} in a transaction that was checked")
     ready = {operation.queue: validator.ready.get(operation.queue, 0) for operation in command.operations}
     done = Transacted([], [])
     effects: dict[str, QueueReady] = {}
@@ -189,7 +191,7 @@ class _Validator:
         """Return the failures, sorted by operation."""
         found = [self._validate_operation(index, operation) for index, operation in enumerate(operations)]
         found += self._validate_limits(operations) if not any(found) else []
-        return sorted((item for item in found if item is not None), key=lambda item: item.operation)
+        return sorted((failure for failure in found if failure is not None), key=lambda failure: failure.operation)
 
     def _validate_operation(self, index: int, operation: Operation) -> OperationFailure | None:
         queue = self._state.queues.get_flushed(operation.queue)

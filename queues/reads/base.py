@@ -22,7 +22,7 @@ class BaseReads:
     def _queue_records(self, key: str) -> list[QueueRecord]:
         """Return the record of the queue, or the records of all its partitions. Empty if the queue does not exist."""
         name = self._state.partitioned.get(key)
-        found = [self._state.queues.peek(item) for item in ([key] if name is None else name.queues)]
+        found = [self._state.queues.peek(queue_key) for queue_key in ([key] if name is None else name.queues)]
         return [queue for queue in found if queue is not None]
 
     def options(self, _key: str) -> Mapping[str, int]:

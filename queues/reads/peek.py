@@ -50,7 +50,7 @@ class PeekReads(WaitingReads, LeaseReads):
             return self._any_page(queue, limit, cursor, bytes_max)
         if state == "leased":
             held, cursor = self.leased(key, limit, cursor)
-            return [item.message for item in held], cursor
+            return [leased.message for leased in held], cursor
         priority, number = _parse_cursor(cursor, (keys.PRIORITY_MAX, 0))
         if priority > keys.PRIORITY_MAX:
             raise ValueError(f"invalid cursor: {cursor}")

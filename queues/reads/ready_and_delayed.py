@@ -104,8 +104,8 @@ class WaitingReads(BaseReads):
         """Yield the ready messages with sequence numbers below `number_max`, from this position on, in
         delivery order.
         """
-        for item in [head.priority for head in queue.heads if head.priority <= priority]:
-            for message in self.ready_between(queue, item, number if item == priority else 0, number_max):
+        for level in [head.priority for head in queue.heads if head.priority <= priority]:
+            for message in self.ready_between(queue, level, number if level == priority else 0, number_max):
                 yield message.read()
 
     def ready_between(
@@ -115,12 +115,14 @@ class WaitingReads(BaseReads):
         `number_max`.
         """
         if number_max - number <= _POINT_LOOKUPS_MAX:
-            yield from filter(None, (self._ready_message(queue, priority, item) for item in range(number, number_max)))
+            yield from filter(
+                None, (self._ready_message(queue, priority, candidate) for candidate in range(number, number_max))
+            )
             return
         for head in queue.heads:
             if head.priority == priority:
                 yield from takewhile(
-                    lambda item: item.number < number_max, self._ready_of_priority(queue, head, number)
+                    lambda message: message.number < number_max, self._ready_of_priority(queue, head, number)
                 )
 
     def _ready_of_priority(self, queue: QueueRecord, head: Head, number: int) -> Iterator[WaitingMessage]:
@@ -162,7 +164,7 @@ class WaitingReads(BaseReads):
     ) -> Iterator[WaitingMessage]:
         """Yield the delayed messages from this position on, sorted by position."""
         (low, _), (_, high) = (
-            keys.priority_bounds(keys.DELAYED, queue.number, item) for item in (priority, last_priority)
+            keys.priority_bounds(keys.DELAYED, queue.number, level) for level in (priority, last_priority)
         )
         for key, value in self._state.txn.scan(self._scan_start(low, number), high):
             due = records.decode_delayed(value)

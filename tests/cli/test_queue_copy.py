@@ -224,7 +224,7 @@ async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: S
     assert ("subscribed jobs to the topic sales" in ended.out, "Left out" in ended.out) == (True, False), ended
     after = scene.copy()
     assert (after.info.settings, after.info.options) == (before.info.settings, before.info.options)
-    assert (after.notes, after.subscriptions) == ({**notes, "raftq.muted": "paused"}, before.subscriptions)
+    assert (after.metadata, after.subscriptions) == ({**notes, "raftq.muted": "paused"}, before.subscriptions)
 
 
 async def test_a_message_that_waits_for_its_retry_stays_first_in_its_group(scene: Scene) -> None:
@@ -347,7 +347,7 @@ async def test_an_existing_queue_keeps_its_newer_messages_settings_and_notes(sce
         "setting": ["lease_seconds was 5.0"],
         "note": ["tag.team was red, the existing queue keeps its own"],
     }
-    assert (scene.bodies(), scene.copy().notes) == ([b"3", b"2", b"1"], {"tag.team": "blue"})
+    assert (scene.bodies(), scene.copy().metadata) == ([b"3", b"2", b"1"], {"tag.team": "blue"})
 
 
 @pytest.mark.parametrize(("partitions", "may_read"), [(None, True), (2, True), (None, False)])

@@ -56,8 +56,8 @@ def test_two_commands_with_the_same_tag_are_refused() -> None:
         msgspec.msgpack.Decoder(union_of_subclasses(_Parent))
 
 
-@pytest.mark.parametrize("given", [{"letter": b"a"}, {"letter": b"\xfe", "removed": 1}])
-def test_two_tables_with_the_same_letter_or_position_are_refused(given: dict[str, object]) -> None:
+@pytest.mark.parametrize("given", [{"prefix": b"a"}, {"prefix": b"\xfe", "cleanup_order": 1}])
+def test_two_tables_with_the_same_prefix_or_cleanup_order_are_refused(given: dict[str, object]) -> None:
     with pytest.raises(TypeError, match="two tables have"):
         keys.table(**given)  # type: ignore[arg-type]
 

@@ -128,7 +128,7 @@ def test_growth_falls_to_zero_without_new_entries(two: Driver) -> None:
     assert growth(two, seconds=60)[0] == {}
 
 
-def test_growth_counts_each_change_once_over_many_pieces(two: Driver) -> None:
+def test_growth_counts_each_change_once_over_many_buckets(two: Driver) -> None:
     for _ in range(100):
         two.wall_ms += 1_000
         two.enqueue(b"a")
@@ -167,5 +167,5 @@ def test_the_history_of_totals_is_bounded(two: Driver, monkeypatch: pytest.Monke
         two.wall_ms += BUCKET_MS
         for key in (QUEUE, OTHER, "default/third"):
             two.do(Enqueue(key, [EnqueuePart(0, None, blob(b"a"))]))
-    # Two pieces with three queues each, plus the sums: the newest piece and the one before.
+    # Two buckets with three queues each, plus the sums: the newest bucket and the one before.
     assert growth(two, seconds=60) == ({"enqueued": 2}, BUCKET_MS)

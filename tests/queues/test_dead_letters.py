@@ -266,8 +266,8 @@ def test_a_changed_retention_applies_to_existing_messages(driver: Driver) -> Non
     assert not driver.keys(keys.WALL_TIMER)
 
 
-def test_leases_leave_the_moment_of_retention_alone(driver: Driver) -> None:
-    """A busy queue moves the moment once in each retention period, not with every lease."""
+def test_leases_leave_the_timer_of_retention_alone(driver: Driver) -> None:
+    """A busy queue moves the timer once in each retention period, not with every lease."""
     define(driver, retention_ms=1_000)
     driver.enqueue(b"a")
     due = driver.keys(keys.WALL_TIMER)

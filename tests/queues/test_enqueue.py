@@ -1,4 +1,4 @@
-"""Enqueues: places, batches, delays, dedup ids and requests."""
+"""Enqueues: positions, blocks, delays, dedup ids and requests."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_more_queues_than_the_limit_are_refused(driver: Driver, monkeypatch) -> 
     assert driver.do(DefineQueue("default/b", QueueSettings())).created
 
 
-def test_small_enqueues_of_one_entry_are_one_batch(driver: Driver) -> None:
+def test_small_enqueues_of_one_entry_are_one_block(driver: Driver) -> None:
     replies = driver.together(*[one(b"%d" % at) for at in range(5)])
     assert [reply.spans for reply in replies] == [[(0, at, 1)] for at in range(1, 6)]
     assert len(driver.keys(keys.BLOCK)) == 1
@@ -82,7 +82,7 @@ def test_a_lease_in_the_same_entry_sees_what_was_enqueued_in_it(driver: Driver) 
     assert driver.info().ready == 1
 
 
-def test_places_are_returned_in_request_order(driver: Driver) -> None:
+def test_positions_are_returned_in_request_order(driver: Driver) -> None:
     parts = [EnqueuePart(9, 0, blob(b"1", b"3"), [1, 3]), EnqueuePart(0, 0, blob(b"0", b"2"), [0, 2])]
     reply = driver.do(Enqueue(QUEUE, parts))
     assert reply == Enqueued(1, None, [(0, 3, False), (9, 1, False), (0, 4, False), (9, 2, False)])
@@ -128,8 +128,8 @@ def test_a_dedup_window_of_zero_finds_no_duplicates(driver: Driver) -> None:
     assert driver.keys(keys.DEDUP) == []
 
 
-def test_a_dedup_id_used_again_after_its_window_has_one_moment(driver: Driver) -> None:
-    """The first moment must be removed, or the new record would be removed too early."""
+def test_a_dedup_id_used_again_after_its_window_has_one_timer(driver: Driver) -> None:
+    """The first timer must be removed, or the new record would be removed too early."""
     driver.do(DefineQueue(QUEUE, QueueSettings(dedup_window_ms=1_000)))
     driver.do(with_ids("x"))
     driver.wall_ms += 1_500
@@ -158,7 +158,7 @@ def test_a_refused_request_is_tried_again(driver: Driver) -> None:
     assert driver.do(command) == Enqueued(1, [(0, 1, 1)])
 
 
-def test_a_delayed_message_keeps_its_place(driver: Driver) -> None:
+def test_a_delayed_message_keeps_its_position(driver: Driver) -> None:
     driver.enqueue(b"late", delay_ms=1_000)
     driver.enqueue(b"a")
     driver.enqueue(b"b", priority=9, delay_ms=1_000)
@@ -177,6 +177,6 @@ def test_the_default_delay_applies_when_none_is_given(driver: Driver) -> None:
     assert driver.bodies(driver.lease()) == [b"now"]
 
 
-def test_a_huge_delay_ends_at_the_latest_moment(driver: Driver) -> None:
+def test_a_huge_delay_ends_at_the_latest_time(driver: Driver) -> None:
     driver.enqueue(b"never", delay_ms=1 << 63)
     assert driver.machine.next_due() == (None, keys.MS_MAX)

@@ -42,7 +42,7 @@ def test_priorities_then_numbers(driver: Driver) -> None:
     assert driver.lease().ranges == [LeasedRange(0, 4, 1, 1, 0)]
 
 
-def test_ranges_do_not_show_batches(driver: Driver) -> None:
+def test_ranges_do_not_show_blocks(driver: Driver) -> None:
     for body in BODIES:
         driver.enqueue(body)
     assert driver.lease().ranges == [LeasedRange(0, 1, 10, 1, 0)]
@@ -74,7 +74,7 @@ def test_a_paused_queue_leases_and_announces_nothing_until_it_is_resumed(driver:
     assert driver.bodies(driver.lease()) == [b"a"]
 
 
-def test_a_whole_batch_acked_leaves_nothing(driver: Driver) -> None:
+def test_a_whole_block_acked_leaves_nothing(driver: Driver) -> None:
     driver.enqueue(*BODIES)
     leased = driver.lease()
     assert driver.settle(leased, *range(10)) == [DONE] * 10
@@ -82,7 +82,7 @@ def test_a_whole_batch_acked_leaves_nothing(driver: Driver) -> None:
     assert (driver.info().acked, driver.info().bytes) == (10, 0)
 
 
-def test_the_last_message_of_a_batch_deletes_it(driver: Driver) -> None:
+def test_the_last_message_of_a_block_deletes_it(driver: Driver) -> None:
     driver.enqueue(*BODIES)
     leased = driver.lease()
     driver.settle(leased, 3, 5, 4, 0)
@@ -153,7 +153,7 @@ def test_nack_counts_a_failure_and_release_none(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("kind", [Nack, ReleaseLater])
-def test_a_message_with_a_delay_returns_later_in_its_place(driver: Driver, kind: type) -> None:
+def test_a_message_with_a_delay_returns_later_in_its_position(driver: Driver, kind: type) -> None:
     driver.do(SetVersion(ReleaseLater.since))
     driver.enqueue(*BODIES[:3])
     driver.settle(driver.lease(2), 0, kind=kind, delay_ms=500)
@@ -164,7 +164,7 @@ def test_a_message_with_a_delay_returns_later_in_its_place(driver: Driver, kind:
     assert driver.bodies(driver.lease()) == [b"0", b"2"]
 
 
-def test_an_expired_lease_returns_with_a_failure_in_its_place(driver: Driver) -> None:
+def test_an_expired_lease_returns_with_a_failure_in_its_position(driver: Driver) -> None:
     driver.enqueue(*BODIES[:4])
     leased = driver.lease(3, lease_ms=1_000)
     driver.settle(leased, 1)
@@ -308,7 +308,7 @@ def test_an_empty_lease_can_be_retried_with_its_request_id(driver: Driver) -> No
     assert driver.bodies(driver.lease(request=request)) == [b"a"]
 
 
-def test_a_repeated_nack_request_repeats_its_answer(driver: Driver) -> None:
+def test_a_repeated_nack_request_repeats_its_reply(driver: Driver) -> None:
     driver.enqueue(b"a")
     leased = driver.lease()
     for _ in range(2):

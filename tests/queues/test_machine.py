@@ -45,7 +45,7 @@ def test_a_message_freed_twice_ends_the_process(driver: Driver) -> None:
 def test_dropping_the_caches_does_not_change_the_tables(driver: Driver, monkeypatch) -> None:
     """The tables are equal whether the caches hold everything or nothing."""
     other = Driver()
-    for cache in ("queues._CACHE_MAX", "batches._CACHE_BYTES_MAX", "timetable._FIRSTS_MAX", "moments._KNOWN_MAX"):
+    for cache in ("queue_store._CACHE_MAX", "blocks._CACHE_BYTES_MAX", "timer_index._CACHES_MAX", "hooks._CACHE_MAX"):
         monkeypatch.setattr(f"raftq.queues.{cache}", 0)
     for each in (driver, other):
         for at in range(6):

@@ -53,7 +53,7 @@ def all_but(driver: Driver, *kept: int) -> None:
 
 
 def stored(driver: Driver) -> int:
-    """Return the size of the batches."""
+    """Return the size of the blocks."""
     return sum(len(value) for key, value in driver.txn.values.items() if key[:1] in (keys.BLOCK, keys.SIDE_BLOCK))
 
 
@@ -146,7 +146,7 @@ def test_the_scope_read_needs_version_4(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("versions", [(2, 3), (3,)])
-def test_sparse_batches_are_rewritten_after_a_switch_to_any_later_version(
+def test_sparse_blocks_are_compacted_after_a_switch_to_any_later_version(
     driver: Driver, versions: tuple[int, ...]
 ) -> None:
     driver.enqueue(*BODIES)
@@ -170,7 +170,7 @@ def test_version_1_keeps_the_bytes_of_removed_messages(driver: Driver) -> None:
     assert stored(driver) == before
 
 
-def test_a_sparse_batch_is_rewritten_after_a_while(two: Driver) -> None:
+def test_a_sparse_block_is_compacted_after_a_while(two: Driver) -> None:
     two.enqueue(*BODIES)
     before = stored(two)
     all_but(two, 7, 60)
@@ -187,13 +187,13 @@ def test_a_sparse_batch_is_rewritten_after_a_while(two: Driver) -> None:
 
 
 @pytest.mark.parametrize(("kept", "sparse"), [(25, False), (24, True)])
-def test_a_batch_is_sparse_when_less_than_a_quarter_lives(two: Driver, kept: int, sparse: bool) -> None:
+def test_a_block_is_sparse_when_less_than_a_quarter_lives(two: Driver, kept: int, sparse: bool) -> None:
     two.enqueue(*BODIES)
     all_but(two, *range(0, kept * 4, 4))
     assert bool(two.keys(keys.COMPACTION_TIMER)) == sparse
 
 
-def test_live_messages_of_a_rewritten_batch_work_as_before(two: Driver) -> None:
+def test_live_messages_of_a_compacted_block_work_as_before(two: Driver) -> None:
     two.enqueue(*BODIES)
     leased = two.lease(lease_ms=60_000)
     two.settle(leased, *[slot for slot in range(100) if slot not in (3, 4, 50, 98)])
@@ -214,7 +214,7 @@ def test_live_messages_of_a_rewritten_batch_work_as_before(two: Driver) -> None:
     assert two.keys(keys.REMOVED) == []
 
 
-def test_a_retried_lease_returns_messages_of_a_rewritten_batch(two: Driver) -> None:
+def test_a_retried_lease_returns_messages_of_a_compacted_block(two: Driver) -> None:
     two.enqueue(*BODIES)
     request = RequestKey("r", 600_000)
     leased = two.lease(request=request, lease_ms=60_000)
@@ -224,7 +224,7 @@ def test_a_retried_lease_returns_messages_of_a_rewritten_batch(two: Driver) -> N
     assert two.bodies(two.lease(request=request)) == BODIES[90:]
 
 
-def test_messages_after_the_head_are_found_in_a_rewritten_batch(two: Driver) -> None:
+def test_messages_after_the_head_are_found_in_a_compacted_block(two: Driver) -> None:
     two.enqueue(*BODIES)
     enqueued_at_ms = two.wall_ms
     two.settle(two.lease(80), *range(80))
@@ -237,7 +237,7 @@ def test_messages_after_the_head_are_found_in_a_rewritten_batch(two: Driver) -> 
     assert two.bodies(two.lease()) == BODIES[82:]
 
 
-def test_a_sparse_batch_aside_is_rewritten_too(two: Driver) -> None:
+def test_a_sparse_side_block_is_compacted_too(two: Driver) -> None:
     two.enqueue(*BODIES, delay_ms=1_000)
     two.wall_ms += 1_000
     two.do(Expire())
@@ -249,7 +249,7 @@ def test_a_sparse_batch_aside_is_rewritten_too(two: Driver) -> None:
     assert [found.data[4:] for found in two.machine.view().peek(QUEUE, "leased", 9)[0]] == [BODIES[99]]
 
 
-def test_a_batch_is_rewritten_at_a_quarter_a_sixteenth_and_so_on(two: Driver) -> None:
+def test_a_block_is_compacted_at_a_quarter_a_sixteenth_and_so_on(two: Driver) -> None:
     """It is written at 24, 6 and 1 of 100 messages, and not in between.
 
     So a batch stays smaller than four times its live messages.
@@ -273,16 +273,16 @@ def test_sparseness_is_counted_in_quarters(count: int) -> None:
         assert live * 4 ** (found + 1) >= count
 
 
-def test_a_batch_removed_at_once_has_no_moment(two: Driver) -> None:
-    """This also holds within one entry, as for most batches under load."""
+def test_a_block_removed_at_once_has_no_timer(two: Driver) -> None:
+    """This also holds within one entry, as for most blocks under load."""
     two.enqueue(*BODIES)
     leased = two.lease()
     two.together(*[Ack(QUEUE, 1, [Slots(leased.lease_id, [slot])]) for slot in range(100)])
     assert two.keys(keys.COMPACTION_TIMER) == []
 
 
-def test_a_batch_acked_one_by_one_has_one_moment(two: Driver) -> None:
-    """A moment costs a record. So a quarter, a sixteenth and a 64th within one second share a moment."""
+def test_a_block_acked_one_by_one_has_one_timer(two: Driver) -> None:
+    """A timer costs a record. So a quarter, a sixteenth and a 64th within one second share a timer."""
     two.enqueue(*BODIES)
     leased = two.lease()
     for slot in range(99):
@@ -294,7 +294,7 @@ def test_a_batch_acked_one_by_one_has_one_moment(two: Driver) -> None:
     assert two.keys(keys.COMPACTION_TIMER) == []
 
 
-def test_batches_are_rewritten_in_steps(two: Driver) -> None:
+def test_blocks_are_compacted_in_steps(two: Driver) -> None:
     for _ in range(3):
         two.do(Enqueue(QUEUE, [EnqueuePart(0, 0, blob(*[b"x" * 600] * 100))]))
         all_but(two, 50)
@@ -307,7 +307,7 @@ def test_batches_are_rewritten_in_steps(two: Driver) -> None:
     assert sizes == sorted(set(sizes), reverse=True)
 
 
-def test_batches_sparse_before_the_switch_are_rewritten(driver: Driver) -> None:
+def test_blocks_sparse_before_the_switch_are_compacted(driver: Driver) -> None:
     for at in range(3):
         driver.do(Enqueue(f"default/{at}", [EnqueuePart(0, 0, blob(*BODIES))]))
         leased = driver.do(Lease(f"default/{at}", 100))
@@ -333,7 +333,7 @@ def test_an_ack_in_the_entry_of_the_switch_is_not_overlooked(driver: Driver) -> 
     assert stored(driver) < 100 * 4 + 4 * len(BODIES[0]) * 2
 
 
-def test_a_step_in_the_entry_of_an_ack_rewrites_the_remaining_messages(two: Driver) -> None:
+def test_a_step_in_the_entry_of_an_ack_compacts_the_remaining_messages(two: Driver) -> None:
     two.enqueue(*BODIES)
     leased = two.lease(lease_ms=600_000)
     two.settle(leased, *range(90))
@@ -343,7 +343,7 @@ def test_a_step_in_the_entry_of_an_ack_rewrites_the_remaining_messages(two: Driv
     assert [found.data[4:] for found in two.machine.view().peek(QUEUE, "leased", 9)[0]] == BODIES[98:]
 
 
-def test_a_deleted_queue_leaves_no_batch_to_rewrite(two: Driver) -> None:
+def test_a_deleted_queue_leaves_no_block_to_compact(two: Driver) -> None:
     two.enqueue(*BODIES)
     all_but(two, 1)
     two.do(DeleteQueue(QUEUE))
@@ -353,7 +353,7 @@ def test_a_deleted_queue_leaves_no_batch_to_rewrite(two: Driver) -> None:
     assert [key for key in two.txn.values if key[:1] != keys.CLUSTER] == []
 
 
-def test_the_audit_finds_a_sparse_batch_without_a_moment(two: Driver) -> None:
+def test_the_audit_finds_a_sparse_block_without_a_timer(two: Driver) -> None:
     two.enqueue(*BODIES)
     all_but(two, 1)
     two.txn.delete(two.keys(keys.COMPACTION_TIMER)[0])
@@ -361,7 +361,7 @@ def test_the_audit_finds_a_sparse_batch_without_a_moment(two: Driver) -> None:
         table_audit.check(two.txn)
 
 
-def test_a_bitmap_without_its_batch_ends_the_process(two: Driver) -> None:
+def test_a_bitmap_without_its_block_ends_the_process(two: Driver) -> None:
     two.enqueue(*BODIES)
     all_but(two, 1)
     two.txn.delete(two.keys(keys.BLOCK)[0])
@@ -371,7 +371,7 @@ def test_a_bitmap_without_its_batch_ends_the_process(two: Driver) -> None:
         two.do(Expire())
 
 
-def test_rewriting_a_batch_removes_it_from_the_cache(two: Driver) -> None:
+def test_compacting_a_block_removes_it_from_the_cache(two: Driver) -> None:
     two.enqueue(*BODIES)
     all_but(two, 7)
     two.lease_ms += COMPACTION_DELAY_MS

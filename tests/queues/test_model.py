@@ -208,7 +208,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
 
     @property
     def sparse_ms(self) -> int | None:
-        """Return when sparse batches will be rewritten. The model has no batches."""
+        """Return when sparse blocks will be compacted. The model has no blocks."""
         for key, _ in self.leader.overlay.scan(keys.COMPACTION_TIMER, keys.COMPACTION_TIMER + b"\xff"):
             return keys.parse_timer_key(key)[0]
         return None
@@ -527,7 +527,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
                 self.do(LIFE[what](queue, number, [Slots(lease_id, some)]))
 
     def held(self) -> list[tuple[str, MessagePosition]]:
-        """Return the queue and the place of each message that the last lease holds."""
+        """Return the queue and the position of each message that the last lease holds."""
         key, _, lease_id, _ = self.leases[-1] if self.leases else ("", 0, 0, 0)
         queue = self.model.queues.get(key)
         lease = queue.leases.get(lease_id, []) if queue else []
@@ -1065,7 +1065,7 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
 def test_the_state_machine_equals_the_model_through_crashes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftq.queues.blocks.COMPACTION_DELAY_MS", 500)
     monkeypatch.setattr("raftq.queues.retries.MOVED_BYTES_MAX", 1_500)
-    # The model has no batches, and the size of a lease record depends on them.
+    # The model has no blocks, and the size of a lease record depends on them.
     monkeypatch.setattr("raftq.queues.expiry.LEASE_BYTES_PER_UNIT", 1 << 30)
     monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.GROUPS_MAX", 2)
     monkeypatch.setattr("raftq.queues.features.groups.fair_schedule.NUMBERS_MAX", 6)

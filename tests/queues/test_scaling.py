@@ -88,7 +88,7 @@ class Scene(Driver):
         return [f"{prefix}{at}" for at in range(self.size)]
 
     def fill(self, options: list[AppliedOption] | None = None, **fields: Any) -> list[tuple[int, int, int]]:
-        """Enqueue messages, and lease one, so that a fair queue arranges them. Return the places of the others."""
+        """Enqueue messages, and lease one, so that a fair queue arranges them. Return the positions of the others."""
         reply = self.do(EnqueueWithOptions(QUEUE, [self.part(**fields)], options=options or []))
         self.lease(1, 3_600_000)
         return [message[:3] for message in reply.messages()][1:]
@@ -184,7 +184,7 @@ def test_a_step_expires_fewer_messages_if_each_has_its_own_end() -> None:
 
 
 @pytest.mark.parametrize("step", ["ack", "acks in a transaction"])
-def test_a_lease_with_many_pieces_is_not_decoded_for_each(step: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lease_with_many_ranges_is_not_decoded_for_each(step: str, monkeypatch: pytest.MonkeyPatch) -> None:
     scene, decode, decoded = Scene("fair", 100).start(), records.decode_lease, list[bytes]()
     scene.do(Enqueue(QUEUE, [scene.part(), scene.part()]))
     command = STEPS[step](scene)

@@ -334,7 +334,7 @@ class Batches(Feature):
         part = EnqueuePart(follow_up.part.priority, follow_up.part.delay_ms, blob)
         stored = enqueue.store(self._state, meta, queue, [part], [1])
         for option in follow_up.options:
-            message_options.decode(option).on_store(self._state, meta, [item[:3] for item in stored.messages()])
+            message_options.decode(option).on_store(self._state, meta, [message[:3] for message in stored.messages()])
 
     def on_due(self, step: ExpiryStep, key: bytes) -> None:
         """Handle a batch's timer: fail a batch that was never closed, or clean up a finished batch, first its results
@@ -604,8 +604,8 @@ class Batches(Feature):
         if not is_redriven and (record.dead_letter_ends_part or (parent is not None and parent.dead_letter_ends_part)):
             self.part_ended(part_id, 1, "lost", dead=part.dead)
             return
-        for item in [record] if parent is None else [record, parent]:
-            item.dead += (not is_redriven) - part.dead
+        for affected in [record] if parent is None else [record, parent]:
+            affected.dead += (not is_redriven) - part.dead
         self.add(part_id, position, 1, dead=not is_redriven)
 
     def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:

@@ -104,7 +104,7 @@ def select(state: State, then: Sequence[FollowUp], default: When, *, succeeded: 
         if when == "always" or (when == "succeeded") == succeeded:
             selected.append(follow_up)
             continue
-        following = [item for option in options for item in option.on_drop(state)]
+        following = [dropped for option in options for dropped in option.on_drop(state)]
         if succeeded:
             count += drop(state, following)
         else:

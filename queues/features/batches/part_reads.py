@@ -25,7 +25,7 @@ from raftq.replication.state_machine import Meta
 class PendingPart(NamedTuple):
     #: Key of the queue or partition that contains the part.
     queue: str
-    place: MessagePosition
+    position: MessagePosition
     is_dead_letter: bool
 
 
@@ -88,7 +88,11 @@ class PartReads(Reads):
             queue = self._state.queues.peek(key)
             if queue is None:
                 return None
-            ids = [item for part in parts for item in dedup.effective_ids(self._state, queue, part.dedup_ids) or [None]]
+            ids = [
+                dedup_id
+                for part in parts
+                for dedup_id in dedup.effective_ids(self._state, queue, part.dedup_ids) or [None]
+            ]
             # a part without dedup ids returns None below, so the lengths may differ
             for position, dedup_id in zip(positions, ids, strict=False):
                 first = None if dedup_id is None else dedup.find_original(self._state, now, queue, dedup_id)

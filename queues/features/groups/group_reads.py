@@ -50,11 +50,11 @@ class GroupReads(Reads):
         if queue is not None and queue.settings.max_leased_per_group is None:
             return self._groups_of_fair_queue(queue, limit, after)
         while queue is not None and len(found) < limit:
-            item = self._state.component(GroupLimits).next_group(queue, after)
-            if item is None:
+            next_group = self._state.component(GroupLimits).next_group(queue, after)
+            if next_group is None:
                 break
-            found.append(item)
-            after = item[0]
+            found.append(next_group)
+            after = next_group[0]
         return found
 
     def _groups_of_fair_queue(self, queue: QueueRecord, limit: int, after: str | None) -> list[tuple[str, GroupRecord]]:
@@ -100,7 +100,7 @@ class GroupReads(Reads):
         queue = self._state.queues.peek(key)
         if queue is None or not self._state.component(Rotation).is_active(queue):
             return None
-        found = [(item.eligible + item.blocked, group) for group, item in self.groups(key, _GROUPS_MAX + 1)]
+        found = [(record.eligible + record.blocked, group) for group, record in self.groups(key, _GROUPS_MAX + 1)]
         count, group = max(found, default=(0, ""))
         others = sum(ready > 0 for ready, _ in found) - 1
         is_largest = group and others > 0 and count * 2 > queue.ready and len(found) <= _GROUPS_MAX

@@ -84,7 +84,7 @@ def test_an_id_stays_within_a_partition(three: Driver, field: str) -> None:
     assert sorted(counts(three)) == [0, 0, 1]
 
 
-def test_several_parts_are_answered_in_request_order(three: Driver) -> None:
+def test_several_parts_are_replied_to_in_request_order(three: Driver) -> None:
     parts = [grouped("a", "b", request_indexes=[0, 2]), grouped("c", "a", priority=9, request_indexes=[1, 3])]
     reply = three.do(Enqueue(QUEUE, parts))
     groups = ["a", "c", "b", "a"]
@@ -123,7 +123,7 @@ def test_receipts_of_partitions_are_settled_through_the_name(three: Driver) -> N
     assert three.settle(Leased(99, leased.lease_id, [], 0), 0) == [1]
 
 
-def test_requests_for_the_name_are_answered_once(three: Driver) -> None:
+def test_requests_for_the_name_are_replied_to_once(three: Driver) -> None:
     request = RequestKey("r", 60_000)
     first, second = (three.do(Enqueue(QUEUE, [grouped("a", "b")], request)) for _ in range(2))
     assert (second.repeated, second.queue_numbers, second.positions) == (True, first.queue_numbers, first.positions)

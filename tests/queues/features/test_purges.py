@@ -187,7 +187,7 @@ def test_a_purge_in_the_entry_of_its_messages(driver: Driver) -> None:
 
 
 @pytest.mark.parametrize("number", range(1, 10))
-def test_a_waiting_message_can_be_deleted_from_any_place(driver: Driver, number: int) -> None:
+def test_a_waiting_message_can_be_deleted_from_any_position(driver: Driver, number: int) -> None:
     for first in (1, 4, 7):
         driver.enqueue(*[b"%d" % at for at in range(first, first + 3)])
     assert delete(driver, number) == MessageDeleted()

@@ -194,7 +194,7 @@ def test_a_step_removes_a_bounded_number_of_records(three: Driver) -> None:
     assert ids(three) == []
 
 
-def test_a_revoked_token_leaves_no_moment(three: Driver) -> None:
+def test_a_revoked_token_leaves_no_timer(three: Driver) -> None:
     three.do(given(expires_ms=three.wall_ms + 1))
     three.do(RevokeToken(TOKEN))
     assert three.machine.next_due() == (None, None)
@@ -218,7 +218,7 @@ def test_the_audit_finds_an_invalid_token(three: Driver, digest: bytes) -> None:
         table_audit.check(three.txn)
 
 
-def test_the_audit_counts_tokens_and_their_moments(three: Driver) -> None:
+def test_the_audit_counts_tokens_and_their_timers(three: Driver) -> None:
     three.do(given(expires_ms=three.wall_ms + 1))
     value = three.txn.values[tokens.TOKENS + TOKEN.encode()]
     three.txn.delete(tokens.TOKENS + TOKEN.encode())

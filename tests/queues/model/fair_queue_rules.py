@@ -33,7 +33,7 @@ class TurnRules(RuleBasedStateMachine):
 
     @property
     def moves(self) -> bool:
-        """Return whether a queue became fair, and some of its messages are still in line. The model has no line."""
+        """Return whether a queue is still migrating to fair order. The model has no such migration."""
         return any(True for _ in self.leader.overlay.scan(MIGRATION, MIGRATION + b"\xff"))
 
     def rings(self, number: int) -> Rings:

@@ -1,4 +1,4 @@
-"""The answers that clients see, page by page, and those of the model."""
+"""The results that clients see, page by page, and those of the model."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ def driver(driver: Driver, request: pytest.FixtureRequest) -> Driver:
 
 
 def chain(driver: Driver, *then: FollowUp, batch: str | None = None) -> tuple[int, int, int]:
-    """Enqueue a step, and return its place."""
+    """Enqueue a step, and return its position."""
     return enqueue(driver, b"0", option=InBatch(batch, list(then))).messages()[0][:3]
 
 

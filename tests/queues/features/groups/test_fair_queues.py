@@ -143,7 +143,7 @@ def test_a_returned_message_is_the_first_of_its_group(driver: Driver) -> None:
     assert again.ranges[1].first == 1
 
 
-def test_a_group_at_its_limit_leaves_the_ring_until_it_may_continue(driver: Driver) -> None:
+def test_a_group_at_its_limit_leaves_the_rotation_until_it_may_continue(driver: Driver) -> None:
     set_up(driver, QueueSettings(max_leased_per_group=1))
     enqueue(driver, "aaabb")
     held = driver.lease()
@@ -163,7 +163,7 @@ def test_delayed_messages_join_their_group(driver: Driver) -> None:
     assert leased(driver) == "abaa"
 
 
-def test_a_message_that_failed_returns_to_its_place_in_the_group(driver: Driver) -> None:
+def test_a_message_that_failed_returns_to_its_position_in_the_group(driver: Driver) -> None:
     set_up(driver, QueueSettings(backoff=Backoff(100, 2_000, 1_000)))
     enqueue(driver, "-aab-")
     first = driver.lease(2)
@@ -200,7 +200,7 @@ def test_messages_of_transactions_and_batches_take_turns(driver: Driver, limit: 
     assert leased(driver) == "bacdbaa"
 
 
-def test_a_group_at_its_rate_leaves_the_ring_until_it_may_continue(driver: Driver) -> None:
+def test_a_group_at_its_rate_leaves_the_rotation_until_it_may_continue(driver: Driver) -> None:
     set_up(driver, QueueSettings(max_leased_per_group=9), group_rate=1)
     enqueue(driver, "aabc")
     assert leased(driver, 2) + leased(driver) == "abc"
@@ -240,7 +240,7 @@ def test_a_message_that_is_put_behind_comes_after_those_that_wait(driver: Driver
     assert not driver.keys(TAIL_POSITION)
 
 
-def test_messages_are_removed_from_their_lanes(driver: Driver) -> None:
+def test_messages_are_removed_from_their_subqueues(driver: Driver) -> None:
     set_up(driver)
     enqueue(driver, "aaabbb")
     driver.do(DeleteMessage(QUEUE, 1, 0, 2))
@@ -257,7 +257,7 @@ def test_a_group_keeps_its_turn_when_its_first_message_is_deleted(driver: Driver
     assert leased(driver) == "ab"
 
 
-def test_a_message_that_is_gone_can_be_cancelled_while_others_are_in_line(driver: Driver) -> None:
+def test_a_message_that_is_gone_can_be_cancelled_while_others_are_in_the_main_list(driver: Driver) -> None:
     set_up(driver)
     enqueue(driver, "a")
     driver.settle(driver.lease(), 0)
