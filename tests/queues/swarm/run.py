@@ -14,8 +14,8 @@ from tests.queues.swarm.themes import THEMES
 from tests.queues.swarm.workload import GENERATORS, Workload
 
 ENTRIES = 150
-#: The oldest machine version that a run begins in.
-OLD_VERSION = 10
+#: The older machine versions that a run can begin in. Release 0.4.0 has version 10, and a restore begins in 11.
+OLD_VERSIONS = (10, 10, 11)
 _AUDIT_EVERY = 30
 _SMALL_STEPS_MAX = 60
 _HOUR_MS = 3_600_000
@@ -37,6 +37,7 @@ class Run:
         #: The entry before which the newest version begins. ENTRIES: never.
         self._switch_at = random.choice([0, 0, 0, random.randrange(ENTRIES), random.randrange(ENTRIES), ENTRIES])
         self._catch_up_rate = random.choice([0, 0.02, 0.06])
+        self._first_version = random.choice(OLD_VERSIONS) if self._switch_at else c.VERSION_MAX
 
     def check(self) -> None:
         """Raises whatever the state machine or a check raises, with a note that says how to repeat the run."""
@@ -49,7 +50,7 @@ class Run:
 
     def _run(self) -> None:
         random, replicas, load = self._random, self.replicas, self.load
-        self._apply([SetVersion(OLD_VERSION if self._switch_at else c.VERSION_MAX)])
+        self._apply([SetVersion(self._first_version)])
         self._apply([queue_commands.define(load, c.DefineQueueWithOptions, queue) for queue in load.queues])  # type: ignore[call-arg]
         self._apply([c.DefineTopic(other_commands.TOPIC)])
         for at in range(ENTRIES):
@@ -67,7 +68,7 @@ class Run:
         replicas.do(c.Expire())
         self._catch_up(2 * _HOUR_MS, audit_rate=1)
         if random.random() < 0.7:
-            drain.consume(replicas, from_version_10=self._switch_at > 0)
+            drain.consume(replicas, from_version_10=self._first_version == 10)
             self._audit()
         drain.delete_all(replicas)
         self._audit()
@@ -103,4 +104,4 @@ class Run:
             self.load.observe(command, *outcome)
 
     def _audit(self) -> None:
-        table_audit.check(self.replicas.tables, from_version_10=self._switch_at > 0)
+        table_audit.check(self.replicas.tables, from_version_10=self._first_version == 10)
