@@ -26,7 +26,7 @@ def test_two_processes_are_not_given_one(monkeypatch: pytest.MonkeyPatch) -> Non
     draws = f"""
 from raftq import free_ports
 free_ports._RANGE = range({FROM}, {FROM + 60})
-print(*(free_ports.free_first(2, 100) for _ in range(5)))"""
+print(*(free_ports.free_port_range(2, 100) for _ in range(5)))"""
     mine = {free_port_range(2, 100) + up for _ in range(5) for up in (0, 1)}
     drawn = subprocess.run([sys.executable, "-c", draws], capture_output=True, check=True).stdout
     others = {int(first) + up for first in drawn.split() for up in (0, 1)}

@@ -15,7 +15,7 @@ from raftq.queues.commands import DefineQueue, QueueSettings
 from tests.cli.conftest import Raftq
 
 #: The command `raftq`, whose completions wait longer for a node than a shell would.
-PROGRAM = "from raftq.cli import main, name_arguments; name_arguments._WAIT_SECONDS = 60; main.main()"
+PROGRAM = "from raftq.cli import main, name_arguments; name_arguments._TIMEOUT_SECONDS = 60; main.main()"
 
 
 @pytest.fixture

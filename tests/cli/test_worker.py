@@ -102,9 +102,9 @@ async def test_it_ends_although_tasks_of_a_handler_ignore_their_cancellation(
     raftq: Raftq, program: Path, node: Node
 ) -> None:
     deaf = """
-from raftq.client.worker import threads
+from raftq.client.worker import thread_pool
 
-threads.CLEAN_UP_SECONDS = 0.1
+thread_pool.CLEAN_UP_SECONDS = 0.1
 
 async def ignore():
     while True:
@@ -127,7 +127,7 @@ async def gather(delivery: Delivery) -> None:
         code, said = await ended(process)
         [again] = await client.lease("deaf")
     assert (code, again.failures) == (0, 0)
-    assert "abandoned ignore, which goes on" in said
+    assert "abandoned ignore, which keeps running" in said
 
 
 async def test_without_a_url_it_works_for_the_cluster_of_this_folder(raftq: Raftq, program: Path, node: Node) -> None:

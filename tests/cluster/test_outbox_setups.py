@@ -271,7 +271,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 from raftq import Worker
 from raftq.django import relay as django_relay
-from raftq.outbox import databases
+from raftq.outbox import table_discovery
 
 
 @Worker(codec=Mock()).handler("jobs")
@@ -288,7 +288,7 @@ clock = django_relay.time = SimpleNamespace(now=0.0, monotonic=lambda: clock.now
 call_command("migrate", verbosity=0)
 outbox.enqueue(connection, "jobs", "public")
 outbox.enqueue(connection, keep, "secret")
-dedicated = databases.table(os.environ["DATABASE"])
+dedicated = table_discovery.open_outbox(os.environ["DATABASE"])
 dedicated.tables()
 with Client() as client, connection.cursor() as cursor:
     relay = Relay(ProjectOutbox("default", 0, sends_messages=True), client)

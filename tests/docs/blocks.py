@@ -59,7 +59,7 @@ NOT_RUN = {
     "docs/kubernetes.md: kubectl delete pvc data-raftq-": "needs Kubernetes. See tests/cluster/test_membership.py",
     "docs/operations.md: docker compose -f cluster.yml": "tests/docker/test_cluster_yml.py",
     'docs/operations.md: peer_address = "10.0.0.4:8701"': "tests/cluster/test_membership.py",
-    "docs/proof.md: export RAFTQ_TOKEN=$(cat admin": "needs machines. tests/chaos/clusters/test_remote.py runs such commands",
+    "docs/proof.md: export RAFTQ_TOKEN=$(cat admin": "needs machines; see tests/chaos/clusters/test_remote.py",
     "docs/security.md: limit_req_zone $binary_remote_": "tests/hostile/test_nginx.py",
     "docs/sqs.md: docker run -p 7701:7701 raftq": "tests/docker/test_trial.py",
     "docs/sqs.md: from testcontainers.core.conta": "needs testcontainers. See tests/docker/test_trial.py",

@@ -95,7 +95,7 @@ async def main():
     await asyncio.sleep(0.1)  # longer than a program may take that does not wait for its worker
     print("cleaned up")
 
-signals.PROGRAM_SECONDS = 0.01
+signals.EXIT_GRACE_SECONDS = 0.01
 asyncio.run(main())
 print("end")
 """
@@ -114,7 +114,7 @@ def stopped() -> None:
 async def main():
     await asyncio.gather(worker.run(), asyncio.sleep(600))
 
-signals.PROGRAM_SECONDS = 0.01
+signals.EXIT_GRACE_SECONDS = 0.01
 asyncio.run(main())
 """
     await enqueued(client, "a")
