@@ -113,6 +113,16 @@ class Consumer:
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
 
+    def suspend_prefetch(self) -> None:
+        """Called by a worker that has slowed down: release the prefetched messages except the next one, and lease only
+        for waiting tasks until `resume_prefetch`.
+        """
+        self._prefetcher.suspend()
+
+    def resume_prefetch(self) -> None:
+        """Called by a worker to undo `suspend_prefetch`."""
+        self._prefetcher.is_suspended = False
+
     async def close(self) -> None:
         """End the iteration and release the prefetched messages.
 
@@ -168,6 +178,8 @@ class _Prefetcher:
         #: Current prefetch size, and whether the queue has a rate limit. The size is 0 until a response has reported
         #: the latter.
         self._prefetch_target, self._is_rate_limited = 0, False
+        #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
+        self.is_suspended = False
         #: Number of messages that tasks have taken; that number at the last rate measurement; and the time of that
         #: measurement.
         self._taken, self._measured, self._measured_at = 0, 0, 0.0
@@ -205,6 +217,10 @@ class _Prefetcher:
             if item is not None:
                 raise item
             return None
+
+    def suspend(self) -> None:
+        self.is_suspended, self._prefetch_target = True, 0
+        self._release_buffered(keep_count=self._waiting + 1)
 
     def close_soon(self) -> asyncio.Task[None]:
         if self._closing is None:
@@ -257,7 +273,7 @@ class _Prefetcher:
             while True:
                 await self._needs_messages.wait()
                 self._needs_messages.clear()
-                if self._prefetch is None and not self._is_rate_limited:
+                if self._prefetch is None and not (self._is_rate_limited or self.is_suspended):
                     self._adapt_prefetch()
                 if (free := self._free_capacity()) > 0:
                     await self._fetch(min(free, MESSAGES_MAX))
@@ -302,9 +318,10 @@ class _Prefetcher:
         until = (now if is_late else request.sent_at) + self._lease_seconds
         if messages:
             self._is_rate_limited = messages[0].rate_limited
-            self._prefetch_target = (
-                0 if self._is_rate_limited else self._prefetch_target if self._prefetch is None else self._prefetch
-            )
+            if self._is_rate_limited or self.is_suspended:
+                self._prefetch_target = 0
+            elif self._prefetch is not None:
+                self._prefetch_target = self._prefetch
         deliveries = [Delivery(message, leases, self._queue, self._lease_seconds, until) for message in messages]
         leases.hold(deliveries)
         if is_late and deliveries:
@@ -350,10 +367,14 @@ class _Prefetcher:
             self._start_idle_timer()  # a waiting task will take the messages in the next loop iteration
             return
         keep_count = newly_taken if self.is_shared else 0 if self._prefetch is None else self._prefetch_target
-        waiting = [self._ready.get_nowait() for _ in range(left)]
+        self._release_buffered(keep_count)
+        if newly_taken:
+            self._start_idle_timer()
+
+    def _release_buffered(self, keep_count: int) -> None:
+        """Release all prefetched messages after the first `keep_count`."""
+        waiting = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
         deliveries = [item for item in waiting if isinstance(item, Delivery)]
         for item in [*deliveries[:keep_count], *(item for item in waiting if not isinstance(item, Delivery))]:
             self._ready.put_nowait(item)
         self._client.leases.release(deliveries[keep_count:])
-        if newly_taken:
-            self._start_idle_timer()

@@ -62,6 +62,11 @@ class Delivery:
     needs_result: bool
     #: True after `ack` or `transact` has acked the message without a result. Only the worker reads this.
     acked_without_result = False
+    #: True after a node has confirmed the ack. Only the worker reads this.
+    acked = False
+    #: True if the handler's circuit breaker was open when the job began, so that an exception counts no failure. Only
+    #: the worker reads this.
+    circuit_breaker_open = False
     #: True while the program holds the message and has done nothing that might settle it. Used to warn of unsettled
     #: messages.
     _is_open = False
@@ -170,6 +175,7 @@ class Delivery:
     async def _ack(self, result: Any, linger_seconds: float = 0.0) -> None:
         options = {} if result is None else {"result": self._encode_result(result)}
         await self._settle("ack", options, linger_seconds)
+        self.acked = True
 
     def _encode_result(self, result: Any) -> bytes:
         return self._leases.coding.encode_result(result, is_needed=self.needs_result)
@@ -245,7 +251,7 @@ class Delivery:
                 raise LeaseLost(self._too_late_message("ack")) from error
             raise
         self._leases.drop(self)
-        self._settled, self.acked_without_result = True, result is None
+        self._settled, self.acked, self.acked_without_result = True, True, result is None
         return response
 
     async def _settle(self, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0) -> None:

@@ -35,6 +35,7 @@ from raftq.client.simulated_cluster import SimulatedCluster
 from raftq.client.simulated_worker import SimulatedWorker
 from raftq.client.transport import AiohttpTransport, Exchange, Response
 from raftq.client.validation import check_seconds
+from raftq.client.worker.circuit_breaker import CircuitBreakers
 from raftq.client.worker.worker import Worker
 
 _NEW_MESSAGES = re.compile(r"/v1/(queue|topic)s/([^/]+)/messages")
@@ -65,6 +66,7 @@ class Recorder:
         self.batch_messages = 1000
         self._numbers = count(1)
         self._jobs = SimulatedCluster(self._new_id)
+        self._breakers = CircuitBreakers(lambda: self._jobs.now_seconds)
         self._patches = (
             patch.object(AiohttpTransport, "send", self._respond),
             patch.object(AiohttpTransport, "_opened", _refuse_connection),
@@ -93,12 +95,14 @@ class Recorder:
         RuntimeError for a job that never finishes.
 
         follow_failures: instead of raising the errors of handlers, retry their messages, move them to the dead-letter
-        queue, and send error callbacks, as a real worker and cluster do.
+        queue, and send error callbacks, as a real worker and cluster do. Circuit breakers release failed messages, but
+        do not slow their handlers down.
         seconds: how much simulated time passes. Messages that are due later wait for the next call. None: as much as
         all delays need. The call never really sleeps.
         """
         check_seconds(seconds=seconds)
-        return SimulatedWorker(worker, self._jobs, self.messages, follow_failures=follow_failures).run(seconds)
+        simulated = SimulatedWorker(worker, self._jobs, self.messages, self._breakers, follow_failures=follow_failures)
+        return simulated.run(seconds)
 
     def __enter__(self) -> Recorder:
         for patcher in self._patches:

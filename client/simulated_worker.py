@@ -22,6 +22,7 @@ from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
 from raftq.client.simulated_cluster import Job, SimulatedCluster
 from raftq.client.worker import queue_setup, unawaited_coroutines
+from raftq.client.worker.circuit_breaker import CircuitBreaker, CircuitBreakers, release_seconds
 from raftq.client.worker.delivery import CompletedAwaitable, HandlerDelivery, Rejected
 from raftq.client.worker.failure_log import one_line
 from raftq.client.worker.handler import DEFAULT_BACKOFF_SECONDS, DEFAULT_BACKOFF_SECONDS_MAX, Handler
@@ -49,11 +50,17 @@ class _Lease(RecordedLease):
 
 class SimulatedWorker:
     def __init__(
-        self, worker: Worker, jobs: SimulatedCluster, messages: list[RecordedMessage], *, follow_failures: bool
+        self,
+        worker: Worker,
+        jobs: SimulatedCluster,
+        messages: list[RecordedMessage],
+        breakers: CircuitBreakers,
+        *,
+        follow_failures: bool,
     ) -> None:
         self._worker, self._jobs, self._messages = worker, jobs, messages
         self._handlers = worker.child_program(()).handlers
-        self._follow_failures = follow_failures
+        self._breakers, self._follow_failures = breakers, follow_failures
         #: Message id -> length of the chain of runs that led to this message during the current `work` call.
         self._depths: dict[str, int] = {}
 
@@ -117,9 +124,11 @@ class SimulatedWorker:
             **{name: getattr(job, name) for name in ("deliveries", "failures", "nack_reason", "progress")},
             dead_letter=job.dead_letter,
         )
-        handler = handlers[0]
+        handler, breaker, is_outage = handlers[0], None, False
         try:
             handler = select_handler(delivery.queue, handlers, delivery)
+            if (breaker := self._breaker(delivery.queue, handler)) is not None:
+                breaker.before_job(delivery)
             if handler.is_async:
                 result, error = yield self._call_async(handler, delivery)
             else:
@@ -129,10 +138,15 @@ class SimulatedWorker:
             if error is not None:
                 raise error
             refuse_lazy(handler.name, result)
+            if breaker is not None:
+                breaker.after_job(delivery, None)
             if lease.settlement is None:
                 lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
         except Exception as failure:
-            if lease.settlement is None:
+            is_outage = self._follow_failures and breaker is not None and breaker.after_job(delivery, failure)
+            if is_outage:
+                lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
+            elif lease.settlement is None:
                 self._fail(job, handler, failure)
             if not self._follow_failures:
                 raise
@@ -142,6 +156,12 @@ class SimulatedWorker:
                 self._settle(job, handler, *lease.settlement)
         for caused in (message, *self._messages[recorded_before:]):
             self._depths[caused.id] = depth + 1
+        if is_outage:  # the breaker expires, so its releases cannot be endless
+            self._depths[message.id] = depth
+
+    def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
+        seconds = handler.retries.circuit_breaker_seconds
+        return self._breakers.get(handler, queue, handler.name, seconds) if seconds else None
 
     async def _call_async(self, handler: Handler, delivery: HandlerDelivery) -> Outcome:
         async def call() -> Any:

@@ -5,6 +5,7 @@ Each error says what to write instead.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Mapping
 from datetime import date, datetime, timedelta
@@ -125,6 +126,16 @@ def check_attempts(retries: int | None, timeout_seconds: float | None) -> None:
     check_seconds(timeout_seconds=timeout_seconds)
     if timeout_seconds == 0:
         raise ValueError("timeout_seconds must be more than 0: leave it out for no limit")
+
+
+def check_circuit_breaker(seconds: float | None) -> None:
+    """Validate a handler's `circuit_breaker_seconds`. Raises TypeError or ValueError."""
+    check_seconds(circuit_breaker_seconds=seconds)
+    if seconds == math.inf:
+        raise ValueError(
+            "circuit_breaker_seconds must be finite, or poison messages could be retried forever: "
+            "give the longest outage that you expect, such as 3600"
+        )
 
 
 def check_count(name: str, value: Any, minimum: int) -> None:

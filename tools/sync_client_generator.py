@@ -48,6 +48,8 @@ INTERNAL = (
     "producer",
     "leases",
     "serve",
+    "suspend_prefetch",
+    "resume_prefetch",
     "work_in",
     "ack_with_others",
 )

@@ -24,6 +24,7 @@ from raftq.client.errors import Busy, LeaseLost, RaftqError, Refused
 from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
 from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
+from raftq.client.worker.circuit_breaker import CircuitBreakers, deferral_seconds, release, release_seconds
 from raftq.client.worker.delivery import HandlerDelivery, Rejected, WorkerLoop
 from raftq.client.worker.failure_log import FailureLog, label, one_line
 from raftq.client.worker.kind_routing import kind_of, member_kinds
@@ -70,6 +71,8 @@ class Retries(NamedTuple):
     maximum: int | None = None
     #: Delay before the first retry, which doubles for each further retry. None: the queue's `backoff`.
     backoff_seconds: float | None = None
+    #: How long an open circuit breaker keeps failures from using up retries. None or 0: no breaker.
+    circuit_breaker_seconds: float | None = None
 
     def delay_seconds(self, failures: int) -> float:
         """Return the delay before the next attempt. `failures` does not include the current failure."""
@@ -90,6 +93,7 @@ class HandlerContext(NamedTuple):
     middlewares: list[Middleware]
     #: The pool of handler processes, or None if no handler runs in a process.
     processes: ProcessPool | None
+    breakers: CircuitBreakers
 
 
 class Handler:
@@ -97,6 +101,9 @@ class Handler:
 
     Raises TypeError for a function that cannot be a handler. For `names`, see `Parameters`.
     """
+
+    #: True in a subclass whose `options` differ between messages.
+    has_options_per_message = False
 
     def __init__(
         self,
@@ -193,12 +200,26 @@ class Handler:
     ) -> str:
         """Call the function, then `on_work_done`, and settle the message.
 
-        Return the outcome: acked, nacked, rejected, or settled (by the function itself). Raises the errors of the
-        settlement.
+        Return the outcome: acked, nacked, rejected, released, or settled (by the function itself). Raises the errors of
+        the settlement.
         """
-        result, error = await self._attempt(delivery, context)
+        retries, work = await self.options(delivery, context)
+        breaker = None
+        if retries.circuit_breaker_seconds:
+            breaker = context.breakers.get(self, delivery.queue, work.name, retries.circuit_breaker_seconds)
+            if not breaker.admit():
+                await on_work_done()
+                await release(delivery, deferral_seconds(delivery))
+                return "released"
+            breaker.before_job(delivery)
+        result, error = await self._attempt(delivery, context, retries, work)
+        is_outage = breaker is not None and breaker.after_job(delivery, error)
         await on_work_done()
         if error is not None:
+            if is_outage:
+                context.failures.log(delivery, error, is_retried=True)
+                await release(delivery, release_seconds(delivery))
+                return "released"
             return await self.fail(delivery, error, context)
         if delivery.settling:
             is_wanted = delivery.needs_result or self.result_seconds is not None
@@ -348,13 +369,12 @@ class Handler:
             self._settings_until = time.monotonic() + SETTINGS_CACHE_SECONDS
         return self._settings
 
-    async def _attempt(self, delivery: Delivery, context: HandlerContext) -> Outcome:
+    async def _attempt(self, delivery: Delivery, context: HandlerContext, retries: Retries, work: WorkSpec) -> Outcome:
         """Call the function in its own task, which can be abandoned if it ignores cancellation.
 
         Raises CancelledError if the worker stops.
         """
         handler_delivery, outcomes = HandlerDelivery(delivery, context.loop), list[Outcome]()
-        retries, work = await self.options(delivery, context)
         if work is not self.work:
             delivery.take(work)
 

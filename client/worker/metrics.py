@@ -6,6 +6,9 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from typing import get_args
+
+from raftq.client.worker.circuit_breaker import CircuitBreaker, State
 
 #: Content type of Prometheus' text format.
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
@@ -13,7 +16,7 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 class DeliveryCount:
     #: One of: acked, nacked, rejected; settled (by the handler itself); lost (the lease was lost); unknown (no response
-    #: to the settlement); released (for example, because the worker had to stop).
+    #: to the settlement); released (for example, because the worker had to stop, or by a circuit breaker).
     outcome = "released"
 
 
@@ -25,6 +28,8 @@ class DeliveryCounts:
         self.in_hand: Counter[str] = Counter()
         #: Total duration of the completed deliveries by queue, in seconds.
         self.seconds: Counter[str] = Counter()
+        #: The circuit breakers of the worker's current or last run.
+        self.breakers: Iterable[CircuitBreaker] = ()
 
     @contextmanager
     def delivery(self, queue: str) -> Iterator[DeliveryCount]:
@@ -51,12 +56,24 @@ class DeliveryCounts:
                 _metric("deliveries_total", "counter", "Ended deliveries by outcome.", ended),
                 _metric("handler_seconds_total", "counter", seconds, _by_queue(self.seconds)),
                 _metric("in_hand", "gauge", "Running deliveries.", _by_queue(self.in_hand)),
+                _breaker_metric(self.breakers),
             )
         )
 
 
 def _by_queue(counts: Counter[str]) -> list[tuple[str, float]]:
     return [(f'queue="{queue}"', count) for queue, count in counts.items()]
+
+
+def _breaker_metric(breakers: Iterable[CircuitBreaker]) -> str:
+    """Breakers with the same labels, such as those of one function for two kinds, are added up."""
+    counts = Counter[str]()
+    for breaker in breakers:
+        name, current = breaker.name.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n"), breaker.state()
+        for state in get_args(State):
+            counts[f'queue="{breaker.queue}",handler="{name}",state="{state}"'] += state == current
+    help_text = "1 for the current state of a handler's circuit breaker."
+    return _metric("circuit_breaker_state", "gauge", help_text, counts.items()) if counts else ""
 
 
 def _metric(name: str, kind: str, help_text: str, values: Iterable[tuple[str, float]]) -> str:

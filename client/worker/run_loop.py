@@ -21,10 +21,12 @@ from raftq.client.leases import WorkSpec
 from raftq.client.log import Log, RateLimitedLog
 from raftq.client.stats import Stats
 from raftq.client.worker import idle_diagnostics, kind_routing, log_fields, per_job_context, queue_setup
+from raftq.client.worker.circuit_breaker import CircuitBreakers
 from raftq.client.worker.concurrency_limit import ConcurrencyLimit
 from raftq.client.worker.delivery import Rejected, WorkerLoop
 from raftq.client.worker.failure_log import FailureLog, label
 from raftq.client.worker.handler import Handler, HandlerContext, Middleware
+from raftq.client.worker.lease_pacing import LeasePacer
 from raftq.client.worker.metrics import DeliveryCounts
 from raftq.client.worker.processes.worker_import import ProgramWorker
 from raftq.client.worker.thread_pool import ThreadPool, cancel_and_wait, name_of
@@ -91,6 +93,8 @@ class _QueueTasks:
 
     def __init__(self, limit: ConcurrencyLimit, concurrency: int) -> None:
         self.limit, self.concurrency = limit, concurrency
+        #: Waits for the consumer's next message. A `LeasePacer` replaces it if the handler has a circuit breaker.
+        self.next: Callable[[Consumer], Awaitable[tuple[Delivery, bool]]] = limit.next
         self.working = asyncio.Semaphore(concurrency)
         self.tasks: set[asyncio.Task[None]] = set()
         #: Context variables, of which each task gets a copy. A task that is started during a job must not inherit that
@@ -187,7 +191,8 @@ class WorkerRun:
             from raftq.client.worker.processes.pool import ProcessPool
 
             processes = ProcessPool(threads, worker, self._in_processes, self._process_count, self.stopping)
-        self._context = HandlerContext(client, loop, threads, failures, middlewares, processes)
+        self._counts.breakers = breakers = CircuitBreakers(self._loop.time)
+        self._context = HandlerContext(client, loop, threads, failures, middlewares, processes, breakers)
         try:
             yield
         finally:
@@ -272,6 +277,12 @@ class WorkerRun:
         in_processes = any(handler in self._in_processes for handler in binding.handlers)
         concurrency = binding.concurrency or (self._process_count if in_processes else self._concurrency)
         queue_tasks = _QueueTasks(self._process_limit if in_processes else self._limit, concurrency)
+        first = binding.handlers[0]
+        if first.retries.circuit_breaker_seconds and not first.has_options_per_message:
+            pacer = LeasePacer(
+                binding.queue, binding.handlers, self._context.breakers, queue_tasks.limit, self.stopping
+            )
+            queue_tasks.next = pacer.next
         for _ in range(concurrency):
             self._start_task(binding, queue_tasks)
         try:
@@ -338,7 +349,7 @@ class WorkerRun:
                 slot.callback(self._on_work_done, binding, queue_tasks)
                 try:
                     async with queue_tasks.fetching:
-                        delivery, has_slot = await queue_tasks.limit.next(consumer)
+                        delivery, has_slot = await queue_tasks.next(consumer)
                 except StopAsyncIteration:
                     return
                 if has_slot:

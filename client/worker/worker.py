@@ -22,7 +22,14 @@ from raftq.client.client import AsyncClient
 from raftq.client.codec import Codec, PayloadCodec
 from raftq.client.log import Log
 from raftq.client.request_retries import Patience
-from raftq.client.validation import check_attempts, check_count, check_list, check_seconds, queue_name
+from raftq.client.validation import (
+    check_attempts,
+    check_circuit_breaker,
+    check_count,
+    check_list,
+    check_seconds,
+    queue_name,
+)
 from raftq.client.worker import metrics, unawaited_coroutines
 from raftq.client.worker.handler import Handler, Middleware, Retries
 from raftq.client.worker.handler_function import HandlerFunction
@@ -60,7 +67,8 @@ class Worker:
     patience: the timeouts of requests, including those of a handler's `enqueue`. A web server needs less than the
     default of 30 seconds: `Patience(timeout_seconds=2)`.
     codec: as for AsyncClient.
-    retries, timeout_seconds, dead_letter_queue: defaults for handlers that do not set them; see `handler`.
+    retries, timeout_seconds, dead_letter_queue, circuit_breaker_seconds: defaults for handlers that do not set them;
+    see `handler`. Each handler has its own circuit breaker.
     """
 
     #: A subclass may use its own `Handler` class, to choose retries and timeouts per message.
@@ -81,12 +89,14 @@ class Worker:
         retries: int | None = None,
         timeout_seconds: float | None = None,
         dead_letter_queue: str | None = None,
+        circuit_breaker_seconds: float | None = None,
     ) -> None:
         check_count("concurrency", concurrency, 1)
         check_count("total_concurrency", total_concurrency, 1)
         check_count("processes", processes, 1)
         check_seconds(grace_seconds=grace_seconds)
         check_attempts(retries, timeout_seconds)
+        check_circuit_breaker(circuit_breaker_seconds)
         if patience is not None and isinstance(urls, AsyncClient):
             raise ValueError("the worker uses the patience of your AsyncClient: set it there")
         if codec is not None and isinstance(urls, AsyncClient):
@@ -96,6 +106,7 @@ class Worker:
         self.grace_seconds = grace_seconds
         self.health_port, self.health_host = health_port, health_host
         self._retries, self._timeout_seconds = retries, timeout_seconds
+        self._circuit_breaker_seconds = circuit_breaker_seconds
         self._dead_letter_queue = queue_name(dead_letter_queue) if dead_letter_queue else None
         self.counts = DeliveryCounts()
         self.tallies = self.counts  # the former name of `counts`, kept for compatibility
@@ -124,6 +135,7 @@ class Worker:
         process: bool | None = None,
         result_seconds: float | None = None,
         kind: str | None = None,
+        circuit_breaker_seconds: float | None = None,
     ) -> Callable[[Callable[P, R]], HandlerFunction[P, R]]:
         """Call the decorated function with each message of the queue. A synchronous function runs in a thread.
 
@@ -134,7 +146,7 @@ class Worker:
         `HandlerFunction`.
 
         concurrency: number of messages that the function processes at once. None: the worker's setting, as also for
-        `retries`, `timeout_seconds` and `dead_letter_queue`.
+        `retries`, `timeout_seconds`, `dead_letter_queue` and `circuit_breaker_seconds`.
         retries: number of attempts after the first; None: the queue's `max_failures` decides.
         backoff_seconds: delay before the first retry, which doubles for each further retry; None: the queue's
         `backoff`.
@@ -151,6 +163,9 @@ class Worker:
         follow-up messages get the result.
         kind: the kind of message that the function handles, if the queue has several handlers; None: the name of its
         body type.
+        circuit_breaker_seconds: the longest outage that uses up no retries. When 5 messages in a row fail at their
+        first attempt, the worker starts only 10 jobs a second and releases failed messages, until a job succeeds or
+        this time has passed. So the function may run more often than `retries` allows. 0: no circuit breaker.
         """
         if callable(queue):
             raise TypeError(f'name the queue: write @worker.handler("emails") above {name_of(queue)}')
@@ -167,12 +182,15 @@ class Worker:
         check_list("groups", groups, '["ada"]')
         check_attempts(retries, timeout_seconds)
         check_count("concurrency", concurrency, 1)
+        check_circuit_breaker(circuit_breaker_seconds)
+        if circuit_breaker_seconds is None:
+            circuit_breaker_seconds = self._circuit_breaker_seconds
         check_count("prefetch", prefetch, 0)
         options = {"prefetch": prefetch, "lease_seconds": lease_seconds, "groups": groups}
 
         def register(function: Callable[P, R]) -> HandlerFunction[P, R]:
             names = sys._getframe(1).f_locals
-            attempts = Retries(retries, backoff_seconds)
+            attempts = Retries(retries, backoff_seconds, circuit_breaker_seconds)
             handler = self._handler_type(
                 function, attempts, timeout_seconds, None if dead == name else dead, names, kind
             )

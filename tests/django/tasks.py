@@ -63,6 +63,25 @@ def report() -> None:
     raise LookupError("no data")
 
 
+def _call_partner(number: int) -> None:
+    """Fail in the first 8 calls."""
+    is_down = done.count("down") < 8
+    done.append("down" if is_down else number)
+    if is_down:
+        raise ConnectionError("503")
+
+
+@task
+def sync(number: int) -> None:
+    _call_partner(number)
+
+
+@task
+@task_options(retries=0, circuit_breaker_seconds=600)
+def sync_with_breaker(number: int) -> None:
+    _call_partner(number)
+
+
 @task
 def reject() -> None:
     done.append("reject")

@@ -17,6 +17,7 @@ from django.utils import timezone
 
 import raftq.django
 from raftq import Client, Rejected
+from raftq.client.worker import circuit_breaker
 from raftq.django import task_options
 from raftq.django.backend import RaftqBackend
 from raftq.django.task_worker import TaskWorker
@@ -37,6 +38,8 @@ from tests.django.tasks import (
     report,
     return_a_set,
     send,
+    sync,
+    sync_with_breaker,
 )
 
 
@@ -131,6 +134,30 @@ def test_a_task_may_have_its_own_time_limit(client: Client, run: Run) -> None:
     [letter] = client.queue("default.dead").peek().messages
     assert letter.dead_letter is not None
     assert "longer than timeout_seconds=0.2" in letter.dead_letter.reason
+
+
+@pytest.mark.parametrize(
+    ("task", "options"), [(sync_with_breaker, {}), (sync, {"retries": 0, "circuit_breaker_seconds": 600})]
+)
+def test_each_task_has_its_own_circuit_breaker(
+    task: Task, options: dict[str, int], run: Run, finished: list[TaskResult], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(circuit_breaker, "RELEASE_SECONDS_MAX", 0.1)
+    with override_settings(TASKS={"default": {**settings.TASKS["default"], "OPTIONS": options}}):
+        for number in range(8):
+            task.enqueue(number)
+            note.enqueue("another task succeeds")
+        run()
+    statuses = {found.args[0]: found.status for found in finished if found.task.name == task.name}
+    assert statuses == dict(enumerate(["FAILED"] * 5 + ["SUCCESSFUL"] * 3))
+    assert (len(finished), done.count("down")) == (16, 8)
+
+
+def test_a_wrong_circuit_breaker_is_refused() -> None:
+    with pytest.raises(TypeError, match="write circuit_breaker_seconds=600"):
+        task_options(circuit_breaker_seconds="10m")  # type: ignore[arg-type]
+    with pytest.raises(ImproperlyConfigured, match="circuit_breaker_seconds must be a number of seconds, 0 or more"):
+        RaftqBackend("default", {"OPTIONS": {"circuit_breaker_seconds": -1}})
 
 
 def test_a_wrong_option_of_a_task_is_refused_where_it_is_written() -> None:

@@ -17,6 +17,7 @@ from raftq.client import environment
 from raftq.client.errors import NotFound
 from raftq.client.request_retries import Patience
 from raftq.client.sync import Client
+from raftq.client.validation import check_circuit_breaker
 from raftq.django.jobs import Job, new_result, result_from_message, update_result
 from raftq.django.tasks_api import BaseTaskBackend, Task, TaskResult, TaskResultDoesNotExist, task_enqueued
 from raftq.outbox.task_rows import Destination, RelayInstructions
@@ -44,11 +45,15 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     retries: int = 10
     backoff_seconds: float | None = None
     timeout_seconds: float | None = None
+    circuit_breaker_seconds: float | None = None
     #: How long a result can be read after the task has finished. None: results are not stored.
     result_seconds: float | None = 86_400.0
     #: Whether this backend's workers also relay the rows of `outbox.enqueue`. It applies only to the backend `default`,
     #: or to the first backend if there is no default.
     relay_messages: bool = True
+
+    def __post_init__(self) -> None:
+        check_circuit_breaker(self.circuit_breaker_seconds)
 
     def access(self) -> dict[str, Any]:
         """Return the keyword arguments for `Client`: these options, with defaults from the environment."""

@@ -1,11 +1,11 @@
-"""The decorator `task_options`, which sets the retries, backoff and timeout of one Django task."""
+"""The decorator `task_options`, which sets the retries, backoff, timeout and circuit breaker of one Django task."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from raftq.client.validation import check_attempts, check_seconds
+from raftq.client.validation import check_attempts, check_circuit_breaker, check_seconds
 from raftq.django.tasks_api import Task
 
 F = TypeVar("F", bound=Callable[..., Any] | Task)
@@ -15,7 +15,11 @@ _ATTRIBUTE = "raftq_options"
 
 
 def task_options(
-    *, retries: int | None = None, backoff_seconds: float | None = None, timeout_seconds: float | None = None
+    *,
+    retries: int | None = None,
+    backoff_seconds: float | None = None,
+    timeout_seconds: float | None = None,
+    circuit_breaker_seconds: float | None = None,
 ) -> Callable[[F], F]:
     """Decorate a task that needs other values than those in `OPTIONS` of its backend. Other backends ignore them.
 
@@ -26,7 +30,13 @@ def task_options(
     Raises TypeError and ValueError for an invalid value."""
     check_attempts(retries, timeout_seconds)
     check_seconds(backoff_seconds=backoff_seconds)
-    options = {"retries": retries, "backoff_seconds": backoff_seconds, "timeout_seconds": timeout_seconds}
+    check_circuit_breaker(circuit_breaker_seconds)
+    options = {
+        "retries": retries,
+        "backoff_seconds": backoff_seconds,
+        "timeout_seconds": timeout_seconds,
+        "circuit_breaker_seconds": circuit_breaker_seconds,
+    }
 
     def decorate(function: F) -> F:
         decorated = function.func if isinstance(function, Task) else function

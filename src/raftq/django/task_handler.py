@@ -1,4 +1,4 @@
-"""Runs the Django tasks of one queue in a worker, with the retries and timeout from each task's `task_options`."""
+"""Runs the Django tasks of one queue in a worker, with the options from each task's `task_options`."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from django.utils.module_loading import import_string
 
 from raftq.client.delivery import Delivery
 from raftq.client.leases import WorkSpec
-from raftq.client.sync import SyncDelivery
 from raftq.client.worker import queue_setup
+from raftq.client.worker.circuit_breaker import LastAttemptFailed
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.handler import Handler, HandlerContext, Retries
 from raftq.django.backend import RaftqBackend
@@ -33,6 +33,8 @@ from raftq.django.tasks_api import Task, TaskContext, TaskResultStatus, normaliz
 
 
 class TaskHandler(Handler):
+    has_options_per_message = True
+
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         #: Cache: name of a task -> its retry policy and timeout.
@@ -53,7 +55,9 @@ class TaskHandler(Handler):
                 return self.retries, self.work
             own = get_task_options(task)
             retries = Retries(
-                own.get("retries", self.retries.maximum), own.get("backoff_seconds", self.retries.backoff_seconds)
+                own.get("retries", self.retries.maximum),
+                own.get("backoff_seconds", self.retries.backoff_seconds),
+                own.get("circuit_breaker_seconds", self.retries.circuit_breaker_seconds),
             )
             if "retries" in own and self.dead_letter_queue is not None:
                 await queue_setup.ensure_dead_letter_queue(
@@ -63,10 +67,11 @@ class TaskHandler(Handler):
         return self._options[name]
 
 
-def run_task_once(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job: Job) -> Done | None:
+def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Job) -> Done | None:
     """Run one attempt of the task, and return the result to store with the ack.
 
-    If the last attempt fails, raise Rejected with the text of `failure_reason`.
+    If the last attempt fails, raise Rejected with the text of `failure_reason`. An attempt that began while the task's
+    circuit breaker was open is never the last.
     """
     task = job.find_task(queue=queue, backend=backend.alias)
     now = to_datetime(time.time_ns() // 1_000_000)  # whole milliseconds, like the finish time that the cluster records
@@ -95,12 +100,13 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: SyncDelivery, job
             ) from invalid
     except Exception as error:
         retries = get_task_options(task).get("retries", backend.settings.retries)
-        if delivery.failures < retries and not isinstance(error, Rejected):
+        is_rejected = isinstance(error, Rejected)
+        if not is_rejected and (delivery.failures < retries or delivery.circuit_breaker_open):
             raise
         update_result(result, status=TaskResultStatus.FAILED, finished_at=timezone.now())
         result.errors.append(task_error(error))
         task_finished.send(type(backend), task_result=result)
-        raise Rejected(failure_reason(error)) from error
+        raise (Rejected if is_rejected else LastAttemptFailed)(failure_reason(error)) from error
     update_result(result, status=TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
     task_finished.send(type(backend), task_result=result)
     return stored

@@ -11,8 +11,9 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
 from raftq.client.client import AsyncClient
+from raftq.client.delivery import Delivery
 from raftq.client.log import Log
-from raftq.client.sync import Client, SyncDelivery
+from raftq.client.sync import Client
 from raftq.client.worker.processes.messages import HandlerKey
 from raftq.client.worker.processes.worker_import import ChildProgram
 from raftq.client.worker.run_loop import QueueBinding
@@ -100,7 +101,7 @@ class TaskWorker(Worker):
             backend = self._owner(queue)
             self._handled.add(queue)
 
-            def run_task(delivery: SyncDelivery, job: Job, *, queue: str = queue, own: RaftqBackend = backend) -> Any:
+            def run_task(delivery: Delivery, job: Job, *, queue: str = queue, own: RaftqBackend = backend) -> Any:
                 return run_task_once(own, queue, delivery, job)
 
             options = backend.settings
@@ -109,6 +110,7 @@ class TaskWorker(Worker):
                 retries=options.retries,
                 backoff_seconds=options.backoff_seconds,
                 timeout_seconds=options.timeout_seconds,
+                circuit_breaker_seconds=options.circuit_breaker_seconds,
                 dead_letter_queue=f"{queue}.dead",
                 result_seconds=options.result_seconds,
             )(run_task)

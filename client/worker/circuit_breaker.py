@@ -1,0 +1,186 @@
+"""The circuit breaker of a handler, which keeps an outage of a dependency from using up the retries of good messages.
+
+An open breaker slows its handler down instead of stopping it. A released message returns to its old position, so a
+breaker that only sent an occasional probe would get the same poison message each time, and never close.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Iterator
+from typing import Literal
+
+from raftq.client.delivery import Delivery
+from raftq.client.errors import Refused
+from raftq.client.log import Log
+from raftq.client.worker.delivery import Rejected
+from raftq.client.worker.failure_log import one_line
+
+#: The breaker opens when this many messages in a row fail at their first attempt.
+FAILURES_TO_OPEN = 5
+#: Maximum number of released messages that a breaker remembers.
+RELEASED_MAX = 10_000
+#: Interval between the starts of two jobs while the breaker is open.
+START_INTERVAL_SECONDS = 0.1
+#: An open breaker releases a failed message for 1 s at its first delivery, and then twice as long each time up to this.
+RELEASE_SECONDS_MAX = 30.0
+#: Minimum interval between two log lines about an opening. If only some calls fail, a breaker may open and close many
+#: times a second.
+LOG_INTERVAL_SECONDS = 10.0
+
+#: `expired`: the breaker was open for all of `circuit_breaker_seconds`. It has no effect until a success closes it.
+State = Literal["closed", "open", "expired"]
+
+_log = Log("raftq.worker")
+
+
+class LastAttemptFailed(Rejected):
+    """A handler that tracks its own retries has reported the message as failed for good.
+
+    The message is rejected, but unlike another `Rejected`, the failure helps to open the breaker.
+    """
+
+
+class CircuitBreaker:
+    """The state of one handler's breaker. It performs no IO: the caller delays and releases the messages."""
+
+    def __init__(self, queue: str, name: str, seconds: float, clock: Callable[[], float]) -> None:
+        self.queue, self.name = queue, name
+        self._seconds, self._clock = seconds, clock
+        self._state: State = "closed"
+        #: Number of messages that have failed at their first attempt since the last success.
+        self._failures = 0
+        #: Ids of the messages that were released after a failed job, oldest first.
+        self._released: OrderedDict[str, None] = OrderedDict()
+        self._opened_at, self._opening_error = 0.0, ""
+        #: Time of the last log line about an opening, and whether the current opening still lacks its line.
+        self._logged_at, self._is_unlogged = -math.inf, False
+        #: While the breaker is open, the earliest time at which the next job may start.
+        self.next_start_at = -math.inf
+        #: True if the worker paces the leases of the whole queue, so that `admit` has nothing to limit.
+        self.paces_queue = False
+
+    def state(self) -> State:
+        """Return the current state, and log the changes that are due by now."""
+        if self._state == "open":
+            now = self._clock()
+            has_expired = now >= self._opened_at + self._seconds
+            if self._is_unlogged and (has_expired or now >= self._logged_at + LOG_INTERVAL_SECONDS):
+                self._logged_at, self._is_unlogged = now, False
+                _log.warning(
+                    "%s is open: %d messages in a row have failed, the last with %s. Until a job succeeds, for at most "
+                    "%g s, it starts %g jobs a second and releases failed messages without using up their retries",
+                    self,
+                    FAILURES_TO_OPEN,
+                    self._opening_error,
+                    self._seconds,
+                    1 / START_INTERVAL_SECONDS,
+                )
+            if has_expired:
+                self._state = "expired"
+                _log.error(
+                    "%s has expired: no job has succeeded for %g s, so failures count again", self, self._seconds
+                )
+        return self._state
+
+    def __str__(self) -> str:
+        return f"the circuit breaker of {self.name} on {self.queue}"
+
+    def admit(self) -> bool:
+        """Return whether a job may start now. If not, release its message for `deferral_seconds`."""
+        if self.paces_queue or self.state() != "open":
+            return True
+        if (now := self._clock()) < self.next_start_at:
+            return False
+        self.next_start_at = now + START_INTERVAL_SECONDS
+        return True
+
+    def before_job(self, delivery: Delivery) -> None:
+        delivery.circuit_breaker_open = self.state() == "open"
+
+    def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
+        """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
+
+        A handler that nacks, releases or rejects its message itself has neither succeeded nor failed.
+        """
+        if error is None:
+            if delivery.acked or not delivery.settling:
+                self._close()
+            return False
+        is_rejected = isinstance(error, Rejected)
+        if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
+            return False
+        if self._state == "closed" and self._is_first_attempt(delivery):
+            self._failures += 1
+            if self._failures == FAILURES_TO_OPEN:
+                self._open(error)
+        # A job that began during the outage may time out only after another job has closed the breaker.
+        if is_rejected or not (self.state() == "open" or delivery.circuit_breaker_open):
+            return False
+        self._released[delivery.id] = None
+        if len(self._released) > RELEASED_MAX:
+            self._released.popitem(last=False)
+        return True
+
+    def _is_first_attempt(self, delivery: Delivery) -> bool:
+        """Later attempts never open the breaker, or a few poison messages would open it again and again.
+
+        `deliveries` cannot tell them apart: it also counts leases of prefetched messages that were released unused, and
+        the releases of other workers. A worker that starts during an outage may see only such messages.
+        """
+        return not delivery.failures and delivery.id not in self._released
+
+    def _open(self, error: BaseException) -> None:
+        self._state, self._opened_at = "open", self._clock()
+        self._opening_error, self._is_unlogged = one_line(error), True
+        self.next_start_at = self._opened_at + START_INTERVAL_SECONDS
+
+    def _close(self) -> None:
+        if self._state != "closed" and not self._is_unlogged:
+            _log.info("%s is closed: a job has succeeded after %.0f s", self, self._clock() - self._opened_at)
+        self._state, self._failures = "closed", 0
+
+
+class CircuitBreakers:
+    """The breakers of one run of a worker. Each is created at its first use."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._breakers: dict[tuple[Hashable, str], CircuitBreaker] = {}
+
+    def get(self, handler: Hashable, queue: str, name: str, seconds: float) -> CircuitBreaker:
+        """name: of the function. A handler that calls several functions has a breaker for each."""
+        if (breaker := self._breakers.get((handler, name))) is None:
+            breaker = self._breakers[handler, name] = CircuitBreaker(queue, name, seconds, self._clock)
+        return breaker
+
+    def __iter__(self) -> Iterator[CircuitBreaker]:
+        return iter(list(self._breakers.values()))
+
+
+async def release(delivery: Delivery, delay_seconds: float) -> None:
+    """Release a message with a delay. Raises the errors of `Delivery.release`.
+
+    A cluster with an old node refuses the delay. The worker then holds the message for up to a second instead.
+    """
+    try:
+        await delivery.release(delay_seconds=delay_seconds)
+    except Refused:
+        await asyncio.sleep(min(delay_seconds, 1.0))
+        await delivery.release()
+
+
+def release_seconds(delivery: Delivery) -> float:
+    """Return the delay for a message whose job has failed while the breaker was open."""
+    return min(2.0 ** min(delivery.deliveries - 1, 64), RELEASE_SECONDS_MAX)
+
+
+def deferral_seconds(delivery: Delivery) -> float:
+    """Return the delay for a message that `admit` has turned away.
+
+    Without the jitter, such messages would return together and in the same order, and only the first would ever run.
+    """
+    return round(release_seconds(delivery) * random.uniform(0.5, 1), 1)  # noqa: S311 - jitter, not a secret
