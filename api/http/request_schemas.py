@@ -49,7 +49,7 @@ GROUPS_MAX = 100
 #: The highest integer that every JSON parser represents exactly.
 NUMBER_MAX = (1 << 53) - 1
 
-RateLimit = Annotated[int, Meta(ge=1, le=OPTIONS["rate"][1])]
+RateLimit = Annotated[int, Meta(ge=1, le=OPTIONS["rate"].maximum)]
 Partitions = Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
 # `extra_json_schema` only feeds the OpenAPI document. msgspec does not enforce it: the handlers do.
 MessageId = Annotated[str, Meta(extra_json_schema={"pattern": identifiers.MESSAGE_ID_PATTERN})]

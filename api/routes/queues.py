@@ -28,7 +28,7 @@ from raftq.api.request.reads import (
 from raftq.api.routes import stats
 from raftq.queues import commands, replies
 from raftq.queues.commands import Backoff, QueueSettings
-from raftq.queues.features.queue_options import OPTIONS_SINCE, RATE_MS
+from raftq.queues.features.queue_options import OPTIONS, QueueOption
 from raftq.queues.views.view import QueueInfo
 from raftq.replication.replica import ReplicaError
 from raftq.requests import NAME_CHARACTERS_MAX, BackoffFields
@@ -47,7 +47,7 @@ async def define(ctx: RequestContext) -> Response:
     # Names of the settings to change if the queue already exists. None means all.
     only: list[str] | None = [] if if_missing else None
     command = commands.DefineQueue(queue, settings, only=only, partitions=_partitions(queue, payload))
-    options = dict.fromkeys(_OPTIONS.values()) | _options(payload)
+    options = dict.fromkeys(OPTIONS) | _options(payload)
     resumes = not if_missing and payload.paused in (False, None)
     try:
         return await _define(ctx, _with_options(ctx, command, options), resumes=resumes)
@@ -62,8 +62,9 @@ def _with_options(
     ctx: RequestContext, command: commands.DefineQueue, options: Mapping[str, int | None]
 ) -> commands.DefineQueue:
     """Return a command that also sets the queue options, unless none is set and the cluster is too old to have any."""
-    if options.get("fair"):
-        check_version(ctx, OPTIONS_SINCE["fair"], "Fair queues")
+    for name, option in OPTIONS.items():
+        if options.get(name) and option.since > commands.DefineQueueWithOptions.since:
+            check_version(ctx, option.since, option.feature_name)
     supports_options = ctx.node.replica.stale().version >= commands.DefineQueueWithOptions.since
     if not any(options.values()) and not (options and supports_options):
         return command
@@ -167,7 +168,7 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
     values: dict[str, Any] = {}
     for name in payload.__struct_fields__:
         value = getattr(payload, name)
-        if value is not UNSET and name != "partitions" and name not in _OPTIONS:
+        if value is not UNSET and name != "partitions" and name not in _OPTION_SETTINGS:
             field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
     if isinstance(payload.dead_letter_queue, str):
@@ -181,12 +182,21 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
 
 def _options(payload: QueueRequest) -> dict[str, int | None]:
     """Return the queue options that the request gives, in their stored names and units. None clears an option."""
-    values = {option: getattr(payload, name) for name, option in _OPTIONS.items()}
-    return {
-        option: (milliseconds(value) if option.endswith("_ms") else int(value)) if value else None
-        for option, value in values.items()
-        if value is not UNSET
-    }
+    values = {name: getattr(payload, option.setting) for name, option in OPTIONS.items()}
+    return {name: _stored_value(OPTIONS[name], value) for name, value in values.items() if value is not UNSET}
+
+
+def _stored_value(option: QueueOption, value: float | None) -> int | None:
+    if not value:
+        return None
+    return milliseconds(value) if option.setting.endswith("_seconds") else int(value)
+
+
+def _response_value(option: QueueOption, stored: int | None) -> Any:
+    value = option.default if stored is None else stored
+    if option.default is False:
+        return bool(value)
+    return value / 1000 if value is not None and option.setting.endswith("_seconds") else value
 
 
 def _identity(value: Any) -> Any:
@@ -213,14 +223,8 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "dead_letter_queue": ("dead_letter_queue", _dead_letter_queue),
     "backoff": ("backoff", _backoff),
 }
-#: Request field -> name of the queue option that stores it (`queues.features.queue_options`).
-_OPTIONS = {
-    "fair": "fair",
-    "result_seconds": "result_ms",
-    "rate_limit": "rate",
-    "group_rate_limit": "group_rate",
-    "rate_seconds": "rate_ms",
-}
+#: The request fields that are stored as queue options.
+_OPTION_SETTINGS = frozenset(option.setting for option in OPTIONS.values())
 
 
 def queue_response(
@@ -244,11 +248,7 @@ def queue_response(
         max_messages=settings.max_messages,
         max_bytes=settings.max_bytes,
         max_leased_per_group=settings.max_leased_per_group,
-        fair="fair" in options,
-        result_seconds=options["result_ms"] / 1000 if "result_ms" in options else None,
-        rate_limit=options.get("rate"),
-        group_rate_limit=options.get("group_rate"),
-        rate_seconds=options.get("rate_ms", RATE_MS) / 1000,
+        **{option.setting: _response_value(option, options.get(name)) for name, option in OPTIONS.items()},
         partitions=partitions,
         stats=counts,
     )

@@ -33,21 +33,52 @@ from raftq.replication.state_machine import Meta
 #: Table: queue key -> the queue's options by name, see `OPTIONS`.
 OPTIONS_TABLE = table(b"O")
 
-#: Name -> (minimum, maximum) of each queue option. A new option needs a new machine version.
-OPTIONS = {
-    #: How long the queue retains the outcomes and results of finished messages.
-    "result_ms": (1000, 30 * 24 * 3_600_000),
-    #: Maximum number of messages leased in any window of `rate_ms`: for the whole queue, and for each group.
-    "rate": (1, 1_000_000),
-    "group_rate": (1, 1_000_000),
-    #: Length of the rate limit's window. The default is `RATE_MS`.
-    "rate_ms": (100, 3_600_000),
-    #: Serve message groups round robin, see `groups.fair_queues`.
-    "fair": (1, 1),
-}
-#: The first machine version that supports an option, if it is later than `DefineQueueWithOptions.since`.
-OPTIONS_SINCE = {"fair": 10}
 RATE_MS = 1000
+
+
+class QueueOption(NamedTuple):
+    """The declaration of a queue option. The state machine and the API derive its validation and conversion from it."""
+
+    #: Name of the setting in the API. A name that ends in `_seconds` is stored in milliseconds.
+    setting: str
+    minimum: int
+    maximum: int
+    #: What the API shows for a queue without the option, in the stored unit. False declares a flag, stored as 1.
+    default: int | None = None
+    #: The first machine version that supports the option, and what needs that version, in the plural, for the error
+    #: text. A new option needs a version that is not released yet.
+    since: int = 9
+    feature_name: str = "Results and rate limits"
+    #: Whether a change of the value calls `Feature.on_limits_change` and wakes long polls. The rate limits do not need
+    #: this flag: they are compared together, as a `RateLimit`.
+    affects_leases: bool = False
+    #: The refusal text for a partitioned queue, if such a queue cannot have the option.
+    partition_refusal: str | None = None
+
+
+_NO_RATE_LIMIT = "rate_limit: a queue with partitions cannot have one. Use a queue without partitions"
+#: All queue options, by their stored names.
+OPTIONS = {
+    #: Serve message groups round robin, see `groups.fair_queues`.
+    "fair": QueueOption(
+        "fair",
+        1,
+        1,
+        default=False,
+        since=10,
+        feature_name="Fair queues",
+        affects_leases=True,
+        partition_refusal="fair: a queue with partitions cannot be fair. Use a queue without partitions",
+    ),
+    #: How long the queue retains the outcomes and results of finished messages.
+    "result_ms": QueueOption("result_seconds", 1000, 30 * 24 * 3_600_000),
+    #: Maximum number of messages leased in any window of `rate_ms`: for the whole queue, and for each group.
+    "rate": QueueOption("rate_limit", 1, 1_000_000, partition_refusal=_NO_RATE_LIMIT),
+    "group_rate": QueueOption("group_rate_limit", 1, 1_000_000, partition_refusal=_NO_RATE_LIMIT),
+    "rate_ms": QueueOption("rate_seconds", 100, 3_600_000, default=RATE_MS),
+}
+#: Stands for an option that does not exist: no value is in its range.
+_UNKNOWN = QueueOption("", 0, -1)
 #: Refusal text for a per-group rate limit on a queue without `max_leased_per_group`.
 GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"
 
@@ -95,10 +126,9 @@ class QueueOptions(NamedValueTable[int], Feature):
         self._hooks = state.hooks
         #: Queue key -> its rate limits, for the queues that have any.
         self.rate_limits: dict[str, RateLimit] = {}
-        #: Keys of the fair queues, which serve their groups round robin.
-        self.fair_queues: set[str] = set()
-        #: Queue key -> how long the queue retains the outcomes of messages, for the queues with `result_ms`.
-        self.result_retention_ms: dict[str, int] = {}
+        #: Option name -> queue key -> value, for the queues that have the option. A feature may keep a reference to the
+        #: dictionary of its option.
+        self.by_name: dict[str, dict[str, int]] = {name: {} for name in OPTIONS}
         for key, value in state.txn.scan(OPTIONS_TABLE, OPTIONS_TABLE + b"\xff"):
             self._index(key[1:].decode(), self._decode(value))
 
@@ -109,16 +139,21 @@ class QueueOptions(NamedValueTable[int], Feature):
         self._hooks.by_queue.clear()
 
     def _index(self, key: str, options: dict[str, int]) -> None:
-        if "result_ms" in options:
-            self.result_retention_ms[key] = options["result_ms"]
-        else:
-            self.result_retention_ms.pop(key, None)
-        (self.fair_queues.add if "fair" in options else self.fair_queues.discard)(key)
+        for name, by_queue in self.by_name.items():
+            if name in options:
+                by_queue[key] = options[name]
+            else:
+                by_queue.pop(key, None)
         limits = RateLimit(options.get("rate_ms", RATE_MS), options.get("rate"), options.get("group_rate"))
         if limits.per_queue is None and limits.per_group is None:
             self.rate_limits.pop(key, None)
         else:
             self.rate_limits[key] = limits
+
+    def lease_rules(self, key: str) -> tuple[RateLimit | int | None, ...]:
+        """Return the values of the options that decide which messages of the queue can be leased, for comparison."""
+        values = [self.by_name[name].get(key) for name, option in OPTIONS.items() if option.affects_leases]
+        return self.rate_limits.get(key), *values
 
     @override
     def on_queue_delete(self, key: str) -> None:
@@ -151,23 +186,18 @@ def define_with_options(
     key, table = command.queue, state.component(QueueOptions)
     keeps = command.create and command.only is not None and exists(state, key)
     options = apply_changes(dict(table.get(key)), {} if keeps else command.options)
-    for name, value in options.items():
-        minimum, maximum = OPTIONS.get(name, (0, -1))
-        if state.cluster.version < OPTIONS_SINCE.get(name, 0):
-            return Refused("conflict", TOO_EARLY), []
-        if not minimum <= value <= maximum:
-            return Refused("invalid", f"{name}: must be a known option, and from {minimum:,} to {maximum:,}"), []
-    refusal = _validate_rates(state, command, options)
+    refusal = _validate(state, command, options)
     if refusal is not None:
         return refusal, []
     reply, effects = partitions.define(state, meta, command)
     if isinstance(reply, Refused):
         return reply, []
-    before, partitioned = (table.rate_limits.get(key), key in table.fair_queues), state.partitioned.get(key)
+    fair_queues, partitioned = table.by_name["fair"], state.partitioned.get(key)
+    rules_before, was_fair = table.lease_rules(key), key in fair_queues
     for queue_key in (key, *(() if partitioned is None else partitioned.queues)):
         table.put(queue_key, options)
-    if (table.rate_limits.get(key), key in table.fair_queues) != before:
-        effects = _change_limits(state, meta, key, reorders=(key in table.fair_queues) != before[1])
+    if table.lease_rules(key) != rules_before:
+        effects = _change_limits(state, meta, key, reorders=(key in fair_queues) != was_fair)
     return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects
 
 
@@ -181,23 +211,30 @@ def define_with_initial_options(
     return reply, effects
 
 
-def _validate_rates(state: State, command: DefineQueueWithOptions, options: dict[str, int]) -> Refused | None:
-    """Return a refusal if the queue cannot have these rate limits, or cannot be fair."""
-    if "fair" in options and (command.partitions is not None or command.queue in state.partitioned):
-        return Refused("invalid", "fair: a queue with partitions cannot be fair. Use a queue without partitions")
-    if options.keys().isdisjoint(("rate", "group_rate")):
-        return None
+def _validate(state: State, command: DefineQueueWithOptions, options: dict[str, int]) -> Refused | None:
+    """Return a refusal if the queue cannot have these options."""
+    for name, value in options.items():
+        option = OPTIONS.get(name, _UNKNOWN)
+        if state.cluster.version < option.since:
+            return Refused("conflict", TOO_EARLY)
+        if not option.minimum <= value <= option.maximum:
+            detail = f"{name}: must be a known option, and from {option.minimum:,} to {option.maximum:,}"
+            return Refused("invalid", detail)
     if command.partitions is not None or command.queue in state.partitioned:
-        return Refused("invalid", "rate_limit: a queue with partitions cannot have one. Use a queue without partitions")
+        for name in options:
+            if (detail_for_partitions := OPTIONS[name].partition_refusal) is not None:
+                return Refused("invalid", detail_for_partitions)
+    if "group_rate" not in options:
+        return None
     queue = state.queues.get_flushed(command.queue)
     new_settings = command.settings if queue is None else definitions.merged(queue.settings, command)
-    if "group_rate" in options and new_settings.max_leased_per_group is None:
+    if new_settings.max_leased_per_group is None:
         return Refused("invalid", GROUP_RATE_NEEDS_GROUPS)
     return None
 
 
 def _change_limits(state: State, meta: Meta, key: str, *, reorders: bool) -> list[Effect]:
-    """Notify the features that the queue's rate limits changed and, with `reorders`, that it became fair or stopped
+    """Notify the features that the queue's limits changed and, with `reorders`, that it became fair or stopped
     being fair.
     """
     queue = state.queues.get_flushed(key)

@@ -210,7 +210,7 @@ class Results(Feature):
     def __init__(self, state: State) -> None:
         self._state, self._txn = state, state.txn
         #: Queue key -> how long the queue retains the outcomes of its messages.
-        self._retention_ms = state.component(QueueOptions).result_retention_ms
+        self._retention_ms = state.component(QueueOptions).by_name["result_ms"]
         #: Numbers of the queues that may have records in JOB. Lookups for other queues are skipped.
         self.queues = set(queues_in(state.txn, JOB))
         #: Messages whose outcome was stored since the last call of `Machine.take_completed`.

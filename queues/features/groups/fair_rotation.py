@@ -57,7 +57,7 @@ class Rotation:
     def __init__(self, state: State) -> None:
         self._txn, self._cluster = state.txn, state.cluster
         #: Keys of the fair queues.
-        self.fair_queues = state.component(QueueOptions).fair_queues
+        self.fair_queues = state.component(QueueOptions).by_name["fair"]
         #: Numbers of the queues that became fair, and still have messages to migrate into their groups.
         self.migrating: set[int] = set()
         self._first_keys = FirstKeyCaches(state.txn, ROTATION)

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from raftq.queues.features.queue_options import OPTIONS_SINCE
+from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client
 from tests.api.routes.messages.test_leases import until
@@ -85,7 +85,7 @@ async def test_if_missing_leaves_an_existing_queue_unchanged(client: Client) -> 
 
 async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     """A setting that is left out gets its default with PUT, and stays with PATCH. null means the default."""
-    client.replica.apply(SetVersion(OPTIONS_SINCE["fair"]))
+    client.replica.apply(SetVersion(OPTIONS["fair"].since))
     put = await client("PUT", "/v1/queues/jobs", ALL)
     assert put.json == DEFAULTS | ALL
     assert (await client("GET", "/v1/queues/jobs")).json == put.json
@@ -105,7 +105,7 @@ async def test_a_queue_is_fair_only_once_every_node_knows_turns_and_without_part
     early = await client("PUT", "/v1/queues/jobs", {"fair": True})
     assert (early.status, early.json["reason"], early.json["applied"]) == (409, "version", "no")
     assert (await client("PUT", "/v1/queues/jobs", {"fair": False})).json["fair"] is False
-    client.replica.apply(SetVersion(OPTIONS_SINCE["fair"]))
+    client.replica.apply(SetVersion(OPTIONS["fair"].since))
     refused = await client("PUT", "/v1/queues/many", {"fair": True, "partitions": 2})
     assert (refused.status, refused.json["field"]) == (422, "fair")
     assert (await client("PATCH", "/v1/queues/jobs", {"fair": True})).json["fair"] is True

@@ -21,7 +21,7 @@ from raftq.queues.commands import (
     Slots,
 )
 from raftq.queues.features.groups.fair_queues import MIGRATION, FairQueues
-from raftq.queues.features.queue_options import OPTIONS_SINCE
+from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import SetVersion
 from tests.queues.model.strategies import RETURNS, small
 
@@ -90,7 +90,7 @@ class TurnRules(RuleBasedStateMachine):
         steps: list[tuple[int, Any]],
         kind: type[Lease],
     ) -> None:
-        self.do(SetVersion(OPTIONS_SINCE["fair"]))
+        self.do(SetVersion(OPTIONS["fair"].since))
         if purges:
             self.do(PurgeQueue("default/a"))
         self.do(DefineQueue("default/a", QueueSettings(), only=[]))

@@ -23,7 +23,7 @@ from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_E
 from raftq.chaos.simulation.reference.queue_state import Queue
 from raftq.queues import commands, replies
 from raftq.queues.commands import DefineQueue
-from raftq.queues.features.queue_options import OPTIONS, OPTIONS_SINCE, RATE_MS
+from raftq.queues.features.queue_options import OPTIONS, RATE_MS
 from raftq.queues.replies import QueueDefined, Refused, Reply
 from raftq.replication.state_machine import Meta
 
@@ -89,10 +89,11 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
     changes = {} if owner is not None and command.create and command.only is not None else command.options
     options = {name: value for name, value in sorted((before | changes).items()) if value is not None}
     for name, value in options.items():
-        if model.version < OPTIONS_SINCE.get(name, 0):
+        if name not in OPTIONS:
+            return INVALID
+        if model.version < OPTIONS[name].since:
             return TOO_EARLY
-        least, most = OPTIONS.get(name, (0, -1))
-        if not least <= value <= most:
+        if not OPTIONS[name].minimum <= value <= OPTIONS[name].maximum:
             return INVALID
     if "fair" in options and (command.partitions is not None or key in model.partitioned):
         return INVALID
