@@ -19,7 +19,7 @@ from aiohttp import WSCloseCode
 
 from raftq.api.http import identifiers, problems
 from raftq.api.interfaces import Node
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.commands import QueueSettings
 from raftq.queues.views.view import QueueInfo
 from raftq.replication.replica import NotLeader, PeerStatus

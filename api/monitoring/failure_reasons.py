@@ -15,7 +15,7 @@ from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import requested_view, require_unpartitioned_queue
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues import message_format
 from raftq.queues.views.view import PeekedMessage, View
 

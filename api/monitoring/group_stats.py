@@ -11,7 +11,7 @@ from raftq.api.http.response_schemas import Count, Milliseconds, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import PAGE_MAX, int_parameter, requested_view, require_unpartitioned_queue
-from raftq.api.state.scans import RECORDS_PER_STEP
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues.active_leases import LeasedMessageInfo
 from raftq.queues.features.groups.tables import GroupRecord
 from raftq.queues.views.view import View

@@ -27,7 +27,7 @@ from raftq.api.request.reads import (
     require_unpartitioned_queue,
 )
 from raftq.api.routes.messages import job_status, large_json, message_responses
-from raftq.api.state.scans import RECORDS_PER_STEP
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import message_format
 from raftq.queues.counters import COUNTS
 from raftq.queues.features.topics import filters

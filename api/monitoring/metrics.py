@@ -28,7 +28,7 @@ from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
 from raftq.api.request.reads import name_parameter
 from raftq.api.routes.stats import age_seconds
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.queues.views.view import QueueCounters, View
 from raftq.replication.replica import NotLeader, Replica

@@ -19,8 +19,8 @@ import msgspec
 from raftq.api.http.response_schemas import Milliseconds, ResponseStruct
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.time_series import FIELDS, HOUR_MS, Resolution, Series, Values, constant_series, empty_series
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.api.state.monitoring_file import MonitoringFile
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.counters import COUNTS, TOTALS
 from raftq.replication.replica import NotLeader
 

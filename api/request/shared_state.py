@@ -17,11 +17,11 @@ from raftq.api.request.open_websockets import OpenWebSockets
 from raftq.api.state.admission import Admission
 from raftq.api.state.completion_waiters import CompletionWaiters
 from raftq.api.state.consumer_records import ConsumerTracker
+from raftq.api.state.incremental_scans import Scanner
 from raftq.api.state.long_poll_waiters import Waiters
 from raftq.api.state.loop_throttle import LoopThrottle, Signal
 from raftq.api.state.oldest_message import OldestMessageFinder
 from raftq.api.state.producer_records import ProducerTracker
-from raftq.api.state.scans import Scanner
 from raftq.replication.stage_metrics import Histogram
 
 

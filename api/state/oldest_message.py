@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from time import monotonic
 
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.views.view import QueueCounters, View
 from raftq.replication.replica import NotLeader, Replica
 

@@ -24,7 +24,7 @@ from raftq.api.monitoring.causes.worker_rules import SILENT_MS, LeaseFacts
 from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
-from raftq.api.state.scans import RECORDS_PER_STEP, Scanner
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
 
 #: How long the result of a search over all queues is reused.

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from raftq.api.monitoring import failure_reasons
 from raftq.api.monitoring.failure_reasons import ReasonCount
-from raftq.api.state.scans import Scanner
+from raftq.api.state.incremental_scans import Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.view import View
 

@@ -22,7 +22,7 @@ from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import catch_up_for_targets, linearizable_view, require_queue, up_to_date_view
-from raftq.api.state.scans import RECORDS_PER_STEP
+from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import LeasedMessage, View

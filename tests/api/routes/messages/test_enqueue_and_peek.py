@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftq.api.interfaces import Limits
-from raftq.api.state.scans import Scanner
+from raftq.api.state.incremental_scans import Scanner
 from raftq.queues import message_format
 from tests.api.conftest import Client, Serve
 

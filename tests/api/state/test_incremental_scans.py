@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from raftq.api.state import scans
+from raftq.api.state import incremental_scans
 from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import Enqueue, EnqueuePart
@@ -129,7 +129,7 @@ async def test_a_step_reads_a_bounded_number_of_records(
     looking.cancel()
     assert reply.status == 200, reply
     assert total >= MANY
-    assert most <= 6 * scans.RECORDS_PER_STEP
+    assert most <= 6 * incremental_scans.RECORDS_PER_STEP
     if "json" in reply.headers["Content-Type"]:
         [listed] = [value for value in reply.json.values() if isinstance(value, list | dict)]
         assert len(listed) == MANY
@@ -152,11 +152,11 @@ async def test_a_list_shows_changes_between_its_steps(client: Client) -> None:
 async def test_a_read_ends_when_its_client_leaves(client: Client, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     fill(client, MANY)
     steps = 0
-    step = scans.Scanner.step
+    step = incremental_scans.Scanner.step
     second = asyncio.Event()
     goes_on = asyncio.Event()
 
-    async def counted(self: scans.Scanner, look: Any) -> Any:
+    async def counted(self: incremental_scans.Scanner, look: Any) -> Any:
         nonlocal steps
         steps += 1
         if steps == 2:
@@ -164,7 +164,7 @@ async def test_a_read_ends_when_its_client_leaves(client: Client, path: str, mon
             await goes_on.wait()
         return await step(self, look)
 
-    monkeypatch.setattr(scans.Scanner, "step", counted)
+    monkeypatch.setattr(incremental_scans.Scanner, "step", counted)
     asked = asyncio.ensure_future(client("GET", path))
     await second.wait()
     asked.cancel()
@@ -262,7 +262,7 @@ async def test_each_request_is_authorized_by_itself(serve: Serve) -> None:
 
 
 async def test_a_client_with_too_many_lists_gets_429(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scans, "_REQUESTS_MAX", 3)
+    monkeypatch.setattr(incremental_scans, "_REQUESTS_MAX", 3)
     client = await serve()
     async with held(client):
         asked = [asyncio.ensure_future(client("GET", "/v1/queues")) for _ in range(3)]
@@ -276,7 +276,7 @@ async def test_a_client_with_too_many_lists_gets_429(serve: Serve, monkeypatch: 
 async def test_a_scrape_waits_a_bounded_time_for_the_previous_one(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(scans, "_WAIT_SECONDS", 0)
+    monkeypatch.setattr(incremental_scans, "_WAIT_SECONDS", 0)
     async with client.node.api.shared.scanner.exclusive():
         refused = await client("GET", DETAILED)
         assert (refused.status, refused.headers["Retry-After"]) == (429, "1")
