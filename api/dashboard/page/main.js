@@ -1,6 +1,6 @@
 // The dashboard's entry point: signs in, connects to the event stream, and shows the view that the URL names.
 
-import { clearCauses } from "./cause_cache.js";
+import { clearCauses } from "./diagnostics_cache.js";
 import { cancelDialogs, notice } from "./dialog.js";
 import { h, render } from "./dom.js";
 import * as header from "./header.js";

@@ -1,6 +1,6 @@
 // The Overview, the dashboard's first view: a status headline, the causes of stuck work, charts, and the nodes.
 
-import { currentCauses } from "./cause_cache.js";
+import { currentCauses } from "./diagnostics_cache.js";
 import { causeList } from "./cause_list.js";
 import { h, render } from "./dom.js";
 import { gettingStarted } from "./getting_started.js";

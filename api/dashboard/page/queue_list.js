@@ -1,6 +1,6 @@
 // The Queues view: all queues in one sortable table, filtered as the user types.
 
-import { currentCauses } from "./cause_cache.js";
+import { currentCauses } from "./diagnostics_cache.js";
 import { causeTitle } from "./cause_types.js";
 import { h, render } from "./dom.js";
 import { age, count, inLocalTime, pluralize, rate } from "./format.js";
