@@ -9,7 +9,7 @@ import { menu } from "./menu.js";
 import { mute } from "./mute_causes.js";
 import { may } from "./permissions.js";
 import { Sparklines } from "./sparklines.js";
-import { inUse, keepOrder } from "./stable_lists.js";
+import { inUse, keepOrder } from "./freeze_rows_on_hover.js";
 
 const ROWS_MAX = 20;
 /** If more queues than this have the same cause, they are collapsed into one row. */

@@ -7,7 +7,7 @@ import { runBulkAction } from "./message_actions.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { urlOf, withFilter } from "./routing.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const POLL_MS = 10000;
 

@@ -7,7 +7,7 @@ import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { urlOf, withFilter } from "./routing.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const PAGE_SIZE = 100;
 /** Offer "End lease" only for leases at least this old. For short leases the button would vanish before it could be clicked. */

@@ -6,7 +6,7 @@ import { age, count } from "./format.js";
 import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const COLUMNS = { Worker: "", Now: "", Leased: "number", Since: "number", "Messages taken in all": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };

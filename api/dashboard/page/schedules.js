@@ -7,7 +7,7 @@ import { getAll, path } from "./http.js";
 import { queueLink, topicLink } from "./links.js";
 import { bodyFields, readBody } from "./message_form.js";
 import { may } from "./permissions.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const POLL_MS = 5000;
 

@@ -1,7 +1,7 @@
 // A sortable, virtualized table for thousands of rows: only the visible rows are rendered.
 
 import { h, render } from "./dom.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 const OVERSCAN_ROWS = 4;
 

@@ -4,7 +4,7 @@ import { field, requestDialog } from "./dialog.js";
 import { h, render, simpleTable } from "./dom.js";
 import { time } from "./format.js";
 import { getAll, path } from "./http.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 export const tokens = () => {
   const list = h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": "Tokens" });

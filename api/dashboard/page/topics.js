@@ -9,7 +9,7 @@ import { menu } from "./menu.js";
 import { messageFields, parseJsonField, readMessage } from "./message_form.js";
 import { may } from "./permissions.js";
 import { urlOf } from "./routing.js";
-import { disableIfGone, stableRows } from "./stable_lists.js";
+import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
 
 export const topics = () => {
   const list = h("div");
