@@ -1,6 +1,6 @@
 """raftq: a Raft-replicated message queue for work you cannot lose.
 
-This package exports the client's public names (`client/public.py`). They are imported lazily, since nodes do not need
+This package exports the client's public names (`client/exports.py`). They are imported lazily, since nodes do not need
 them. The modules next to this file are helpers that the client, the nodes and the command line share.
 """
 
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 __version__ = "0.5.0"
 
 if TYPE_CHECKING:
-    from raftq.client.public import *  # noqa: F403
+    from raftq.client.exports import *  # noqa: F403
 else:
 
     def __getattr__(name: str) -> Any:
@@ -21,7 +21,7 @@ else:
 
         Python also calls this for `from raftq import units`, before it imports that module."""
         if name == "__all__" or not (name.startswith("_") or find_spec(f"{__name__}.{name}")):
-            public = import_module("raftq.client.public")
+            public = import_module("raftq.client.exports")
             if name == "__all__" or name in public.__all__:
                 return globals().setdefault(name, getattr(public, name))
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
@@ -29,4 +29,4 @@ else:
     def __dir__() -> list[str]:
         """Return the public names, for completion in editors and shells."""
         special = [name for name in globals() if name.startswith("__")]
-        return sorted({*special, *import_module("raftq.client.public").__all__})
+        return sorted({*special, *import_module("raftq.client.exports").__all__})

@@ -10,18 +10,18 @@ import sys
 import pytest
 
 import raftq
-from raftq.client import errors, public
+from raftq.client import errors, exports
 
 
 def test_exactly_the_public_names_exist() -> None:
-    assert raftq.__all__ == public.__all__  # type: ignore[attr-defined]
-    there = {name for name in vars(public) if name[0].isupper()}
-    assert there == set(public.__all__)
-    assert [getattr(raftq, name) for name in public.__all__] == [getattr(public, name) for name in public.__all__]
+    assert raftq.__all__ == exports.__all__  # type: ignore[attr-defined]
+    there = {name for name in vars(exports) if name[0].isupper()}
+    assert there == set(exports.__all__)
+    assert [getattr(raftq, name) for name in exports.__all__] == [getattr(exports, name) for name in exports.__all__]
 
 
 def test_dir_lists_only_public_names() -> None:
-    assert {name for name in dir(raftq) if not name.startswith("__")} == set(public.__all__)
+    assert {name for name in dir(raftq) if not name.startswith("__")} == set(exports.__all__)
     assert "__version__" in dir(raftq)
 
 
@@ -32,7 +32,7 @@ def test_other_names_are_not_attributes() -> None:
 
 def test_all_errors_except_those_of_files_are_public() -> None:
     tree = {name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, Exception)}
-    assert tree - set(public.__all__) == {"FileRefused", "FileInUse"}
+    assert tree - set(exports.__all__) == {"FileRefused", "FileInUse"}
 
 
 def modules_after(program: str) -> set[str]:
