@@ -1,7 +1,7 @@
 """Benchmark of isolation between clients: the latency of a quiet client, alone and next to noisy neighbours.
 
 A noisy neighbour is a client that sends as much as it can. All clients use the leader. The quiet client has its own IP
-address and sends one request at a time (`quiet_client.py`).
+address and sends one request at a time (`latency_probe.py`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 from raftq.bench import cluster, load_generator, load_result, request_scripts
 from raftq.bench.connection import BenchmarkError, encode_request
-from raftq.bench.quiet_client import QuietClient, QuietClientResult
+from raftq.bench.latency_probe import QuietClient, QuietClientResult
 from raftq.bench.report import BenchmarkResult, Table, print_progress
 from raftq.bench.request_scripts import Conversation, Done, Script
 from raftq.bench.thresholds import at_most, format_number
