@@ -25,7 +25,7 @@ class CommandEntry(NamedTuple):
 
 COMMANDS = {
     "up": CommandEntry("raftq.cli.up", "Run a cluster on this machine."),
-    "trial": CommandEntry("raftq.cli.trial_node", "Run a single node for tests and first looks."),
+    "trial": CommandEntry("raftq.cli.local_dev_node", "Run a single node for tests and first looks."),
     "kill": CommandEntry("raftq.cli.local_nodes", "Kill a node of the cluster that `raftq up` runs."),
     "start": CommandEntry("raftq.cli.local_nodes", "Start a node that `raftq kill` killed."),
     "node": CommandEntry("raftq.cli.node", "Run one node."),
