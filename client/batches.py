@@ -43,7 +43,7 @@ class SendRequest(Protocol):
 
 
 class Batch:
-    """A handle of one batch: see `AsyncClient.batch`.
+    """A batch: a set of jobs that complete together. `AsyncClient.batch` returns this handle.
 
     `async with client.batch(...) as batch:` creates the batch, and closes it at the end of the block. If the block
     raises, the batch stays open: continue it with the same call, or let it fail after its `open_seconds`.

@@ -191,7 +191,7 @@ class BlockStore:
         self._stats_cache: dict[bytes, BlockStats] = {}
 
     def append(self, queue: int, priority: int, first: int, count: int, blob: bytes, enqueued_at_ms: int) -> None:
-        """Append messages to the main list of their priority.
+        """Append new ready messages to the table BLOCK, which leases read in order for each priority.
 
         Small enqueues are coalesced with the preceding messages.
         """
@@ -263,7 +263,7 @@ class BlockStore:
                 yield first + gone, count, self.get(key).size(gone, count) if gone else block.bytes
 
     def blocks_from_head(self, queue: int, head: Head) -> Iterator[tuple[Block, int]]:
-        """Yield each block of the main list from the head on, with the index of its first undelivered message."""
+        """Yield each block in BLOCK that has never-delivered messages, with the index of the first such message."""
         number, remaining, end = head.block, head.unread, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]
         while remaining:
             key = keys.position_key(keys.BLOCK, queue, head.priority, number)

@@ -256,7 +256,8 @@ def _put(
 ) -> int:
     """Store new messages as one block, and return the sequence number of the first.
 
-    They are appended to the main list, unless they are delayed or `in_side_table` is set.
+    They are appended to the table BLOCK, which leases read in order. If they are delayed or `in_side_table` is set,
+    they go to SIDE_BLOCK, which that scan skips.
     """
     first = queue.next_number
     size = len(blob) - 4 - 4 * count

@@ -4,8 +4,9 @@ A message starts to age when the delay that it was enqueued with ends, or at its
 after a nack or a release does not change this start time.
 
 Without delays, the first ready message of a priority is its oldest. A delayed message returns to its original position,
-so it can be ahead of older messages. While a queue has such messages, its ready messages outside the main list (see
-`ready_messages`) are therefore indexed by start time. The main list contains no delayed messages and needs no index.
+so it can be ahead of older messages. While a queue has such messages, its ready messages that were returned or are
+owned by a feature are therefore indexed by start time. The other ready messages (the main list) were never delayed or
+delivered, so they are in order of age and need no index.
 
 Owns the tables DELAY_END and AGE. Invariants: each record in DELAY_END has a live message. AGE contains only ready
 messages. The oldest ready message of a priority is its first ready message, the first message of the main list, or the
@@ -115,8 +116,8 @@ class AgeIndex:
     # The index of ready messages by age
 
     def add(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Add ready messages outside the main list to the age index, if a delayed message is or may get
-        ahead of them.
+        """Add ready messages that were returned or are owned by a feature to the age index, if a delayed message is or
+        may get ahead of them.
         """
         if self._cluster.version < AGES_VERSION:
             return

@@ -107,7 +107,7 @@ class ReadyMessages:
         self._first_returned = FirstKeyCaches(txn, keys.RETURNED)
 
     def add_new(self, queue: QueueRecord, priority: int, first: int, count: int) -> None:
-        """Count new ready messages that were appended to the main list of their priority."""
+        """Count new ready messages that were appended to the table BLOCK at this priority."""
         head = _head(queue, priority) or _new_head(queue, priority, first)
         head.unread += count
         queue.ready += count
@@ -166,8 +166,8 @@ class ReadyMessages:
         for feature in features:
             feature.before_take(queue, selection)
         for head in queue.heads:
-            # Collects the ranges to remove from the age index. Messages of the main list are never indexed, so a plain
-            # lease does not touch the index.
+            # Collects the ranges to remove from the age index. Messages that are read from BLOCK in order are never
+            # indexed, so a plain lease does not touch the index.
             indexed: list[MessageRange] = []
             while not selection.full and (found := self._next(queue, head, selection, features)) is not None:
                 key, owner = found
@@ -345,7 +345,7 @@ class ReadyMessages:
     def _remove_from_main_list(
         self, queue: QueueRecord, head: Head, number: int, count_max: int
     ) -> MessageRange | None:
-        """Take messages out of a block of the main list.
+        """Take never-delivered messages out of a block in the table BLOCK.
 
         The block's other undelivered messages move to RETURNED, and a block that the head has not reached yet moves to
         SIDE_BLOCK.

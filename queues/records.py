@@ -89,14 +89,14 @@ class Cluster(msgspec.Struct, array_like=True, gc=False):
 class Head(msgspec.Struct, array_like=True, gc=False):
     """The read cursor in one priority of a queue.
 
-    Messages of the main list from sequence number `number` on were never leased.
+    The messages in the table BLOCK from sequence number `number` on were never leased.
     """
 
     priority: int
     number: int
     #: First sequence number of the block that contains `number`. Equal to `number` if the head is not within a block.
     block: int
-    #: Number of never-delivered messages in the main list, from the head on.
+    #: Number of never-delivered messages in the table BLOCK, from the head on.
     unread: int = 0
     #: Number of ready messages of this priority in the table RETURNED.
     returned: int = 0

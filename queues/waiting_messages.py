@@ -161,7 +161,8 @@ class WaitingMessages:
         """Take out up to `count_max` consecutive ready or delayed messages from sequence number `number` on, all from
         the same range. Return None if the message `number` is not waiting.
 
-        The caller must free the messages at once, because their block may remain in the main list without them.
+        The caller must free the messages at once, because their block may remain in the table BLOCK, where leases read
+        it, without them.
         """
         ready = self.ready.remove(queue, priority, number, count_max)
         return ready or self.remove_delayed(queue, priority, number, count_max)

@@ -13,7 +13,7 @@ import msgspec
 
 from raftq.replication.stage_metrics import Stages
 
-#: The type of a read's result, see `state_machine.StateMachine.view`.
+#: The type of a read's result: the read-only view that the state machine offers of its tables.
 View = TypeVar("View")
 
 

@@ -36,8 +36,8 @@ _UNTIL_AT, _LIMIT_AT = 8, 16
 
 
 class GuardSlot(NamedTuple):
-    """A lease's record in the memory shared with the guard: its byte offset, and the unique number of the lease that
-    occupies it.
+    """A lease's record in the memory shared with the helper process that extends leases: its byte offset, and the
+    unique number of the lease that occupies it.
     """
 
     offset: int
@@ -59,7 +59,12 @@ class SharedLeases:
         self._heartbeat_at = monotonic()
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Store a lease in a free record, or return None if it does not fit. The arguments are the fields of `HELD`."""
+        """Store a lease in a free record, or return None if it does not fit.
+
+        text: the queue name, a space and the receipt; or the JSON of a pending lease request instead of the receipt.
+        until: the monotonic time at which the lease expires.
+        limit: the monotonic time after which the helper process stops extending the lease, or 0 for no limit.
+        """
         encoded = text.encode()
         if not self._free or len(encoded) > TEXT_BYTES:
             return None
@@ -81,7 +86,7 @@ class SharedLeases:
         _TIME.pack_into(self._memory, slot.offset + _LIMIT_AT, limit)
 
     def extended_until(self, slot: GuardSlot) -> float:
-        """Return the monotonic time until which the guard has extended the lease, or 0 if it has not."""
+        """Return the monotonic time until which the helper process has extended the lease, or 0 if it has not."""
         number, until = EXTENDED.unpack_from(self._memory, slot.offset + EXTENDED_AT)
         return float(until) if number == slot.number else 0.0
 
@@ -116,7 +121,7 @@ _log = Log("raftq.client")
 
 
 class ClusterAccess(NamedTuple):
-    """What the guard process needs to send requests to the cluster."""
+    """What the lease-extending helper process needs to send requests to the cluster."""
 
     #: Node URLs, in the order in which to try them.
     nodes: list[str]
@@ -125,7 +130,8 @@ class ClusterAccess(NamedTuple):
 
 
 class LeaseGuard:
-    """Starts and controls the guard process. Raises OSError if the process cannot start.
+    """Starts and controls the helper process that extends leases while this process is blocked. Raises OSError if the
+    process cannot start.
 
     access: returns the current node URLs, headers and CA file.
     """
@@ -144,14 +150,19 @@ class LeaseGuard:
         self.close = weakref.finalize(self, _kill, self._process, os.getpid())
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Register a lease with the guard: see `SharedLeases.add`."""
+        """Have the helper process extend a lease while this process is blocked. Return None if there is no room.
+
+        text: the queue name, a space and the receipt; or the JSON of a pending lease request instead of the receipt.
+        until: the monotonic time at which the lease expires.
+        limit: the monotonic time after which the lease is no longer extended, or 0 for no limit.
+        """
         if lease_seconds < self._shortest_seconds:
             self._shortest_seconds = lease_seconds
             self.heartbeat()
         return self.leases.add(text, lease_seconds, until, limit)
 
     def heartbeat(self) -> None:
-        """Record that this process is not blocked, and send the guard its configuration if that has changed."""
+        """Record that this process is not blocked, and send the helper process its configuration if that changed."""
         self.leases.heartbeat()
         config = {"process": os.getpid(), "lease_seconds": self._shortest_seconds, **self._access()._asdict()}
         line = json.dumps(config).encode() + b"\n"
@@ -161,7 +172,7 @@ class LeaseGuard:
             with suppress(OSError):
                 if self._process.stdin.write(line) == len(line):
                     return
-            _log.warning("the process that extends leases while this one is blocked has ended, or does not answer")
+            _log.warning("the process that extends leases while this one is blocked has exited, or does not respond")
             self.close()
 
 
@@ -188,7 +199,8 @@ def _can_start_processes() -> bool:
 
 def _spawn(file: int) -> subprocess.Popen[bytes]:
     # These signals may be sent to all processes of a terminal or service while the program is still finishing its work,
-    # and the guard must survive them. A child process inherits the signal mask of the thread that starts it.
+    # and the helper process that extends its leases must survive them. A child process inherits the signal mask of the
+    # thread that starts it.
     blocked = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
     try:
         return subprocess.Popen(  # noqa: S603 - our own program

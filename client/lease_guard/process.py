@@ -17,14 +17,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-#: How long the guard extends the leases of a blocked parent process, if the job has no timeout of its own.
+#: How long this process extends the leases of a blocked parent process, if the job has no timeout of its own.
 SILENT_SECONDS_MAX = 1800.0
-#: The guard extends a lease if less than half of it is left and the parent has sent no heartbeat for a quarter of it. A
-#: responsive parent would have extended the lease long before.
+#: This process extends a lease if less than half of it is left and the parent has sent no heartbeat for a quarter of
+#: it. A responsive parent would have extended the lease long before.
 REMAINING_FRACTION = 0.5
 SILENT_FRACTION = 0.25
-#: Like REMAINING_FRACTION, for a lease request whose response the blocked parent has not read: the guard releases those
-#: messages. The parent extends any lease older than half its length before using it, and so notices the release.
+#: Like REMAINING_FRACTION, for a lease request whose response the blocked parent has not read: this process releases
+#: those messages. The parent extends any lease older than half its length before using it, and so notices the release.
 UNREAD_REMAINING_FRACTION = 0.4
 #: Number of checks during the shortest lease.
 CHECKS_PER_LEASE = 12
@@ -39,8 +39,8 @@ HEADER = struct.Struct("<dQ")
 #: The text is the queue name, a space and the receipt. A pending lease request has its JSON instead of a receipt.
 TEXT_BYTES = 440
 HELD = struct.Struct("<QdddH")
-#: Fields that the guard writes in each record: the lease number, and the monotonic time until which it has extended the
-#: lease.
+#: Fields that this process writes in each record: the lease number, and the monotonic time until which it has extended
+#: the lease.
 EXTENDED = struct.Struct("<Qd")
 EXTENDED_AT = 496
 RECORD_BYTES = 512

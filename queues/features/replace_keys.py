@@ -4,8 +4,8 @@ A new message removes the older message if that is ready or delayed. If the olde
 superseded: its worker may still ack it, and any other end of the lease removes it.
 
 Owns the tables REPLACE_KEY and NEWEST. Invariant: every live message with a replace key has a record in REPLACE_KEY,
-and NEWEST points to the newest message of each key. Each such message is stored in a side block of its own, so that
-other messages need no lookup.
+and NEWEST points to the newest message of each key. Each such message is stored in a block of its own in the table
+SIDE_BLOCK, so that other messages need no lookup.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ NEWEST = table(b"k", cleanup_order=12)
 
 #: Stored instead of a message's replace key once a newer message with the same key exists.
 _SUPERSEDED = b""
-#: The mark of a new message: its replace key, and its index in the enqueue, which ensures that no two such messages
-#: share a block.
+#: What `mark_new_messages` attaches to a new message: its replace key, and its index in the enqueue, which ensures that
+#: no two such messages share a block.
 _Mark = tuple[str, int]
 
 

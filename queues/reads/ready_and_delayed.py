@@ -131,8 +131,8 @@ class WaitingReads(BaseReads):
         )
 
     def _outside_main_list(self, queue: QueueRecord, head: Head, number: int) -> list[Iterator[WaitingMessage]]:
-        """Return iterators over the ready messages outside the queue's main list: returned messages, and messages that
-        features own.
+        """Return iterators over the ready messages that are not found by reading BLOCK in order: messages that are
+        ready again after a lease or a delay, and messages that features own.
         """
         owned = [
             feature.ready_ranges(queue, head.priority, number) for feature in self._state.hooks.by_queue[queue.number]

@@ -82,9 +82,9 @@ class Forwarder:
         #: Log index -> (term, position in the entry -> command number), for forwarded commands whose entry is not
         #: applied here yet.
         self._positions: dict[int, tuple[int, dict[int, int]]] = {}
-        #: Reads that wait for the next ReadIndex request. Below: the reads of the request in flight, its number, and
-        #: when it was sent.
+        #: Reads that wait for the next ReadIndex request.
         self._unsent_reads: list[asyncio.Future[Any]] = []
+        #: The reads that the ReadIndex request in flight serves, that request's number, and when it was sent.
         self._requested_reads: list[asyncio.Future[Any]] = []
         self._read_request_number, self._read_requested_at = (
             self._next_number,

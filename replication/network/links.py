@@ -32,8 +32,8 @@ QUEUED_BYTES_MAX: Final = 64 << 20
 #: Send buffer limit of each side lane (the connections for snapshots and for forwarded commands). Beyond it, messages
 #: larger than `SMALL_BYTES` are dropped.
 SIDE_QUEUED_BYTES_MAX: Final[dict[Lane, int]] = {"bulk": 4 << 20, "work": 32 << 20}
-#: Frames up to this size are never dropped from a side lane, because the peer could not learn their content in another
-#: way.
+#: Frames up to this size are never dropped from the connections for snapshots and forwarded commands, because the peer
+#: could not learn their content in another way.
 SMALL_BYTES: Final = 64 << 10
 #: Idle timeout of a snapshot ("bulk") connection. It is closed after one to two times this period without progress.
 BULK_IDLE_SECONDS: Final = 5.0
@@ -143,7 +143,7 @@ class Links(ABC):
             self._on_disconnected(peer.node)
 
     def report_side_loss(self, peer: Peer, lane: Lane) -> None:
-        """Handle the loss of a side lane while the main connection is still up.
+        """Handle the loss of a connection for snapshots or forwarded commands while the Raft connection is still up.
 
         Only the "work" lane's loss is reported.
         """

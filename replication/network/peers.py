@@ -2,7 +2,8 @@
 
 A peer is another member, or a guest: a non-member that was admitted, for as long as it stays connected. `Peers` never
 interprets a message, and reports nothing about a node that it did not admit. It drops messages that cannot be sent now,
-except that a side lane (see `links`) buffers messages during its handshake.
+except that the extra connections for snapshots and forwarded commands (the side lanes) buffer messages during their
+handshake.
 """
 
 from __future__ import annotations
@@ -115,7 +116,8 @@ class Peers(Links):
         """Send `message` to the reachable nodes among `nodes`, and return their ids. For the other nodes the message is
         dropped.
 
-        On a side lane, a large message is also dropped if the node's send buffer is full. The node stays connected.
+        On the lanes "bulk" (snapshots) and "work" (forwarded commands), a large message is also dropped if the node's
+        send buffer is full. The node stays connected.
         """
         reached: list[str] = []
         data = mac_data = None
@@ -213,7 +215,7 @@ class Peers(Links):
     def _link(self, node: str, lane: Lane = "main") -> DialedLink | None:
         """Return the outgoing connection to `node` on this lane.
 
-        A side lane is dialed on demand, and may still be in its handshake.
+        A connection for snapshots or forwarded commands is dialed on demand, and may still be in its handshake.
         """
         peer = self._peers.get(node)
         if peer is None or (main := peer.dialed) is None or main.closing():
@@ -250,7 +252,7 @@ class Peers(Links):
             pause = min(pause * 2, REDIAL_SECONDS_MAX)
 
     async def _dial_side(self, peer: Peer, link: SideLink) -> None:
-        """Run a side lane's connection until it closes.
+        """Run a connection for snapshots or forwarded commands until it closes.
 
         If its handshake failed, drop the lane's messages for a while before redialing.
         """

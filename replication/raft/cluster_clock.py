@@ -38,8 +38,9 @@ class ClusterClock:
     def __init__(self, monotonic: Callable[[], float], wall: Callable[[], float]) -> None:
         """`monotonic` and `wall` are this node's clocks. Both return seconds."""
         self._monotonic, self._wall = monotonic, wall
-        #: Leader: the timestamps of the last log entry. Below: the lease time and the monotonic time at its election.
+        #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
+        #: Leader: the lease time and the monotonic time when this node was elected.
         self._led_from_ms, self._since = 0, 0.0
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None

@@ -63,8 +63,9 @@ class _Download:
         self.bytes: int = message["bytes"]
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
-        #: Offset -> when that chunk was first requested. Below: the chunks that have arrived and are not written yet.
+        #: Offset -> when that chunk was first requested.
         self.requested_at: dict[int, float] = {}
+        #: Offset -> a chunk that has arrived and is not written yet.
         self.arrived: dict[int, bytes] = {}
         self.last_arrival = self.last_request = now
         self.retry_seconds = RETRY_SECONDS_MIN

@@ -78,8 +78,8 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     parent: PartId | None = None
     #: Hash of the `CreateBatch` command, to recognize a repeated creation of the same batch.
     digest: bytes = b""
-    #: If true, a dead-lettered part counts as lost, and the batch does not wait for it. An unnamed batch sets this if
-    #: its chain has a follow-up for failures.
+    #: If true, a dead-lettered part is finished without success (outcome "lost"), so the batch does not wait for it. An
+    #: unnamed batch sets this if its chain has a follow-up for failures.
     dead_letter_ends_part: bool = False
     #: How long the results of the parts are retained after the batch completes.
     keep_ms: int = 0
@@ -609,7 +609,7 @@ class Batches(Feature):
         self.add(part_id, position, 1, dead=not is_redriven)
 
     def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:
-        """Count as lost the parts that a purge or the deletion of their queue removed."""
+        """Finish the parts that a purge or the deletion of their queue removed, as unsuccessful (outcome "lost")."""
         record = decode_parts(value)
         if record.dead:
             self._count_dead_parts(record.batch, keys.queue_of(key), -record.live_count)

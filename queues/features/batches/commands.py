@@ -50,8 +50,8 @@ class CreateBatch(QueueCommand, tag=44):
     open_ms: int
     #: How long the results of the parts are retained after the batch completes.
     keep_ms: int
-    #: If true, a dead-lettered part counts as lost. If false, the batch waits until the dead letter is redriven or
-    #: removed.
+    #: If true, a dead-lettered message of the batch is finished without success, and the batch does not wait for it. If
+    #: false, the batch waits until the dead letter is redriven or removed.
     dead_letter_ends_part: bool = False
 
     @override

@@ -1,17 +1,17 @@
 """Fair queues: within a priority, message groups are served round robin, and each group keeps its own order.
 
-New messages stay in the queue's main list, as in other queues, until the next lease. Then they are sorted into their
-groups: `fair_schedule` has the groups and messages that are served next, `fair_subqueues` the other messages, and
-`fair_rotation` the groups that are served later. In queues with `max_leased_per_group`, `GroupLimits` owns the messages
-that have a group key.
+New messages stay in the queue's main list (the table BLOCK, in enqueue order), as in other queues, until the next
+lease. Then they are sorted into their groups: `fair_schedule` has the groups and messages that are served next,
+`fair_subqueues` the other messages, and `fair_rotation` the groups that are served later. In queues with
+`max_leased_per_group`, `GroupLimits` owns the messages that have a group key.
 
 A queue that becomes fair migrates its messages into the subqueues in steps. Until the migration is complete, and after
 the queue stops being fair, messages are leased in their plain order.
 
 A message that is nacked with `NackToTail` moves to the tail of its subqueue. It keeps its sequence number.
 
-Owns the table MIGRATION. Invariant: a fair queue has at most `MAIN_LIST_MAX` messages in its main list, or a record in
-MIGRATION with one timer in WALL_TIMER.
+Owns the table MIGRATION. Invariant: a fair queue has at most `MAIN_LIST_MAX` messages that are not sorted into groups
+yet, or a record in MIGRATION with one timer in WALL_TIMER.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class FairQueues(Feature):
             self._txn.delete(key)
 
     def migrate_step(self, step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-        """Do one step of the migration: move the next messages from the queue's main list into their groups."""
+        """Do one step of the migration: sort the next messages, which are still in enqueue order, into their groups."""
         step.before_change(queue)
         step.budget -= self._move_to_groups(queue, LeaseSelection(step.budget, step.bytes_budget)) + 1
         if not _ungrouped_count(queue):
@@ -116,8 +116,8 @@ class FairQueues(Feature):
 
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool] | None:
-        """Mark new messages so that they join their groups at once, if a migration is running or the queue limits
-        groups.
+        """Return a mark (True) for each new message, which makes it join its group at once and not at the next lease,
+        if a migration is running or the queue limits groups.
         """
         if queue.key not in self._rotation.fair_queues:
             return None

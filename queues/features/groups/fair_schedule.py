@@ -277,7 +277,8 @@ class FairSchedules:
     ) -> None:
         """Move a group's next messages from its subqueue into the schedule.
 
-        Stop at the first message that was delivered before or is in a side block.
+        Stop at the first message that was delivered before or is stored in SIDE_BLOCK, the table for blocks that are
+        not leased in enqueue order.
         """
         wanted = PREFETCH_COUNT * max(maximum // len(schedule.groups), 1)
         for entry in self._subqueues.entries_of_group(queue, group, schedule.priority):

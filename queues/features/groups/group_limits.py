@@ -1,10 +1,10 @@
 """Message groups: limits the number of leased messages for each group key, and delivers each group in order.
 
 Owns the tables MEMBER, ELIGIBLE and GROUP, only for queues with `max_leased_per_group`. A message with a group key is
-stored in a side block. While it is ready, it has a record in MEMBER, and a record in GROUP that is sorted within its
-group. The first messages of each group are also in ELIGIBLE: as many as can be leased now. A lease reads only ELIGIBLE,
-and `LeaseGroups` also reads RETURNED_HEAD (see `fifo_redelivery`). With a limit of 1, a message that was requeued with
-a delay counts as leased, so that no later message overtakes it.
+stored in the table SIDE_BLOCK, which the core does not lease from. While it is ready, it has a record in MEMBER, and a
+record in GROUP that is sorted within its group. The first messages of each group are also in ELIGIBLE: as many as can
+be leased now. A lease reads only ELIGIBLE, and `LeaseGroups` also reads RETURNED_HEAD (see `fifo_redelivery`). With a
+limit of 1, a message that was requeued with a delay counts as leased, so that no later message overtakes it.
 
 Invariant, after `on_flush`: the first (limit - leased) ready messages of each group are eligible, and no others. They
 are the messages before the `frontier` of the group's record. So the cost of a lease, an ack or a requeue does not
@@ -128,7 +128,7 @@ class GroupLimits(Feature):
 
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool | None] | None:
-        """Mark the messages that have a group key, so that they never share a block with messages without one."""
+        """Return True for each message with a group key, so that it never shares a block with messages without one."""
         if queue.settings.max_leased_per_group is None:
             return None
         return [True if group_of(message) else None for message in unpack(part.blob)]
@@ -217,7 +217,7 @@ class GroupLimits(Feature):
         low = key + turn[keys.QUEUE_PREFIX_BYTES : keys.QUEUE_PREFIX_BYTES + 1]
         found = next(iter(self._txn.scan(low, key + record.frontier)), None)
         if found is None or (not found[0].startswith(low) and self._state.cluster.version >= EXACT_TURNS_VERSION):
-            # a surplus turn without a message, see `fair_rotation`
+            # the round robin of a fair queue gave a turn to a group that has no message for it
             self._rotation.drop(queue.number, keys.position_of(turn)[0], group)
             selection.record_skips(1)
             return

@@ -2,6 +2,7 @@
 
 A body may have arrays with tens of thousands of objects, and a topic may have many filters. So each nesting level of
 the body is traversed once, when the first filter needs it. After that, a filter works on sets of values and of rows.
+The objects at one path form a table: a row is the index of one object, and a column is one field of all objects.
 """
 
 from __future__ import annotations
@@ -25,18 +26,18 @@ class Level:
     def __init__(self, objects: list[dict[str, Any]]) -> None:
         self._objects = objects
         self._rows: set[int] | None = None
-        #: Field name -> the rows that have the field. Built on first use.
+        #: Field name -> the indexes of the objects that have the field. Built on first use.
         self._fields: dict[str, list[int]] | None = None
         self._columns: dict[str, Column] = {}
 
     def rows(self) -> set[int]:
-        """Return the set of all row numbers. The set is cached, so the caller must not modify it."""
+        """Return the indexes of all objects. The set is cached, so the caller must not modify it."""
         if self._rows is None:
             self._rows = set(range(len(self._objects)))
         return self._rows
 
     def column(self, name: str) -> Column:
-        """Return the values of a field over all rows.
+        """Return the values of a field in all objects.
 
         A dot in `name` may also separate nested fields: "a.b" includes the field `b` of `a`.
         """
@@ -78,7 +79,7 @@ class Level:
 
 
 class Column:
-    """The values of one JSON field, each with the row of the object that it belongs to.
+    """The values of one JSON field, each with its row: the index of the object that contains it.
 
     Arrays are replaced by their elements.
     """
@@ -104,11 +105,11 @@ class Column:
         self._scalars: tuple[list[int], list[Any]] | None = None
         self._value_set: ValueSet | None = None
         self._rows_by_value: dict[Any, list[int]] | None = None
-        #: Cache of the rows that have at least one scalar value.
+        #: Cached indexes of the objects in which the field has at least one scalar value.
         self._rows_with_scalar: set[int] | None = None
 
     def objects(self) -> tuple[list[int], Level]:
-        """Return the row of each value, and the values as the next nesting level.
+        """Return the index of the object that contains each value, and the values as the next nesting level.
 
         A value that is not an object becomes an empty object.
         """
@@ -120,7 +121,7 @@ class Column:
         return self._objects
 
     def scalars(self) -> tuple[list[int], list[Any]]:
-        """Return the rows and the values of the column's scalars, leaving out nested objects."""
+        """Return (index of the containing object, value) of the column's scalars as two lists, without nested objects."""
         if self._scalars is None:
             self._scalars = self.rows, self.values
             if dict in self._types:
@@ -129,7 +130,7 @@ class Column:
         return self._scalars
 
     def select(self, conditions: Conditions) -> set[int]:
-        """Return the rows that have a value which meets the conditions.
+        """Return the indexes of the objects in which a value of the field meets the conditions.
 
         The set may be cached, so the caller must not modify it.
         """

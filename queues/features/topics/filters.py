@@ -71,7 +71,7 @@ class _Fields:
         self.matches_empty = False
 
     def select(self, level: Level) -> set[int]:
-        """Return the rows of the objects in `level` that match.
+        """Return the indexes of the JSON objects in `level` that match.
 
         The set may be cached, so the caller must not modify it.
         """
