@@ -211,7 +211,7 @@ class Api:
         problem = problems.internal_error(error)
         if isinstance(error, EnvironmentDamaged):
             self.node.fail(error)
-            problem.detail = "The data of this node is damaged, so the node ends: ask another one."
+            problem.detail = "The data of this node is damaged, so the node exits: use another node."
         elif not ctx.disconnected:
             request, target = ctx.request, token_format.redacted(ctx.target[:200])
             _log.error("a request failed", method=request.method, target=target, **problems.log_fields(error))

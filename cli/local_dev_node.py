@@ -55,7 +55,7 @@ def _data_flags(data: Path | None) -> list[str]:
 def _print_banner(host: str, port: int, data: Path | None) -> None:
     url = f"http://127.0.0.1:{port}"
     where = f"port {port} of every address" if addresses.is_wildcard(host) else url
-    data_text = "is deleted when it ends: --data FOLDER keeps it" if data is None else f"stays in {data}"
+    data_text = "is deleted on exit: --data FOLDER keeps it" if data is None else f"stays in {data}"
     click.echo(f"""\
 raftq runs a single node for trials, at {where}.
 It needs no token, and accepts any AWS keys. Its data {data_text}.
