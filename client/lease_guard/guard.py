@@ -82,7 +82,7 @@ class SharedLeases:
         _TIME.pack_into(self._memory, slot.offset + _UNTIL_AT, until)
 
     def set_limit(self, slot: GuardSlot, limit: float) -> None:
-        """Set the monotonic time after which the guard stops extending the lease."""
+        """Set the monotonic time after which the helper process stops extending the lease."""
         _TIME.pack_into(self._memory, slot.offset + _LIMIT_AT, limit)
 
     def extended_until(self, slot: GuardSlot) -> float:

@@ -121,7 +121,7 @@ class Column:
         return self._objects
 
     def scalars(self) -> tuple[list[int], list[Any]]:
-        """Return (index of the containing object, value) of the column's scalars as two lists, without nested objects."""
+        """Return two lists: for each scalar, the index of its object and its value. Nested objects are left out."""
         if self._scalars is None:
             self._scalars = self.rows, self.values
             if dict in self._types:
