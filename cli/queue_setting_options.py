@@ -81,6 +81,7 @@ SETTINGS = {
     "dedup_window_seconds": _Setting("DURATION", units.seconds, "How long a dedup id is remembered.  [5m]"),
     "max_messages": _Setting("NUMBER", units.integer, "Maximum number of messages in the queue.  [no limit]"),
     "max_bytes": _Setting("SIZE", units.size, "Maximum size of all messages in the queue.  [no limit]"),
+    "max_leased": _Setting("NUMBER", units.integer, "Messages that all workers together may hold at once.  [no limit]"),
     "max_leased_per_group": _Setting(
         "NUMBER", units.integer, "Maximum number of leased messages of one group key; 1 keeps their order.  [no limit]"
     ),

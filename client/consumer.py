@@ -60,9 +60,9 @@ class Consumer:
     prefetch: number of messages to lease before a task asks for them. None: as many as the tasks start within a tenth
     of a second at their current rate, so that short jobs are fast and long jobs stay in the queue for other workers.
     Prefetched messages that no task takes within 2 s are released. The leases of prefetched messages are extended too.
-    Nothing is prefetched from a queue with a rate limit, so that the work stays within the limit. Unhandled messages
-    are released when the iteration ends: when this object is garbage collected, as after `break`, or when it or the
-    client is closed. `async with` waits for the release.
+    Nothing is prefetched from a queue with a rate limit or `max_leased`, so that no worker uses up the limit with
+    messages that it cannot start. Unhandled messages are released when the iteration ends: when this object is garbage
+    collected, as after `break`, or when it or the client is closed. `async with` waits for the release.
     lease_seconds: how long other consumers wait for a message if this program dies. The work itself may take longer.
     groups: lease only messages with one of these group keys. The queue needs `max_leased_per_group`.
 
@@ -175,8 +175,8 @@ class _Prefetcher:
         self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
         #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
-        #: Current prefetch size, and whether the queue has a rate limit. The size is 0 until a response has reported
-        #: the latter.
+        #: Current prefetch size, and whether the queue has a rate limit or `max_leased`. The size is 0 until a
+        #: response has reported the latter.
         self._prefetch_target, self._is_rate_limited = 0, False
         #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
         self.is_suspended = False
@@ -316,7 +316,10 @@ class _Prefetcher:
         leases, now = self._client.leases, asyncio.get_running_loop().time()
         is_late = now - request.sent_at > self._lease_seconds * LATE_FRACTION
         until = (now if is_late else request.sent_at) + self._lease_seconds
+        # True if the request included messages to prefetch, and the queue has got `max_leased` since the last response.
+        has_surplus = False
         if messages:
+            has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
             self._is_rate_limited = messages[0].rate_limited
             if self._is_rate_limited or self.is_suspended:
                 self._prefetch_target = 0
@@ -335,6 +338,8 @@ class _Prefetcher:
                 self._ready.put_nowait(delivery)
             else:
                 self._release_undecodable(delivery, decode_error)
+        if has_surplus:
+            self._release_buffered(keep_count=self._waiting)
         if not self._idle_timer_set:
             self._start_idle_timer()
 

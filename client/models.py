@@ -172,21 +172,24 @@ class LeasedMessage(Message, kw_only=True):
     deadline_ms: int = 0
     #: The last progress that an earlier attempt reported, or None.
     progress: Any = None
-    #: True if the queue has a rate limit: do not lease more messages than you can start at once.
+    #: True if the queue has a rate limit or `max_leased`: do not lease more messages than you can start at once.
     rate_limited: bool = False
     #: The batch that the message is a part of.
     batch: str | None = None
     #: True if a batch or a follow-up message needs the job's result: pass it with the ack.
     needs_result: bool = False
+    #: The queue's `max_leased`, if it has one.
+    max_leased: int | None = None
 
 
 class Leased(Model, kw_only=True):
     messages: list[LeasedMessage]
     rate_limited: bool = False
+    max_leased: int | None = None
 
     def __post_init__(self) -> None:
         for message in self.messages if self.rate_limited else ():
-            message.rate_limited = True
+            message.rate_limited, message.max_leased = True, self.max_leased
 
 
 class Settled(Model, kw_only=True):

@@ -47,6 +47,8 @@ class QueueSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     #: Size limits of the queue. An enqueue that would exceed them raises `Busy`.
     max_messages: int | None = None
     max_bytes: int | None = None
+    #: Maximum number of messages that are leased at once, by all workers together.
+    max_leased: int | None = None
     #: Maximum number of leased messages with the same group key. With 1, they are handled in order.
     max_leased_per_group: int | None = None
     #: Serve the groups round robin, so that a group with many messages does not delay the others. Messages without a
@@ -79,6 +81,7 @@ class QueueChanges(TypedDict, total=False):
     backoff: Backoff | None
     max_messages: int | None
     max_bytes: int | None
+    max_leased: int | None
     max_leased_per_group: int | None
     fair: bool | None
     result_seconds: float | None
@@ -107,6 +110,7 @@ class QueueState(TypedDict):
     backoff: BackoffState | None
     max_messages: int | None
     max_bytes: int | None
+    max_leased: int | None
     max_leased_per_group: int | None
     fair: bool
     result_seconds: float | None

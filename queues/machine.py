@@ -20,6 +20,7 @@ from raftq.queues.features.groups.fair_queues import FairQueues
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.ids_after_restore import IdSkips
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.message_history import MessageHistory
 from raftq.queues.features.message_ttl import MessageTtls
 from raftq.queues.features.metadata import QueueMetadata
@@ -43,11 +44,11 @@ from raftq.replication.state_machine import Meta, Tables
 
 __all__ = ["InvariantBroken", "Machine"]
 
-#: All features, in the order in which their hooks run. Group limits decide what can be leased before rate limits reduce
-#: it.
+#: All features, in the order in which their hooks run. Group limits decide what can be leased before rate limits and
+#: lease limits reduce it.
 FEATURES: Final[tuple[type[Feature], ...]] = (
     *(MessageHistory, Results, Batches, MessageTtls, UniqueJobs, ReplaceKeys, GroupLimits, RateLimits),
-    FairQueues,
+    *(LeaseLimits, FairQueues),
     *(QueueOptions, QueueMetadata, Partitions, Pauses, Topics, Schedules, Tokens, IdSkips),
 )
 

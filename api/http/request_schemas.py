@@ -188,6 +188,8 @@ class QueueRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Capacity of the queue: an enqueue that would exceed `max_messages` or `max_bytes` gets 429.
     max_messages: Annotated[int, Meta(ge=1, le=NUMBER_MAX)] | None | UnsetType = UNSET
     max_bytes: Annotated[int, Meta(ge=1, le=NUMBER_MAX)] | None | UnsetType = UNSET
+    #: At most this many messages are leased at once, by all workers together and over all partitions.
+    max_leased: Annotated[int, Meta(ge=1, le=OPTIONS["max_leased"].maximum)] | None | UnsetType = UNSET
     #: How many messages of one group key may be leased at once. 1 means strict order. The limit can be added or removed
     #: only while the queue is empty, but its value can be changed at any time.
     max_leased_per_group: Annotated[int, Meta(ge=1, le=LEASED_PER_GROUP_MAX)] | None | UnsetType = UNSET

@@ -61,6 +61,7 @@ class Queue(ResponseStruct):
     backoff: Backoff | None
     max_messages: Count | None
     max_bytes: Count | None
+    max_leased: Count | None
     max_leased_per_group: Count | None
     fair: bool
     result_seconds: float | None
@@ -451,8 +452,11 @@ class LeaseResponse(ResponseStruct):
     """The leased messages. Empty when no message was ready."""
 
     messages: list[LeasedMessage]
-    #: Present only if the queue has a rate limit: lease no more messages than you can start to process immediately.
+    #: Present only if the queue has a rate limit or `max_leased`: lease no more messages than you can start to process
+    #: immediately.
     rate_limited: bool | UnsetType = UNSET
+    #: The queue's `max_leased`, if it has one. Release messages that you cannot start: they keep other workers idle.
+    max_leased: Count | UnsetType = UNSET
 
 
 class MessagePage(ResponseStruct):

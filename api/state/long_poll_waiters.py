@@ -234,6 +234,8 @@ class Waiters:
         """Wake the waiters of the queues in which an applied log entry may have made messages ready."""
         if not self._wait_queues:
             return
+        # Wait queues whose ready messages must be counted. Each is counted once, however many partitions changed.
+        to_count: dict[str, None] = {}
         for effect in effects:
             if effect.queue in self._wait_queues:
                 self._wake(effect.queue, effect.ready)
@@ -241,7 +243,9 @@ class Waiters:
             name = effect.queue.rpartition(".")[0]
             for wait_queue in (name, effect.queue + _WHOLE_GROUPS, name + _WHOLE_GROUPS):
                 if wait_queue in self._wait_queues:
-                    self._wake(wait_queue, self._ready(wait_queue))
+                    to_count[wait_queue] = None
+        for wait_queue in to_count:
+            self._wake(wait_queue, self._ready(wait_queue))
 
     def on_peer_message(self, node: str, message: dict[str, Any]) -> None:
         """Handle a message from another node, or the notice that it has disconnected or that its

@@ -9,6 +9,7 @@ Retry-After.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from raftq.api.http import identifiers, problems
 from raftq.api.http.problems import Problem
@@ -183,7 +184,12 @@ class Subscriptions:
         self._pushed.update(dict.fromkeys(receipts, subscription))
         while len(self._pushed) > PUSHED_MAX * len(self._all):
             del self._pushed[next(iter(self._pushed))]
-        item = stream.format.item(subscription.id, b"push", (await leases.lease_response(ctx, committed)).body)
+        lookahead = None
+        with suppress(NotLeader):  # a snapshot is replacing the tables
+            lookahead = ctx.node.replica.stale().lookahead(ctx.queue)
+        item = stream.format.item(
+            subscription.id, b"push", (await leases.lease_response(ctx, committed, lookahead=lookahead)).body
+        )
         committed.details = None  # free the messages, or a slow client would keep them in memory twice
         try:
             await stream.deliver(item)

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from raftq.queues import keys, records
 from raftq.queues.command_base import Effect, Refused, handles, unknown_queue
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.leases import Extend, Settled, Slots, extend, extend_weight, find
 from raftq.queues.reads import Reads
 from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord, WorkerLeaseRecord, decode_bits, encode_bits
@@ -60,11 +61,14 @@ def extend_late(state: State, meta: Meta, command: ExtendLate) -> tuple[Settled 
 def _revive_lease(
     state: State, meta: Meta, queue: QueueRecord, worker: str, receipts: Slots, messages: list[DeliveredMessage]
 ) -> None:
-    """Lease the messages of an expired lease again, under their old receipts, if they are still ready."""
+    """Lease the messages of an expired lease again, under their old receipts, if they are still ready and the
+    queue's `max_leased` allows it.
+    """
+    limits = state.component(LeaseLimits)
     if not 0 < receipts.lease_id <= state.cluster.last_lease:
         return
     for slot, message in zip(receipts.slots, messages, strict=False):
-        if slot < 0 or not _is_ready(state, queue, message):
+        if slot < 0 or not _is_ready(state, queue, message) or not limits.allowed(queue.key, 1):
             continue
         lease = find(state, queue, queue.number, receipts.lease_id)
         is_new_record = lease is None
@@ -83,6 +87,7 @@ def _revive_lease(
         before = decode_bits(lease.settled) | (1 << max(lease.count, slot + 1)) - (1 << lease.count)
         lease.settled = encode_bits(before & ~(1 << slot))
         lease.count, lease.ranges = max(lease.count, slot + 1), ranges
+        limits.on_lease(queue, 1)
         queue.leased += 1
         state.txn.put(key, records.encode(lease))
         state.queues.mark_changed(queue)

@@ -76,6 +76,10 @@ OPTIONS = {
     "rate": QueueOption("rate_limit", 1, 1_000_000, partition_refusal=_NO_RATE_LIMIT),
     "group_rate": QueueOption("group_rate_limit", 1, 1_000_000, partition_refusal=_NO_RATE_LIMIT),
     "rate_ms": QueueOption("rate_seconds", 100, 3_600_000, default=RATE_MS),
+    #: Maximum number of messages that are leased at once, see `lease_limits`.
+    "max_leased": QueueOption(
+        "max_leased", 1, 1_000_000, since=12, feature_name="Queues with max_leased", affects_leases=True
+    ),
 }
 #: Stands for an option that does not exist: no value is in its range.
 _UNKNOWN = QueueOption("", 0, -1)
@@ -194,10 +198,13 @@ def define_with_options(
         return reply, []
     fair_queues, partitioned = table.by_name["fair"], state.partitioned.get(key)
     rules_before, was_fair = table.lease_rules(key), key in fair_queues
-    for queue_key in (key, *(() if partitioned is None else partitioned.queues)):
+    partition_keys = [] if partitioned is None else partitioned.queues
+    for queue_key in (key, *partition_keys):
         table.put(queue_key, options)
     if table.lease_rules(key) != rules_before:
-        effects = _change_limits(state, meta, key, reorders=(key in fair_queues) != was_fair)
+        reorders, effects = (key in fair_queues) != was_fair, []
+        for queue_key in partition_keys or [key]:
+            effects += _change_limits(state, meta, queue_key, reorders=reorders)
     return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects
 
 

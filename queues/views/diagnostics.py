@@ -13,6 +13,7 @@ from raftq.queues.features.groups.fair_subqueues import SUBQUEUE_ENTRY
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.groups.tables import MEMBER
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.records import DelayedRange, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
@@ -63,6 +64,8 @@ class QueueDiagnostics(NamedTuple):
     #: True if the first ready message is a dead letter, which suggests a dead-letter queue.
     holds_dead_letters: bool
     created_index: int
+    #: The queue's `max_leased`, if it is reached. The leases of all partitions count.
+    reached_max_leased: int | None = None
 
 
 def diagnose(
@@ -73,6 +76,7 @@ def diagnose(
     `first` is its first ready message, packed. `oldest_ms` is when its oldest ready message was enqueued. A message is
     reported as `failing` only if it has failed at least `failures_min` times.
     """
+    lease_limits = state.component(LeaseLimits)
     failed = queue.nacked + queue.expired >= failures_min
     return QueueDiagnostics(
         queue.key,
@@ -91,6 +95,7 @@ def diagnose(
         _most_failed(state, queue, failures_min) if failed else None,
         first is not None and message_format.extension_of(first).dead is not None,
         queue.created_index,
+        None if lease_limits.allowed(queue.key, 1) else lease_limits.limits[queue.key],
     )
 
 

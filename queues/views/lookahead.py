@@ -15,6 +15,7 @@ from raftq.queues.features.groups.fair_rotation import Rotation
 from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
 from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.leases import Lease, Leased, leasable
 from raftq.queues.records import Head, QueueRecord
@@ -42,9 +43,15 @@ class Lookahead:
         self._state, self._queues, self._name = state, queues, state.partitioned.get(key)
         #: Number of partitions, or None for an unpartitioned or unknown queue.
         self.partitions = None if self._name is None else len(self._name.queues)
-        self.has_rate = key in state.component(QueueOptions).rate_limits
+        options = state.component(QueueOptions)
+        self._key, self.has_rate = key, key in options.rate_limits
         #: Number of messages that a lease without `groups` could start with.
         self.leasable = sum([leasable(state, queue) for queue in queues])
+        #: The queue's `max_leased`, or None.
+        self.max_leased = None
+        if key in (limits := options.by_name["max_leased"]):
+            self.max_leased = limits[key]
+            self.leasable = state.component(LeaseLimits).allowed(key, self.leasable)  # partitions share the limit
         self._largest = max(queues, key=lambda queue: queue.bytes, default=None)
         self._bytes = self.average = 0
         if self._largest is not None:
@@ -60,9 +67,10 @@ class Lookahead:
         whole_groups = isinstance(lease, LeaseGroups)
         if lease.groups is None and not whole_groups:
             return self.leasable
-        return sum(
+        count = sum(
             [count_leasable(self._state, queue, lease.groups, whole_groups=whole_groups) for queue in self._queues]
         )
+        return self._state.component(LeaseLimits).allowed(self._key, count)
 
     def size(self, skipped: int, count: int, bytes_max: int) -> int:
         """Estimate how many bytes a lease of `count` messages returns, after earlier leases have taken `skipped`
@@ -143,4 +151,5 @@ def count_leasable(
     """Return how many messages of one queue or partition can be leased now. See `View.ready` for the arguments."""
     if groups is None or queue.settings.paused:
         return leasable(state, queue, LeaseGroups if whole_groups else Lease)
-    return state.component(RateLimits).allowed(queue, state.component(GroupLimits).count_leasable(queue, groups))
+    count = state.component(RateLimits).allowed(queue, state.component(GroupLimits).count_leasable(queue, groups))
+    return state.component(LeaseLimits).allowed(queue.key, count)

@@ -207,6 +207,7 @@ async def test_the_queue_has_its_settings_notes_and_subscriptions_again(scene: S
     settings = {"lease_seconds": 7, "delay_seconds": 1, "dedup_window_seconds": 2, "retention_seconds": 3}
     settings |= {"max_failures": 4, "max_messages": 5, "max_bytes": 6, "max_leased_per_group": 7, "result_seconds": 8}
     settings |= {"rate_limit": 9, "group_rate_limit": 10, "rate_seconds": 11, "fair": True, "paused": True}
+    settings |= {"max_leased": 12}
     await scene.client.define_queue(
         "jobs", {**settings, "dead_letter_queue": "dead", "backoff": {"initial_seconds": 1}}
     )

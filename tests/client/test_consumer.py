@@ -192,6 +192,22 @@ async def test_nothing_is_prefetched_from_a_queue_with_a_rate_limit(
         assert prefetch is None or max(lease.max for lease in applied(node, commands.LeaseBy)) > 1
 
 
+async def test_a_consumer_keeps_no_spare_messages_once_the_queue_gets_max_leased(
+    node: Node, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumer_module, "IDLE_SECONDS", 3600)
+    node.replica.apply(SetVersion(VERSION_MAX))
+    await filled(client, 1)
+    async with Consumer(client, QUEUE, prefetch=50) as consumer:
+        await (await anext(consumer)).ack()
+        await client.change_queue(QUEUE, {"max_leased": 4})
+        waiting = asyncio.create_task(anext(consumer))
+        await filled(client, 10)
+        async with await waiting:
+            await until(lambda: applied(node, commands.Release))
+            assert len(await client.lease(QUEUE, max=10, wait_seconds=60)) == 3
+
+
 def set_rate(node: Node, rate: int | None) -> None:
     node.replica.apply(
         commands.DefineQueueWithOptions(f"default/{QUEUE}", commands.QueueSettings(), options={"rate": rate})

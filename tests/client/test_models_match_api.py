@@ -39,8 +39,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (transactions.Enqueue, request_schemas.EnqueueOperation, {"auto_create"}),
     # A leased message has its own type, which adds the deadline.
     (models.Message, shown.PeekedMessage, {"deadline_ms"}),
-    # It inherits the fields of a peek. `Leased` says for all its messages whether there is a rate limit.
-    (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited"}),
+    # It inherits the fields of a peek. `Leased` says for all its messages which limits the queue has.
+    (models.LeasedMessage, shown.LeasedMessage, PEEKED | {"rate_limited", "max_leased"}),
     (models.DeadLetter, shown.DeadLetter, set()),
     (models.Page, shown.MessagePage, set()),
     (models.EnqueuedMessage, shown.EnqueueResult, set()),
@@ -111,6 +111,8 @@ def test_a_message_can_be_enqueued_with_every_field() -> None:
 
 def test_a_delivery_has_every_field_of_its_message() -> None:
     """The client decodes bodies, extends leases before their deadline, and keeps to rate limits."""
-    message = fields(models.LeasedMessage) - {"encoding", "deadline_ms", "receipt", "rate_limited"} - PEEKED
+    message = (
+        fields(models.LeasedMessage) - {"encoding", "deadline_ms", "receipt", "rate_limited", "max_leased"} - PEEKED
+    )
     assert isinstance(Delivery.receipt, property)
     assert {name for name in fields(Delivery) if name[0] != "_"} - {"queue"} == message, "change Delivery"

@@ -14,6 +14,7 @@ const NUMERIC_SETTINGS = {
   max_failures: "Failures until a message is a dead letter",
   max_messages: "Maximum number of messages",
   max_bytes: "Maximum size in bytes",
+  max_leased: "Messages leased at once, by all workers",
   max_leased_per_group: "Leased messages for each group",
   rate_limit: "Messages leased in any second, or in the time below",
   rate_seconds: "Time that this limit counts in (seconds)",

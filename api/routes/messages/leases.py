@@ -47,8 +47,9 @@ async def lease(ctx: RequestContext) -> Response:
         with suppress(NotLeader):  # a snapshot is replacing the tables
             lookahead = ctx.node.replica.stale().lookahead(queue)
     if lookahead.partitions is None:
-        return await lease_response(ctx, committed, has_rate=lookahead.has_rate)
-    return await lease_response(ctx, *await _from_other_partitions(ctx, command, committed, lookahead.partitions))
+        return await lease_response(ctx, committed, lookahead=lookahead)
+    granted = await _from_other_partitions(ctx, command, committed, lookahead.partitions)
+    return await lease_response(ctx, *granted, lookahead=lookahead)
 
 
 def _checked_groups(groups: list[str]) -> list[str]:
@@ -259,8 +260,16 @@ def release_undelivered(ctx: RequestContext, command: commands.WorkerLease, repl
     future.add_done_callback(lambda done: done.cancelled() or done.exception())
 
 
-async def lease_response(ctx: RequestContext, *granted: Committed | None, has_rate: bool = False) -> Response:
-    """Return the response with the messages of all these leases. An item of None is skipped."""
+async def lease_response(
+    ctx: RequestContext, *granted: Committed | None, lookahead: Lookahead | None = None
+) -> Response:
+    """Return the response with the messages of all these leases. An item of None is skipped.
+
+    With `lookahead`, the response also reports the queue's limits.
+    """
+    max_leased = None if lookahead is None else lookahead.max_leased
+    # `rate_limited` is set for `max_leased` too, because that field stops released clients from prefetching.
+    is_limited = lookahead is not None and (lookahead.has_rate or max_leased is not None)
     leases = [
         (lease_result.reply, lease_result.details)
         for lease_result in granted
@@ -272,7 +281,10 @@ async def lease_response(ctx: RequestContext, *granted: Committed | None, has_ra
             texts += message_responses.leased_json(reply, messages)
         if texts:
             texts[0] = texts[0][1:]  # drop the comma before the first message
-        return Response(b"".join([b'{"messages":[', *texts, b'],"rate_limited":true}' if has_rate else b"]}"]))
+        end = b'],"rate_limited":true}' if is_limited else b"]}"
+        if max_leased is not None:
+            end = b'],"rate_limited":true,"max_leased":%d}' % max_leased
+        return Response(b"".join([b'{"messages":[', *texts, end]))
     leased_messages: list[LeasedMessage] = []
     bodies = large_json.BodyConverter(ctx.response_type)
     for reply, messages in leases:
@@ -280,4 +292,4 @@ async def lease_response(ctx: RequestContext, *granted: Committed | None, has_ra
             if message is not None:
                 body = await bodies.convert(message.data)
                 leased_messages.append(message_responses.leased_message(reply, slot, message, ctx.response_type, body))
-    return ctx.respond(LeaseResponse(leased_messages, True if has_rate else UNSET))
+    return ctx.respond(LeaseResponse(leased_messages, True if is_limited else UNSET, max_leased or UNSET))

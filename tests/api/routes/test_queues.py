@@ -23,6 +23,7 @@ DEFAULTS = {
     "backoff": None,
     "max_messages": None,
     "max_bytes": None,
+    "max_leased": None,
     "max_leased_per_group": None,
     "fair": False,
     "result_seconds": None,
@@ -42,6 +43,7 @@ ALL = {
     "backoff": {"initial_seconds": 0.5, "factor": 1.5, "max_seconds": 60.0},
     "max_messages": 10,
     "max_bytes": 1000,
+    "max_leased": 4,
     "max_leased_per_group": 2,
     "fair": True,
 }
@@ -85,7 +87,7 @@ async def test_if_missing_leaves_an_existing_queue_unchanged(client: Client) -> 
 
 async def test_every_setting_can_be_set_kept_and_reset(client: Client) -> None:
     """A setting that is left out gets its default with PUT, and stays with PATCH. null means the default."""
-    client.replica.apply(SetVersion(OPTIONS["fair"].since))
+    client.replica.apply(SetVersion(OPTIONS["max_leased"].since))
     put = await client("PUT", "/v1/queues/jobs", ALL)
     assert put.json == DEFAULTS | ALL
     assert (await client("GET", "/v1/queues/jobs")).json == put.json

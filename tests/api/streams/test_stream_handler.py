@@ -21,6 +21,7 @@ from raftq.api.streams import coalescing, subscriptions, websocket
 from raftq.api.streams.frames import FORMATS, InvalidOperation, Settlement
 from raftq.api.streams.stream_handler import Stream as ServedStream
 from raftq.queues import commands
+from raftq.replication.commands import SetVersion
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalReplica
@@ -399,6 +400,21 @@ async def test_credit_may_follow_subscribe_in_the_same_frame(client: Client, con
     )
     assert answers[1] == {"credit": 2}
     await until(lambda: len(stream.pushed) == 2)
+
+
+async def test_subscriptions_take_turns_under_max_leased(client: Client, connect: Open) -> None:
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 2})
+    await client.enqueue(*range(9))
+    first, second = await connect(client), await connect(client)
+    await first.ask({"id": "s", "op": "subscribe", "queue": "jobs", "credit": 100})
+    await until(lambda: len(first.pushed) == 2 and client.node.api.shared.waiters.waiting() == 1)
+    await second.ask({"id": "s", "op": "subscribe", "queue": "jobs", "credit": 100})
+    for acked in range(2):
+        await until(lambda: client.node.api.shared.waiters.waiting() == 2)
+        await first.ask(settle("ack", first.pushed[acked]))
+        await until(lambda total=3 + acked: len(first.pushed) + len(second.pushed) == total)
+    assert (len(first.pushed), len(second.pushed)) == (3, 1)
 
 
 async def test_two_subscriptions_have_their_own_credit(client: Client, connect: Open) -> None:

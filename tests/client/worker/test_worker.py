@@ -27,6 +27,8 @@ from raftq.client.transport import Exchange, NotSent, Response
 from raftq.client.worker import run_loop
 from raftq.client.worker.handler import Rejected, Retries
 from raftq.client.worker.worker import Worker
+from raftq.queues.commands import VERSION_MAX
+from raftq.replication.commands import SetVersion
 from tests.client.fake_nodes import Node, ScriptedTransport, client_of
 from tests.client.test_consumer import for_ever, until
 
@@ -545,6 +547,29 @@ async def test_the_concurrency_is_limited_and_other_messages_stay_ready(client: 
         assert (await client.stats(QUEUE))["ready"] == 7
         free.set()
         await until(lambda: worker.counts.ended[QUEUE, "acked"] == 9)
+
+
+@pytest.mark.parametrize("prefetch", [None, 50])
+async def test_workers_share_max_leased_instead_of_prefetching(
+    node: Node, client: AsyncClient, prefetch: int | None
+) -> None:
+    node.replica.apply(SetVersion(VERSION_MAX))
+    await client.define_queue(QUEUE, {"max_leased": 4})
+    first, second, free = Worker(client, concurrency=2), Worker(client, concurrency=2), asyncio.Event()
+
+    async def wait(delivery: Delivery) -> None:
+        if delivery.body == "slow":
+            await free.wait()
+
+    for worker in (first, second):
+        worker.handler(QUEUE, prefetch=prefetch)(wait)
+    await enqueued(client, *["quick"] * 30, *["slow"] * 9)
+    async with at_work(first):
+        await until(lambda: first.counts.ended[QUEUE, "acked"] == 30 and first.counts.in_hand[QUEUE] == 2)
+        assert (await client.stats(QUEUE))["leased"] == 2
+        async with at_work(second):
+            await until(lambda: second.counts.in_hand[QUEUE] == 2)
+            free.set()
 
 
 async def test_the_next_message_begins_while_the_ack_of_the_last_one_is_on_its_way(

@@ -53,7 +53,8 @@ def _queues(replicas: Replicas) -> list[QueueInfo]:
 
 def _consume_queue(replicas: Replicas, key: str) -> None:
     replicas.do(c.CancelRedrive(key))
-    only, unlimited = ["paused", "retention_ms", "dead_letter_queue"], dict.fromkeys(["rate", "group_rate"])
+    only = ["paused", "retention_ms", "dead_letter_queue"]
+    unlimited = dict.fromkeys(["rate", "group_rate", "max_leased"])
     for name in (key.partition(".")[0], key):  # partitions get their settings from their name
         replicas.do(c.DefineQueueWithOptions(name, c.QueueSettings(), False, only, options=unlimited))
     for _ in range(_STEPS_MAX):

@@ -31,7 +31,7 @@ _FAILING_BATCHES = Theme(
     }
     | dict.fromkeys([c.Ack, c.CloseBatch, c.DeleteQueue, c.PurgeQueue, c.PurgeQueueAndIds, c.Redrive], 0.2),
     dict.fromkeys(["no batch", "no dead letters", "dead letters end parts", "workers get dead letters"], 0)
-    | dict.fromkeys(["ack at once", "expiration", "only again", "pause", "rate", "retention"], 0),
+    | dict.fromkeys(["ack at once", "expiration", "max_leased", "only again", "pause", "rate", "retention"], 0),
 )
 _FAILING_CHAINS = Theme(
     {

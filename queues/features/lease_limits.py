@@ -1,0 +1,113 @@
+"""The queue setting `max_leased`: at most so many messages of a queue are leased at once, over all workers.
+
+Owns no table: the limit is a queue option, and each queue's record counts its leased messages. The partitions of a
+partitioned queue share one limit.
+
+Lowering the limit below the current count ends no lease: new leases wait until the count is below the limit. An
+auto-ack lease takes at most as many messages as the limit allows, and does not count afterwards.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
+from raftq.queues.features.queue_options import QueueOptions
+from raftq.queues.hooks import Feature
+from raftq.queues.leases import Lease, leasable
+from raftq.queues.records import MessageRange, QueueRecord
+from raftq.queues.state import State
+from raftq.queues.typing_compat import override
+from raftq.replication.state_machine import Meta
+
+
+class LeaseLimits(Feature):
+    """Enforces `max_leased`. The *owner* of a limit is the queue itself, or the partitioned name of a partition."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        #: Key of a queue, a partitioned name or a partition -> its `max_leased`, if it has one.
+        self.limits = state.component(QueueOptions).by_name["max_leased"]
+        #: Cache: partitioned name -> leased messages of all its partitions. Without it, checking every partition would
+        #: take quadratic time. An entry is dropped before each change of the count.
+        self._totals: dict[str, int] = {}
+        #: Owner -> its leased messages before the current command, for the owners in which the command ended a lease.
+        self._leased_before: dict[str, int] = {}
+
+    @override
+    def applies_to(self, queue: QueueRecord) -> bool:
+        return queue.key in self.limits
+
+    @override
+    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+        return self.allowed(queue.key, count)
+
+    def allowed(self, key: str, count: int) -> int:
+        """Return how many of `count` messages can be leased now from a queue, partition or partitioned name."""
+        limit = self.limits.get(key)
+        return count if limit is None or not count else max(min(count, limit - self.leased(key)), 0)
+
+    def leased(self, key: str) -> int:
+        """Return the number of leased messages that count against the limit of this queue, which must have a limit."""
+        owner = self._owner(key)
+        total = self._totals.get(owner)
+        if total is None:
+            total = sum([queue.leased for queue in self._queues(owner)])
+            if owner in self._state.partitioned:
+                self._totals[owner] = total
+        return total
+
+    def _owner(self, key: str) -> str:
+        name = key.rpartition(".")[0]
+        partitioned = self._state.partitioned.get(name)
+        return name if partitioned is not None and key in partitioned.queues else key
+
+    def _queues(self, owner: str) -> Sequence[QueueRecord]:
+        """Return the queues that share the owner's limit. Deleted queues are left out."""
+        partitioned = self._state.partitioned.get(owner)
+        found = map(self._state.queues.peek, [owner] if partitioned is None else partitioned.queues)
+        return [queue for queue in found if queue is not None]
+
+    def _drop_total(self, key: str) -> None:
+        if self._totals:
+            self._totals.pop(self._owner(key), None)
+
+    @override
+    def on_lease(self, queue: QueueRecord, count: int) -> None:
+        self._drop_total(queue.key)
+
+    @override
+    def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
+        self._drop_total(queue.key)
+
+    @override
+    def on_queue_delete(self, key: str) -> None:
+        self._totals.pop(key, None)
+
+    @override
+    def on_lease_end(self, queue: QueueRecord, ranges: list[MessageRange]) -> None:
+        self._before_decrease(queue)
+
+    @override
+    def before_clear(self, queue: QueueRecord) -> None:
+        """A purge of one partition ends its leases, which lets the other partitions lease messages."""
+        self._before_decrease(queue)
+
+    def _before_decrease(self, queue: QueueRecord) -> None:
+        """Request `after_command`: an ack makes no message ready, so the core would wake no long poll."""
+        if queue.key not in self.limits:
+            return
+        if not self._leased_before:
+            self._state.hooks.pending_after_command.append(self)
+        owner = self._owner(queue.key)
+        if owner not in self._leased_before:
+            self._leased_before[owner] = self.leased(owner)
+        self._totals.pop(owner, None)
+
+    @override
+    def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
+        """Yield the queues whose messages can be leased, now that fewer messages count against their limit."""
+        leased_before, self._leased_before = self._leased_before, {}
+        for owner, before in leased_before.items():
+            if owner in self.limits and self.leased(owner) < before:
+                yield from (queue for queue in self._queues(owner) if leasable(self._state, queue, LeaseGroups))
