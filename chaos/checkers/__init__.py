@@ -21,6 +21,7 @@ from raftq.chaos.checkers import (
     dedup,
     file_copy,
     groups,
+    lease_limits,
     leases,
     order,
     reads,
@@ -35,6 +36,7 @@ from raftq.chaos.history_db import HistoryDb
 WORKLOADS: Final[dict[str, Workload]] = {
     "queue": total_queue.UNIQUE,
     "groups": groups.WORKLOAD,
+    "max-leased": lease_limits.WORKLOAD,
     "large": total_queue.LARGE,
     "dedup": dedup.WORKLOAD,
     "topics": atomicity.TOPICS,
@@ -53,6 +55,7 @@ CHECKERS: Final[dict[str, Callable[[HistoryDb], Verdict]]] = {
     "fences": leases.check_fences,
     "order": order.check,
     "groups": groups.check,
+    "max-leased": lease_limits.check,
     "dedup": dedup.check,
     "linearizable": order.check_log,
     "reads": reads.check,

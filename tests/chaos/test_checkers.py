@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -14,7 +15,7 @@ from hypothesis import strategies as st
 from raftq.chaos.checkers import Analysis, check, cluster_health
 from raftq.chaos.history import AnyLine, Complete, Final, Invoke, Phase, Sample
 from raftq.chaos.history_db import HistoryDb, Topics
-from tests.chaos.histories import Held, Model, end, model_at_work, write
+from tests.chaos.histories import QUEUES, Held, Model, end, model_at_work, write
 
 many = settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 Wrong = Callable[[Model], None]
@@ -55,6 +56,21 @@ def lease(model: Model, most: int = 1, queue: str = "own", seconds: float = 10.0
 def ack(model: Model, receipts: list[str], queue: str = "own") -> None:
     model.operate("ack", queue, {"receipts": receipts}, outcome="ok")
     model.now += 0.1
+
+
+@pytest.mark.parametrize("first_lease", ["held", "acked", "expired"])
+def test_more_leased_messages_than_max_leased_are_found(tmp_path: Path, first_lease: str) -> None:
+    model = Model(random.Random(1))
+    model.lines[0] = msgspec.structs.replace(model.lines[0], queues=QUEUES | {"own": {"max_leased": 2}})
+    put(model, {"key": "x"}, {"key": "y"}, {"key": "z"})
+    receipts = lease(model, most=2)
+    if first_lease == "acked":
+        ack(model, receipts)
+    elif first_lease == "expired":
+        model.now += 11
+    ack(model, lease(model))
+    verdict = judged(tmp_path, model.lines).verdicts["max-leased"]
+    assert verdict.outcome == ("violated" if first_lease == "held" else "valid"), verdict
 
 
 def lost(model: Model) -> None:
