@@ -1,7 +1,7 @@
 """Adapts the queue state machine to the replication engine, and adds the work that only the leader does.
 
 The leader proposes commands for due timers and schedules, refuses commands that would have no effect, and applies
-backpressure to large leases.
+backpressure to large leases. Every node also reports failures and acks to `FailureStreaks`, which only observes them.
 """
 
 from __future__ import annotations
@@ -17,8 +17,10 @@ from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.expiry import Expire
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
-from raftq.queues.leases import Lease, Leased
+from raftq.queues.features.transactions import Transact
+from raftq.queues.leases import Ack, Lease, Leased, ReleaseLater
 from raftq.queues.machine import Machine
+from raftq.queues.views.failure_streaks import FailureStreaks
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
@@ -33,6 +35,9 @@ from raftq.replication.state_machine import (
     StateMachine,
     Tables,
 )
+
+#: Commands that can release messages with a delay.
+_MAY_DELAY: Final = (ReleaseLater, Transact)
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -59,8 +64,14 @@ class QueueMachine(Machine, StateMachine[View]):
         self._effects: list[Effect] = []
         self._due_commands = DueCommands(self)
         self._lease_backpressure = LeaseBackpressure(self.view)
+        self._streaks = self._state.component(FailureStreaks)
+        self._hooks.features += (self._streaks,)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
+        if isinstance(command, _MAY_DELAY) or (
+            isinstance(command, Ack) and command.queue_number in self._streaks.by_number
+        ):
+            self._streaks.before_command(meta, command)
         reply, effects = self.run(meta, command)
         if effects:
             self._effects += effects

@@ -64,6 +64,7 @@ _DEFAULT_FACTS = {
     "node": "n2",
     "length": "12 s",
 }
+_FAILURE_FACTS = {"failed": "failed", "since": "since 14:02 UTC", "last": ', last with "503"', "how": ""}
 _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "no-consumer": {"since": "since 00:30 UTC", "wait": "1,961 messages wait"},
     "silent-worker": {"leased": "5 messages", "seen": ""},
@@ -75,6 +76,8 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "last": ', last with "500 from partner"',
         "next": "The next attempt is in 4 s",
     },
+    "failing-queue": {"queue": "crm", "workers": ", on 3 workers", "jobs": "185", **_FAILURE_FACTS},
+    "failing-worker": {"queue": "crm", "who": "Only `worker-3`", "jobs": "96", **_FAILURE_FACTS},
     "all-delayed": {"all": "All 41 messages are", "next": "The next is due in 5 h 40 min"},
     "paused": {"paused": "has been paused since 00:30 UTC", "wait": "807 messages wait"},
     "full": {"has": "10,000", "most": "10,000 messages"},

@@ -23,6 +23,7 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring.causes.cause_history import PastCause, condense, to_past_cause
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, Cause, CauseType, Finding
 from raftq.api.monitoring.causes.metrics_summary import CauseLabels, to_labels
+from raftq.api.monitoring.causes.older_nodes import ALL_TYPES
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
 from raftq.api.request import grants
 from raftq.api.request.audit import RequestActivity
@@ -110,14 +111,14 @@ async def _query_leader_for_client(ctx: RequestContext, name: str, arguments: ob
 
 
 async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
-    """Send a request to the leader, and return its response.
+    """Send a request for causes to the leader, and return its response.
 
     Return None if this node is the leader or gets no response: the caller then uses local data.
     """
     leader = node.replica.status().leader
     if node.leads() or leader is None:
         return None
-    request = asyncio.ensure_future(node.replica.call_peer(leader, name, data, SEARCH_TIMEOUT_SECONDS))
+    request = asyncio.ensure_future(node.replica.call_peer(leader, name + ALL_TYPES, data, SEARCH_TIMEOUT_SECONDS))
     try:
         while not request.done() and node.replica.status().leader == leader:
             await asyncio.wait([request], timeout=_LEADER_POLL_SECONDS)

@@ -146,7 +146,9 @@ def _metric_lines(name: str, column: int, rows: list[_Row]) -> bytes:
 def _filter_causes(key_prefix: str, queues: Container[str], causes: Iterable[CauseLabels]) -> list[CauseLabels]:
     """Return the causes that concern `queues`, which are names within the namespace that `key_prefix` selects."""
     in_namespace = [cause for cause in causes if cause.queue is not None and cause.queue.startswith(key_prefix)]
-    return [cause for cause in in_namespace if identifiers.queue_name(cause.queue or "") in queues]
+    names = ((cause, identifiers.queue_name(cause.queue or "")) for cause in in_namespace)
+    # A cause may concern a partitioned queue as a whole, of which `queues` has only the partitions.
+    return [cause for cause, name in names if name in queues or f"{name}.0" in queues]
 
 
 def _cause_lines(causes: Iterable[CauseLabels]) -> bytes:

@@ -13,6 +13,7 @@ from raftq.api.http.response_schemas import Count, ResponseStruct
 from raftq.api.http.responses import Response
 from raftq.api.interfaces import Node
 from raftq.api.monitoring import diagnosis_routes, producers, restart_safety
+from raftq.api.monitoring.causes import older_nodes
 from raftq.api.monitoring.causes.consumer_activity import local_activity
 from raftq.api.monitoring.monitoring_state import MonitoringState
 from raftq.api.monitoring.peer_client import TIMEOUT_SECONDS
@@ -46,21 +47,23 @@ class NodeInfo(ResponseStruct, forbid_unknown_fields=False):
 
 async def handle_peer_request(shared: MonitoringState, name: str, data: bytes) -> bytes:
     """Handle the peer request called `name`, and return the response as msgpack. Raises ReplicaError."""
-    match name:
+    is_older = not name.endswith(older_nodes.ALL_TYPES)
+    match name.removesuffix(older_nodes.ALL_TYPES):
         case "asked":
             return msgspec.msgpack.encode(
                 local_activity(shared.consumers, msgspec.msgpack.decode(data, type=list[str]))
             )
         case "causes":
             keys = msgspec.msgpack.decode(data, type=list[str] | None)
-            return msgspec.msgpack.encode(
-                (await diagnosis_routes.find_locally(shared, keys))[: diagnosis_routes.CAUSES_MAX]
-            )
+            findings = (await diagnosis_routes.find_locally(shared, keys))[: diagnosis_routes.CAUSES_MAX]
+            return msgspec.msgpack.encode(list(map(older_nodes.older_finding, findings)) if is_older else findings)
         case "worst-causes":
             namespace, token = msgspec.msgpack.decode(data, type=tuple[str, TokenRecord | None])
-            return msgspec.msgpack.encode(await diagnosis_routes.find_worst(shared, namespace, token))
+            causes = await diagnosis_routes.find_worst(shared, namespace, token)
+            return msgspec.msgpack.encode(list(map(older_nodes.older_cause, causes)) if is_older else causes)
         case "cause-places":
-            return msgspec.msgpack.encode(await diagnosis_routes.cause_labels_locally(shared))
+            labels = await diagnosis_routes.cause_labels_locally(shared)
+            return msgspec.msgpack.encode(list(map(older_nodes.older_labels, labels)) if is_older else labels)
         case "current-causes":
             return msgspec.msgpack.encode(await diagnosis_routes.current_causes_locally(shared))
         case "restarts":

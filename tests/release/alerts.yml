@@ -118,6 +118,43 @@ tests:
                 `raftq why` says where and since when, and what helps. If a queue is meant to be like that:
                 `raftq why QUEUE --mute no-consumer`.
 
+  - name: All jobs of a queue fail for five minutes, a worker fails alone, and a job runs long
+    interval: 1m
+    input_series:
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-queue", level="stuck"}', values: "1x5 0x15"}
+      - {series: 'raftq_causes{job="raftq", instance="n2", type="failing-queue", level="stuck"}', values: "1x5 0x15"}
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-queue", level="look"}', values: "3x20"}
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="failing-worker", level="look"}', values: "2x20"}
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="long-lease", level="look"}', values: "1x20"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqStuck, exp_alerts: []}
+      - eval_time: 4m
+        alertname: RaftqAllJobsFail
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftq}
+            exp_annotations:
+              summary: All jobs fail in 1 of the queues.
+              description: >-
+                `raftq why` names the queue and the error. `raftq queues pause QUEUE --for 30m` saves the retries of its
+                messages while you repair what the jobs depend on.
+      - {eval_time: 7m, alertname: RaftqAllJobsFail, exp_alerts: []}
+      - {eval_time: 1m, alertname: RaftqWorkerFails, exp_alerts: []}
+      - eval_time: 4m
+        alertname: RaftqWorkerFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              summary: All jobs fail on 2 of the workers, while the others succeed.
+              description: "`raftq why` names the worker and the error. Stop that worker: it uses up the retries of good messages."
+      - {eval_time: 9m, alertname: RaftqJobRunsLong, exp_alerts: []}
+      - eval_time: 11m
+        alertname: RaftqJobRunsLong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq}
+            exp_annotations:
+              summary: A job runs far longer than the others of its queue, on 1 of the workers.
+              description: "`raftq why` names the message and the worker. If that is normal for a queue: `raftq why QUEUE --mute long-lease`."
+
   - name: Messages wait in a queue with workers, and in one of dead letters
     interval: 1m
     input_series:

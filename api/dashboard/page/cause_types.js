@@ -24,6 +24,8 @@ const CAUSE_TYPES = {
   "long-lease": { title: "A worker takes long", button: "Show workers", open: tab("workers") },
   "blocked-group": { title: "One message blocks its group", button: "End lease", act: endOne, link: "Open message", open: message },
   "failing-message": { title: "A message fails", button: "Open message", open: message },
+  "failing-queue": { title: "All jobs fail", button: "Show workers", open: tab("workers") },
+  "failing-worker": { title: "One worker fails", button: "Show workers", open: tab("workers") },
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
   paused: { title: "Paused", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
   full: { title: "Full", button: "Show settings", open: tab("settings") },

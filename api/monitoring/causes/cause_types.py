@@ -23,6 +23,8 @@ CauseType = Literal[
     "long-lease",
     "blocked-group",
     "failing-message",
+    "failing-queue",
+    "failing-worker",
     "all-delayed",
     "paused",
     "full",
@@ -123,7 +125,7 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Its handler may hang: look at the log of that worker, and restart it. `raftq leases end {queue} --worker "
         "{worker}` gives its messages to others. It may still be running, so the work may be done twice.",
         "a worker that is alive needs 10 times as long for a message as others of the queue, and "
-        "at least 5 minutes, while other messages wait. If you ask about the queue, after 1 minute. It is stuck once "
+        "at least 5 minutes. If you ask about the queue, after 1 minute. It is stuck once other messages wait, and "
         "all messages in work take so long",
     ),
     "blocked-group": CauseTemplate(
@@ -142,6 +144,26 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "`raftq messages show {queue} {message}` shows it. Fix its worker, or delete the message. With `max_failures` "
         "and a dead-letter queue, such messages leave the queue by themselves.",
         "a message has failed 10 times, or you ask about a queue that can give no other message until its next attempt",
+    ),
+    "failing-queue": CauseTemplate(
+        "stuck",
+        "All {jobs} jobs of `{queue}` have {failed} {since}{workers}{last}.{how}",
+        "All {jobs} jobs of `{queue}` have {failed} {since}{workers}.{how}",
+        "Check what the jobs depend on, and the last deployment. `raftq queues pause {queue} --for 30m` saves the "
+        "retries meanwhile. Python workers save them with `circuit_breaker_seconds`, or by raising `PauseQueue`. "
+        "Afterwards, redrive the dead letters.",
+        "5 messages that had never failed, and all other jobs for 10 seconds, are nacked, rejected, lose their lease "
+        "or are released by a circuit breaker. Delayed releases alone deserve a look after 50 of them and a minute. "
+        "The first ack ends it",
+    ),
+    "failing-worker": CauseTemplate(
+        "look",
+        "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}{last}.{how}",
+        "{who} fails in `{queue}`, while the others succeed: all its {jobs} jobs have {failed} {since}.{how}",
+        "Stop `{worker}`, then compare its version, settings and machine with the others. With "
+        "`circuit_breaker_seconds`, such a Python worker does not use up the retries of good messages.",
+        "the same holds for the jobs of one worker, and the other workers succeed so often that bad messages cannot "
+        "explain it. Workers need different names: the header `Raftq-Worker`, or else their token or address",
     ),
     "all-delayed": CauseTemplate(
         "look",

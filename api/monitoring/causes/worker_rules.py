@@ -67,7 +67,7 @@ def find(
         if not is_silent(lease, consumers.workers.get(lease.worker, 0), now_ms):
             if is_slow and waiting:
                 yield _blocked_group_cause(queue, lease, waiting, now_ms, "and still extends its lease")
-            elif is_slow and workload.waiting:
+            elif is_slow and (workload.waiting or workload.average_lease_ms is not None):
                 slow.setdefault(lease.worker, lease)
         elif waiting:
             yield _blocked_group_cause(queue, lease, waiting, now_ms, f"until {format_time(lease.deadline_ms, now_ms)}")
@@ -89,7 +89,8 @@ def find(
         )
     if slow:
         all_slow = all(_is_slow(lease, workload, now_ms, detailed=detailed) for lease, _ in leases)
-        is_stuck = all_slow and workload.oldest_ms is not None and now_ms - workload.oldest_ms >= SILENT_MS
+        waited_ms = now_ms - workload.oldest_ms if workload.waiting and workload.oldest_ms is not None else 0
+        is_stuck = all_slow and waited_ms >= SILENT_MS
         for lease in slow.values():
             yield _long_lease_cause(queue, lease, workload, now_ms, "stuck" if is_stuck else "look")
 
@@ -116,7 +117,9 @@ def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms
         waiting=workload.waiting,
         since=format_time(lease.since_ms, now_ms),
         usual=usual,
-        wait=format_count(workload.waiting, "message waits", "messages wait"),
+        wait=format_count(workload.waiting, "message waits", "messages wait")
+        if workload.waiting
+        else "No message waits",
     )
 
 
