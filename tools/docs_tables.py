@@ -87,6 +87,7 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "first": " `customer-4711` waits for 9-0-1, which `worker-3` has leased since 00:30 UTC.",
     },
     "large-group": {"group": "acme", "has": "99,812", "ready": "100,000", "others": "other 12 groups are"},
+    "lease-limit": {"most": "4 messages"},
     "rate-limit": {"most": "100 messages are", "window": "1 min"},
     "dead-letters": {
         "queue": "emails.dead",

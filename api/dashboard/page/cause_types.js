@@ -31,6 +31,7 @@ const CAUSE_TYPES = {
   full: { title: "Full", button: "Show settings", open: tab("settings") },
   "group-limit": { title: "Groups are at their limit" },
   "large-group": { title: "One group has most messages" },
+  "lease-limit": { title: "At its concurrency limit", button: "Show settings", open: tab("settings") },
   "rate-limit": { title: "At its rate limit", button: "Show settings", open: tab("settings") },
   "dead-letters": { title: "Dead letters", button: "Show reasons", open: tab("reasons") },
   "slow-consumers": { title: "Consumers are too slow", button: "Show workers", open: tab("workers") },

@@ -31,6 +31,7 @@ CauseType = Literal[
     "group-limit",
     "large-group",
     "rate-limit",
+    "lease-limit",
     "dead-letters",
     "slow-consumers",
     "failing-schedule",
@@ -208,6 +209,13 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Wait. More workers do not help. `raftq queues set {queue}` can raise the limit.",
         "you ask about a queue whose rate limit lets no message be leased now",
+    ),
+    "lease-limit": CauseTemplate(
+        "look",
+        "`{queue}` is at its concurrency limit: `max_leased` allows {most} to be leased at once. {wait}.",
+        "",
+        "Wait. More workers do not help. `raftq queues set {queue} --max-leased NUMBER` raises the limit.",
+        "a queue has reached `max_leased`, and you ask about it, its backlog grows, or one of its workers is reported",
     ),
     "dead-letters": CauseTemplate(
         "look",
