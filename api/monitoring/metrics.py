@@ -110,7 +110,7 @@ async def scrape_detailed(ctx: RequestContext) -> Response:
                 async with asyncio.timeout(ctx.node.limits.read_seconds):
                     await response.send(chunk)
         except Exception as error:  # Part of the body was already sent, so it is too late for an error response.
-            _log.warning("a scrape was not sent whole", reason=str(error) or type(error).__name__)
+            _log.warning("a metrics response was cut off", reason=str(error) or type(error).__name__)
     return response
 
 
