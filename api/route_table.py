@@ -222,7 +222,7 @@ ROUTES: tuple[Route, ...] = (
     ),
     delete("redrives", QUEUE + "/redrive", redrives.cancel, ADMIN, resp.Redrive, "redrive cancelled"),
     post("operations", QUEUE + "/purge", queues.purge, ADMIN, req.PURGE, resp.PurgeResponse, "purged"),
-    post("operations", QUEUE + "/pause", queues.pause, ADMIN, req.EMPTY, resp.Queue, "paused", catches_up=True),
+    post("operations", QUEUE + "/pause", queues.pause, ADMIN, req.PAUSE, resp.Queue, "paused", catches_up=True),
     post("operations", QUEUE + "/resume", queues.resume, ADMIN, req.EMPTY, resp.Queue, "resumed", catches_up=True),
     post("leases", QUEUE + "/lease", leases.lease, CONSUME, req.LEASE, resp.LeaseResponse),
     post("settlements", QUEUE + "/ack", settlements.ack, CONSUME, req.ACK, resp.SettleResponse, large_body=True),

@@ -25,7 +25,7 @@ from raftq.cli.connection import (
 from raftq.cli.name_arguments import queue_option
 from raftq.cli.option_types import Number, PastTime, PeriodEnd, resolve_period_end
 from raftq.cli.restart_safety import check_restarts
-from raftq.cli.table_output import cluster_headline, format_role, format_utc, format_value, print_table
+from raftq.cli.table_output import cluster_headline, format_duration, format_role, format_utc, format_value, print_table
 from raftq.client.errors import Refused
 from raftq.client.models import Action, Activity, Restart
 from raftq.node.exit_codes import Exit, Fatal
@@ -146,6 +146,8 @@ def _action_row(action: Action) -> tuple[str, ...]:
     changes = ", ".join(
         f"{setting}={format_value(value)}" for setting, value in action.changes.items() if not is_self_explanatory
     )
+    if action.did == "paused" and "seconds" in action.changes:
+        changes = f"for {format_duration(action.changes['seconds'])}"
     if "text" in action.changes:
         changes = _describe_past_cause(action.changes)
     return format_utc(action.at_ms), action.by, action.did, f"{action.kind} {name}", changes

@@ -27,6 +27,7 @@ from raftq.client.errors import NotFound
 from raftq.client.models import Cause, Job, LeasedMessage, Managed, Message, MessageStory, Settled
 from raftq.client.worker.idle_diagnostics import blocking_cause, known_causes
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.requests import WORKER_PAUSE_SECONDS_MAX
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -140,10 +141,13 @@ def nack(queue: str, receipt: tuple[str, ...], delay: float | None, reason: str 
 @messages.command()
 @_receipt_arguments
 @click.option("--delay", type=DurationOrTime(0), help="Time until they are ready again, or when (UTC).")
+@click.option("--pause", type=Duration(0.001, WORKER_PAUSE_SECONDS_MAX), help="Also pause the queue for this time.")
 @queue_options
-def release(queue: str, receipt: tuple[str, ...], delay: float | None) -> None:
+def release(queue: str, receipt: tuple[str, ...], delay: float | None, pause: float | None) -> None:
     """Return leased messages to the queue without counting a failure."""
-    _print_results(call_cluster(lambda client: client.release(queue, receipt, delay_seconds=delay)))
+    _print_results(
+        call_cluster(lambda client: client.release(queue, receipt, delay_seconds=delay, pause_seconds=pause))
+    )
 
 
 @messages.command()

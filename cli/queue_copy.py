@@ -29,7 +29,7 @@ from raftq.queues.features.batches.follow_ups import SendCondition
 from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.queue_export import MessageCopy, QueueCopy, SubscriptionCopy
 from raftq.queues.reads import END
-from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
+from raftq.requests import DELAY_SECONDS_MAX, ID_BYTES_MAX, NAME_CHARACTERS_MAX
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
@@ -66,6 +66,7 @@ LEFT_OUT: Final = {
     "result": "outcomes and results of finished messages",
     "counters": "counters of the queue (they start again)",
     "redrive": "redrives that were running (start them again)",
+    "pause_end": "the end of a timed pause (it needs version 0.5.0 on the nodes: resume the queue yourself)",
     "setting": "settings that differ in the existing queue, which keeps its own",
     "note": "SQS attributes, tags and muted causes",
     "subscription": "subscriptions to topics",
@@ -122,8 +123,7 @@ class QueueCopier:
         needed = {"max_messages": count, "max_bytes": info.bytes + count * _SENDER_BYTES}
         deferred_limits = {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
         await self._client.define_queue(self._target, settings | dict.fromkeys(deferred_limits))
-        if self._source.is_paused_by_operator:
-            await self._client.pause(self._target)
+        await self._copy_pause()
         await self._copy_content()
         if deferred_limits:
             await self._client.change_queue(self._target, deferred_limits)
@@ -149,10 +149,28 @@ class QueueCopier:
             self.report.messages -= repeated
             self.report.restored_before += repeated
 
+    async def _copy_pause(self) -> None:
+        """Pause the target as an operator. A timed pause keeps its end time, and is dropped if that has passed."""
+        pause = self._source.pause
+        if pause is None:
+            return
+        if pause.until_ms is None:
+            await self._client.pause(self._target)
+        elif (seconds := pause.until_ms / 1000 - time.time()) >= 1:
+            try:
+                await self._client.pause(self._target, seconds=min(seconds, DELAY_SECONDS_MAX))
+            except Refused as error:
+                if error.status not in (HTTPStatus.CONFLICT, HTTPStatus.UNPROCESSABLE_ENTITY):
+                    raise
+                await self._client.pause(self._target)
+                self.report.leave_out("pause_end")
+
     def _settings(self) -> dict[str, Any]:
         info = self._source.info
         settings: dict[str, Any] = msgspec.to_builtins(queue_response("", info.settings, info.options, info.partitions))
         del settings["name"]
+        if self._source.pause is not None and self._source.pause.until_ms is not None:
+            settings["paused"] = False  # a timed pause is not a setting
         # only the SQS API can set a lease of 0 seconds
         return settings | {"lease_seconds": max(settings["lease_seconds"], 0.001)}
 

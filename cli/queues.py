@@ -20,18 +20,20 @@ from raftq.cli.connection import (
 )
 from raftq.cli.message_output import escape_unprintable
 from raftq.cli.name_arguments import queue_argument
-from raftq.cli.option_types import Number
+from raftq.cli.option_types import Duration, Number
 from raftq.cli.paged_lists import Columns, print_list
 from raftq.cli.queue_setting_options import settings_options, to_api_settings
 from raftq.cli.redrive import redrive
 from raftq.cli.stats import QUEUE_COLUMNS, queue_counts
-from raftq.cli.table_output import format_utc, format_value, print_table
-from raftq.client.errors import NotFound
+from raftq.cli.table_output import format_pause, format_utc, format_value, print_table
+from raftq.client.errors import NotFound, Refused
 from raftq.client.validation import queue_name
 from raftq.node.exit_codes import Exit, Fatal
+from raftq.requests import DELAY_SECONDS_MAX
 
 if TYPE_CHECKING:
     from raftq.client.client import AsyncClient
+    from raftq.client.settings import QueueState
 
 _HINTS = ErrorHints(unknown="check with raftq queues show")
 
@@ -42,6 +44,7 @@ _HINTS = ErrorHints(unknown="check with raftq queues show")
         "raftq queues list",
         "raftq queues create jobs --dead-letter-queue dead --max-failures 5 --backoff 1:2:60",
         "raftq queues set jobs --lease-seconds 120 --max-failures default",
+        "raftq queues pause jobs --for 30m",
         "raftq queues redrive dead",
         "raftq queues purge jobs --yes",
     ),
@@ -179,10 +182,28 @@ def change(queue: str, **settings: Any) -> None:
 
 @queues.command()
 @queue_argument()
+@click.option(
+    "--for",
+    "seconds",
+    type=Duration(0.001, DELAY_SECONDS_MAX),
+    help="Resume the queue after this time, such as 30m. This replaces the end of a current pause.",
+)
 @queue_options
-def pause(queue: str) -> None:
+def pause(queue: str, seconds: float | None) -> None:
     """Pause a queue: it accepts messages, but none can be leased."""
-    print_result(call_cluster(lambda client: client.pause(queue), hints=_HINTS), f"{queue} is paused")
+
+    async def request(client: AsyncClient) -> QueueState:
+        try:
+            return await client.pause(queue, seconds=seconds)
+        except Refused as error:
+            if "seconds: there is no such field" not in error.detail:
+                raise
+            advice = "upgrade the older nodes, or leave it out and resume the queue yourself"
+            raise Fatal(Exit.REFUSED, f"--for needs 0.5.0 on every node: {advice}") from error
+
+    settings = call_cluster(request, hints=_HINTS)
+    until_ms = settings["pause"]["until_ms"] if "pause" in settings else None
+    print_result(settings, f"{queue} is paused" + ("" if until_ms is None else f" until {format_utc(until_ms)}"))
 
 
 @queues.command()
@@ -227,4 +248,6 @@ def _queue_path(queue: str) -> str:
 
 def _print_settings(settings: Mapping[str, Any]) -> None:
     if not print_if_json(settings):
-        print_table([(name, format_value(value)) for name, value in settings.items()])
+        print_table(
+            [(name, (format_pause if name == "pause" else format_value)(value)) for name, value in settings.items()]
+        )

@@ -9,7 +9,7 @@ import click
 
 from raftq.cli.connection import call_cluster, print_if_json, queue_options, wants_json
 from raftq.cli.name_arguments import queue_argument
-from raftq.cli.table_output import format_duration, format_value, print_table
+from raftq.cli.table_output import format_duration, format_pause, format_value, print_table
 from raftq.client.worker.idle_diagnostics import known_causes
 
 if TYPE_CHECKING:
@@ -82,9 +82,12 @@ class QueueCounts(NamedTuple):
     #: Age of the oldest ready message.
     oldest_seconds: float | None
     paused: bool
+    #: Who paused the queue and until when, as in the API. None if that is unknown.
+    pause: Mapping[str, Any] | None = None
 
     def cells(self) -> tuple[str, ...]:
-        name = f"{self.name} (paused)" if self.paused else self.name
+        details = "" if self.pause is None else f" {format_pause(self.pause)}"
+        name = f"{self.name} (paused{details})" if self.paused else self.name
         counts = (f"{count:,}" for count in (self.ready, self.leased, self.delayed))
         return (
             name,
@@ -100,7 +103,7 @@ def queue_counts(queue: dict[str, Any]) -> QueueCounts:
     counters = queue["stats"]
     rates = counters["rates"]["last_10_seconds"]
     counts = (counters["ready"], counters["leased"], counters["delayed"], rates["enqueued"], rates["acked"])
-    return QueueCounts(queue["name"], *counts, counters["oldest_ready_seconds"], queue["paused"])
+    return QueueCounts(queue["name"], *counts, counters["oldest_ready_seconds"], queue["paused"], queue.get("pause"))
 
 
 def format_rate(per_second: float) -> str:

@@ -8,13 +8,14 @@ from __future__ import annotations
 import re
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
 import click
 import msgspec
 
+from raftq.cli.message_output import escape_unprintable
 from raftq.client.models import Cluster, ClusterNode
 
 _GAP = "  "
@@ -97,6 +98,12 @@ def format_utc(wall_ms: int | None) -> str:
     if wall_ms is None:
         return "-"
     return datetime.fromtimestamp(wall_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+
+
+def format_pause(pause: Mapping[str, Any]) -> str:
+    """Format the `pause` of a queue: `by worker crm-1 until 2026-12-24 18:00:00Z`."""
+    who = f"{pause['source']} {escape_unprintable(pause['by'])}" if pause["by"] else f"the {pause['source']}"
+    return f"by {who} until {'resumed' if pause['until_ms'] is None else format_utc(pause['until_ms'])}"
 
 
 def cluster_headline(cluster: Cluster) -> str:

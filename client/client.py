@@ -384,9 +384,9 @@ class Queue:
         """
         await self.client.delete_queue(self.name)
 
-    async def pause(self) -> QueueState:
-        """Pause the queue: no messages can be leased until `resume`. Raises NotFound."""
-        return await self.client.pause(self.name)
+    async def pause(self, *, seconds: float | None = None) -> QueueState:
+        """Pause the queue: no messages can be leased until `resume`, or for `seconds`. Raises NotFound."""
+        return await self.client.pause(self.name, seconds=seconds)
 
     async def resume(self) -> QueueState:
         """Resume a paused queue, so that messages can be leased again. Raises NotFound."""

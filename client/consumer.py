@@ -119,6 +119,10 @@ class Consumer:
         """
         self._prefetcher.suspend()
 
+    def release_prefetched(self) -> None:
+        """Called by a worker that has paused the queue, so that it does not start the messages it has leased ahead."""
+        self._prefetcher.release_all()
+
     def resume_prefetch(self) -> None:
         """Called by a worker to undo `suspend_prefetch`."""
         self._prefetcher.is_suspended = False
@@ -221,6 +225,9 @@ class _Prefetcher:
     def suspend(self) -> None:
         self.is_suspended, self._prefetch_target = True, 0
         self._release_buffered(keep_count=self._waiting + 1)
+
+    def release_all(self) -> None:
+        self._release_buffered(keep_count=0)
 
     def close_soon(self) -> asyncio.Task[None]:
         if self._closing is None:

@@ -13,6 +13,7 @@ from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, 
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
+from raftq.client.pauses import PauseLength, PauseQueue, pause_length_seconds
 from raftq.client.settlements import Verb
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
@@ -27,7 +28,7 @@ class Delivery:
 
     `async with delivery:` acks the message at the end of the block. If the block raises, the message is nacked with the
     error as the reason, and the error propagates. If the task is cancelled, the message is released. Nothing is done if
-    the block has settled the message itself.
+    the block has settled the message itself. `PauseQueue` propagates too, after a release that pauses the queue.
 
     The lease is extended automatically while this object exists. If the lease is lost anyway, the block is cancelled
     and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block raises
@@ -199,13 +200,16 @@ class Delivery:
         options = {"delay_seconds": delay_seconds, "reason": None if reason is None else _truncate_reason(reason)}
         await self._settle("nack", options)
 
-    async def release(self, *, delay_seconds: float | None = None) -> None:
+    async def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
         """Return the message to the queue without counting a failure.
 
         It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
+
+        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
         """
         check_seconds(delay_seconds=delay_seconds)
-        await self._settle("release", {"delay_seconds": delay_seconds})
+        pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
+        await self._settle("release", {"delay_seconds": delay_seconds, "pause_seconds": pause})
 
     async def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once, with the first 1,024 bytes of the reason. Without a dead-letter queue it is
@@ -333,9 +337,13 @@ class Delivery:
             return  # the error propagates to the outer block, which settles the message
         elif isinstance(error, Exception):
             try:
-                await self.nack(reason=one_line(error))
+                if isinstance(error, PauseQueue):
+                    await self.release(pause_seconds=error.seconds)
+                else:
+                    await self.nack(reason=one_line(error))
             except RaftqError as lost:
-                error.add_note(f"The message was not nacked. It comes again after its lease has expired: {lost}")
+                verb = "released" if isinstance(error, PauseQueue) else "nacked"
+                error.add_note(f"The message was not {verb}. It comes again after its lease has expired: {lost}")
         else:
             # The task was cancelled, so release the message without waiting for the response.
             self._settling = True

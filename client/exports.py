@@ -37,6 +37,7 @@ from raftq.client.models import (
     Redrive,
     Settled,
 )
+from raftq.client.pauses import PauseQueue
 from raftq.client.producer import Batching
 from raftq.client.request_retries import Patience
 from raftq.client.settings import Backoff, QueueSettings, Schedule
@@ -81,6 +82,7 @@ __all__ = [
     "OutcomeUnknown",
     "Page",
     "Patience",
+    "PauseQueue",
     "Queue",
     "QueueSettings",
     "RaftqError",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import json
+import math
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -64,6 +65,7 @@ from raftq.client.models import (
     Token,
     Transacted,
 )
+from raftq.client.pauses import PauseLength, pause_length_seconds
 from raftq.client.request_retries import ApiRequest, RequestSender
 from raftq.client.settings import (
     Filter,
@@ -76,7 +78,14 @@ from raftq.client.settings import (
 )
 from raftq.client.stats import Stats
 from raftq.client.tracing import producer_span
-from raftq.client.transactions import Enqueue, Operation, to_api_operation, unsupported_field, without_field
+from raftq.client.transactions import (
+    Enqueue,
+    Operation,
+    fields_for_older_node,
+    to_api_operation,
+    unsupported_field,
+    without_field,
+)
 from raftq.client.validation import check_fields, check_list, check_seconds, queue_name
 
 T = TypeVar("T")
@@ -151,10 +160,16 @@ class SettleOperations(ABC):
         receipts: Sequence[str],
         *,
         delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
-        return await self._settle(queue, "release", receipts, {"delay_seconds": delay_seconds}, **request)
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
+
+        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        """
+        pause = None if pause_seconds is None else pause_length_seconds(pause_seconds)
+        options = {"delay_seconds": delay_seconds, "pause_seconds": pause}
+        return await self._settle(queue, "release", receipts, options, **request)
 
     async def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
@@ -193,9 +208,9 @@ class SettleOperations(ABC):
                 return (await self._send(queue, verb, {"receipts": receipts, **fields}, request)).results
             except Refused as error:
                 field = unsupported_field(error)
-                if field not in fields:
+                if field is None or field not in fields:
                     raise
-                del fields[field]
+                fields = fields_for_older_node(fields, field)
 
     @abstractmethod
     async def _send(self, queue: str, verb: str, fields: dict[str, Any], request: RequestOptions) -> Results: ...
@@ -489,9 +504,14 @@ class Operations(SettleOperations):
         `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
         return (await self._post(_queue(queue, "/purge"), request_fields(**request), Purged)).messages
 
-    async def pause(self, queue: str) -> QueueState:
-        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound."""
-        return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, {})
+    async def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound.
+
+        seconds: resume the queue after this time. The new pause replaces the current one, even if that is longer.
+        """
+        check_seconds(seconds=seconds)
+        fields = {} if seconds in (None, math.inf) else {"seconds": seconds}
+        return await self._exchange(ApiRequest("POST", _queue(queue, "/pause"), idempotent=True), QueueState, fields)
 
     async def resume(self, queue: str) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.

@@ -6,7 +6,7 @@ Programs pass structs, which have the same defaults as a node. Responses are dic
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
 from msgspec import structs
@@ -96,6 +96,17 @@ class BackoffState(TypedDict):
     max_seconds: float
 
 
+class PauseState(TypedDict):
+    """Who paused a queue, and until when."""
+
+    source: Literal["operator", "worker"]
+    #: Name of the worker or of the operator's token. None if it is unknown, or without the scope `read`.
+    by: str | None
+    since_ms: int | None
+    #: None: the queue stays paused until it is resumed.
+    until_ms: int | None
+
+
 class QueueState(TypedDict):
     """A queue with all of its settings: see `QueueSettings`."""
 
@@ -118,6 +129,8 @@ class QueueState(TypedDict):
     group_rate_limit: int | None
     rate_seconds: float
     partitions: int | None
+    #: Missing unless an operator or a worker has paused the queue.
+    pause: NotRequired[PauseState]
 
 
 class Prefix(TypedDict):

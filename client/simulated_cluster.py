@@ -64,6 +64,8 @@ class SimulatedCluster:
         self.now_seconds = 0.0
         #: Settings of the queues that the program has defined.
         self.settings: dict[str, Mapping[str, Any]] = {}
+        #: Queue name -> simulated time until which a handler has paused the queue.
+        self.paused_until_seconds: dict[str | None, float] = defaultdict(float)
         #: Jobs by message id. A dead letter gets a new id, but remains the same job.
         self._jobs: dict[str, Job] = {}
         #: Message id -> final state of each completed message, in the API's format.

@@ -18,6 +18,7 @@ import msgspec
 
 from raftq.client import tracing
 from raftq.client.delivery import Delivery
+from raftq.client.pauses import PauseQueue
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
 from raftq.client.simulated_cluster import Job, SimulatedCluster
@@ -87,8 +88,9 @@ class SimulatedWorker:
                 job, handlers = jobs.pending(message), self._handlers_of(message)
                 if job is None or not handlers:
                     continue
-                if job.due_seconds > jobs.now_seconds:
-                    next_due = min(next_due, job.due_seconds)
+                due_seconds = max(job.due_seconds, jobs.paused_until_seconds[message.queue])
+                if due_seconds > jobs.now_seconds:
+                    next_due = min(next_due, due_seconds)
                 else:
                     has_worked = True
                     yield from self._handle(job, handlers)
@@ -142,6 +144,8 @@ class SimulatedWorker:
                 breaker.after_job(delivery, None)
             if lease.settlement is None:
                 lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
+        except PauseQueue as pause:
+            lease.settlement = lease.settlement or ("release", {"delay_seconds": None, "pause_seconds": pause.seconds})
         except Exception as failure:
             is_outage = self._follow_failures and breaker is not None and breaker.after_job(delivery, failure)
             if is_outage:
@@ -177,6 +181,8 @@ class SimulatedWorker:
             self._messages += self._jobs.ack(job, options["result"])
         elif verb == "release":
             job.due_seconds = self._jobs.now_seconds + (options["delay_seconds"] or 0.0)
+            if seconds := options.get("pause_seconds"):
+                self._jobs.paused_until_seconds[job.message.queue] = self._jobs.now_seconds + seconds
         elif verb == "nack":
             self._nack(job, handler, options["reason"], options["delay_seconds"] or 0.0)
         else:

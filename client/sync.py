@@ -55,6 +55,7 @@ from raftq.client.models import (
     Transacted,
 )
 from raftq.client.operations import FRESH, Consistency, RequestId, RequestOptions, T
+from raftq.client.pauses import PauseLength
 from raftq.client.producer import Batching
 from raftq.client.request_retries import Patience
 from raftq.client.settings import (
@@ -407,9 +408,12 @@ class Client(SyncClient[AsyncClient]):
         `request_id` and `request_seconds` like `enqueue`. Raises NotFound."""
         return self._loop.run(self._wrapped.purge_queue(queue, **request))
 
-    def pause(self, queue: str) -> QueueState:
-        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound."""
-        return self._loop.run(self._wrapped.pause(queue))
+    def pause(self, queue: str, *, seconds: float | None = None) -> QueueState:
+        """Pause a queue: no messages can be leased until `resume`. Returns the queue's settings. Raises NotFound.
+
+        seconds: resume the queue after this time. The new pause replaces the current one, even if that is longer.
+        """
+        return self._loop.run(self._wrapped.pause(queue, seconds=seconds))
 
     def resume(self, queue: str) -> QueueState:
         """Resume a paused queue, so that messages can be leased again.
@@ -691,10 +695,16 @@ class Client(SyncClient[AsyncClient]):
         receipts: Sequence[str],
         *,
         delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
-        return self._loop.run(self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, **request))
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
+
+        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        """
+        return self._loop.run(
+            self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
+        )
 
     def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]
@@ -851,9 +861,9 @@ class SyncQueue(SyncObject[Queue]):
         """
         self._loop.run(self._wrapped.delete())
 
-    def pause(self) -> QueueState:
-        """Pause the queue: no messages can be leased until `resume`. Raises NotFound."""
-        return self._loop.run(self._wrapped.pause())
+    def pause(self, *, seconds: float | None = None) -> QueueState:
+        """Pause the queue: no messages can be leased until `resume`, or for `seconds`. Raises NotFound."""
+        return self._loop.run(self._wrapped.pause(seconds=seconds))
 
     def resume(self) -> QueueState:
         """Resume a paused queue, so that messages can be leased again. Raises NotFound."""
@@ -898,7 +908,7 @@ class SyncQueue(SyncObject[Queue]):
 
 
 class SyncBatch(SyncObject[Batch]):
-    """A handle of one batch: see `Client.batch`.
+    """A batch: a set of jobs that complete together. `Client.batch` returns this handle.
 
     `with client.batch(...) as batch:` creates the batch, and closes it at the end of the block. If the block
     raises, the batch stays open: continue it with the same call, or let it fail after its `open_seconds`.
@@ -975,6 +985,10 @@ class SyncConsumer(SyncObject[Consumer]):
         except StopAsyncIteration:
             raise StopIteration from None
 
+    def release_prefetched(self) -> None:
+        """Called by a worker that has paused the queue, so that it does not start the messages it has leased ahead."""
+        self._wrapped.release_prefetched()
+
     def close(self) -> None:
         """End the iteration and release the prefetched messages.
 
@@ -995,7 +1009,7 @@ class SyncDelivery(SyncObject[Delivery]):
 
     `with delivery:` acks the message at the end of the block. If the block raises, the message is nacked with the
     error as the reason, and the error propagates. If the task is cancelled, the message is released. Nothing is done if
-    the block has settled the message itself.
+    the block has settled the message itself. `PauseQueue` propagates too, after a release that pauses the queue.
 
     The lease is extended automatically while this object exists. If the lease is lost anyway, the block is cancelled
     and raises LeaseLost, since another program may have the message. (A thread cannot be cancelled: its block raises
@@ -1108,12 +1122,14 @@ class SyncDelivery(SyncObject[Delivery]):
         """
         self._loop.run(self._wrapped.nack(delay_seconds=delay_seconds, reason=reason))
 
-    def release(self, *, delay_seconds: float | None = None) -> None:
+    def release(self, *, delay_seconds: float | None = None, pause_seconds: PauseLength | None = None) -> None:
         """Return the message to the queue without counting a failure.
 
         It becomes ready after `delay_seconds`. Raises the same errors as `ack`.
+
+        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
         """
-        self._loop.run(self._wrapped.release(delay_seconds=delay_seconds))
+        self._loop.run(self._wrapped.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds))
 
     def reject(self, *, reason: str | None = None) -> None:
         """Dead-letter the message at once, with the first 1,024 bytes of the reason. Without a dead-letter queue it is
@@ -1231,10 +1247,16 @@ class SyncStream(SyncObject[Stream]):
         receipts: Sequence[str],
         *,
         delay_seconds: float | None = None,
+        pause_seconds: PauseLength | None = None,
         **request: Unpack[RequestOptions],
     ) -> list[Settled]:
-        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
-        return self._loop.run(self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, **request))
+        """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
+
+        pause_seconds: also pause the queue for this time, as `PauseQueue` does.
+        """
+        return self._loop.run(
+            self._wrapped.release(queue, receipts, delay_seconds=delay_seconds, pause_seconds=pause_seconds, **request)
+        )
 
     def reject(
         self, queue: str, receipts: Sequence[str], *, reason: str | None = None, **request: Unpack[RequestOptions]

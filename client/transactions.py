@@ -13,7 +13,7 @@ import msgspec
 from raftq.client.body_encoding import as_new_message, prepare_messages
 from raftq.client.errors import Refused
 from raftq.client.models import NewMessage, NextMessage
-from raftq.requests import NackOperation, RejectOperation, ReleaseOperation, SettleOperation
+from raftq.requests import WORKER_PAUSE_SECONDS_MAX, NackOperation, RejectOperation, ReleaseOperation, SettleOperation
 
 
 class Enqueue(msgspec.Struct, frozen=True):
@@ -35,7 +35,10 @@ class Nack(NackOperation, frozen=True):
 
 
 class Release(ReleaseOperation, frozen=True):
-    """Return messages to the queue without counting a failure. They become ready after `delay_seconds`."""
+    """Return messages to the queue without counting a failure. They become ready after `delay_seconds`.
+
+    pause_seconds: also pause the queue for this time, at most an hour.
+    """
 
 
 class Reject(RejectOperation, frozen=True):
@@ -68,7 +71,7 @@ def unsupported_field(error: Refused) -> str | None:
 
     The caller then retries without that field.
     """
-    found = re.search(r"\b(reason|results|progress): there is no such field", error.detail)
+    found = re.search(r"\b(reason|results|progress|pause_seconds): there is no such field", error.detail)
     return found and found[1]
 
 
@@ -76,4 +79,13 @@ def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]
     """Return the operation without `field`, for an older node that does not know it."""
     [(kind, value)] = operation.items()
     fields = value if isinstance(value, Mapping) else msgspec.to_builtins(value)
-    return {kind: {name: value for name, value in fields.items() if name != field}}
+    return {kind: fields_for_older_node(fields, field)}
+
+
+def fields_for_older_node(fields: Mapping[str, Any], unsupported: str) -> dict[str, Any]:
+    """Return the fields without the unsupported one. A pause of the queue becomes a delay of the released messages."""
+    remaining = {name: value for name, value in fields.items() if name != unsupported}
+    if unsupported == "pause_seconds" and fields.get(unsupported):
+        pause_seconds = min(fields[unsupported], WORKER_PAUSE_SECONDS_MAX)
+        remaining["delay_seconds"] = max(fields.get("delay_seconds") or 0, pause_seconds)
+    return remaining

@@ -35,7 +35,7 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
     #: The first machine version that supports the command. Nodes with older code would stop when they apply it.
     since: ClassVar[int] = 1
     #: Name of the feature that needs version `since`, in the plural, for the error message. If empty, the command's
-    #: base class is proposed instead until the cluster is upgraded.
+    #: `fallback` is proposed instead until the cluster is upgraded.
     feature_name: ClassVar[str] = ""
     #: The older command with which this command shares request ids: the first attempt of a retry may have been made
     #: before an upgrade.
@@ -47,6 +47,12 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
         A node that is low on disk space refuses such commands.
         """
         return False
+
+    def fallback(self) -> QueueCommand:
+        """Return the older command that is proposed instead until the cluster supports this one."""
+        base: Any = type(self).__base__
+        older: QueueCommand = base(*[getattr(self, name) for name in base.__struct_fields__])
+        return older
 
     @classmethod
     def request_tag(cls) -> int:

@@ -35,7 +35,7 @@ from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendL
 from raftq.queues.features.message_history import CancelMessageBy
 from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, MessageOption
 from raftq.queues.features.metadata import DefineQueueWithMetadata
-from raftq.queues.features.pauses import PauseQueue
+from raftq.queues.features.pauses import PauseQueue, PauseQueueBy, ReleaseAndPause
 from raftq.queues.features.purges import DeleteMessage, PurgeQueue, PurgeQueueAndIds
 from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, DefineQueueWithOptions
 from raftq.queues.features.redrives import CancelRedrive, Redrive

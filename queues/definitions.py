@@ -78,6 +78,17 @@ def define(
     if queue is None:
         queue = state.queues.create(command.queue, settings, meta.index)
         return too_many_queues() if queue is None else QueueDefined(queue.number, created=True, settings=settings), []
+    ready = change_settings(state, meta, queue, settings, queue_count)
+    for feature in state.hooks.features:
+        feature.after_define(queue, command)
+    return QueueDefined(queue.number, created=False, settings=settings), ready_effects(state, queue, ready)
+
+
+def change_settings(state: State, meta: Meta, queue: QueueRecord, settings: QueueSettings, queue_count: int) -> int:
+    """Give an existing queue these valid settings.
+
+    Return the number of its leasable messages for which long polls need no wake-up, as `ready_effects` takes it.
+    """
     before, ready = queue.settings, queue.leasable
     queue.settings = settings
     state.hooks.by_queue.pop(queue.number, None)
@@ -86,8 +97,7 @@ def define(
     if settings.retention_ms != before.retention_ms:
         state.waiting.reschedule_retention(queue)
     state.queues.mark_changed(queue)
-    effects = ready_effects(state, queue, 0 if before.paused else ready)
-    return QueueDefined(queue.number, created=False, settings=settings), effects
+    return 0 if before.paused else ready
 
 
 def validate(state: State, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue) -> Refused | None:

@@ -208,6 +208,9 @@ class Feature:
         """
         return False
 
+    def after_define(self, queue: QueueRecord, command: DefineQueue) -> None:
+        """Called after `on_define`, if a definition changed the settings. A pause also changes them without one."""
+
     def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
         """Called when the result of `leasable_count` may have changed for all messages of the queue, for example after
         a new rate limit.

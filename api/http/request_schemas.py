@@ -20,6 +20,7 @@ from raftq.queues.features.partitions import PARTITIONS_MAX
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.features.tokens import GRANTS_MAX
 from raftq.requests import (
+    DELAY_SECONDS_MAX,
     PERIOD_SECONDS_MAX,
     RETENTION_SECONDS_MAX,
     BackoffFields,
@@ -211,6 +212,13 @@ class QueueRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 class EmptyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """No body, or an empty object."""
+
+
+class PauseRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """No body, or the length of the pause."""
+
+    #: Time after which the queue resumes by itself. If omitted, the pause lasts until the queue is resumed.
+    seconds: Annotated[float, Meta(ge=0.001, le=DELAY_SECONDS_MAX)] | None = None
 
 
 class TopicRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -474,6 +482,7 @@ ACK = Schema(AckRequest)
 EXTEND = Schema(ExtendWithProgressRequest)
 QUEUE = Schema(QueueRequest)
 EMPTY = Schema(EmptyRequest)
+PAUSE = Schema(PauseRequest)
 TOPIC = Schema(TopicRequest)
 PURGE = Schema(PurgeRequest)
 REDRIVE = Schema(RedriveRequest)

@@ -45,6 +45,20 @@ class Backoff(ResponseStruct):
     max_seconds: float
 
 
+class Pause(ResponseStruct):
+    """Who paused a queue, and until when."""
+
+    #: operator: through the pause route. worker: through a release with `pause_seconds`.
+    source: Literal["operator", "worker"]
+    #: The worker's name, or the name of the operator's token, or the operator's address if there are no tokens. null if
+    #: it is unknown, and for a token without the scope `read`.
+    by: str | None
+    #: null if it is unknown.
+    since_ms: Milliseconds | None
+    #: When the queue resumes by itself. null: it stays paused until it is resumed.
+    until_ms: Milliseconds | None
+
+
 class Queue(ResponseStruct):
     """A queue and its settings."""
 
@@ -70,6 +84,8 @@ class Queue(ResponseStruct):
     rate_seconds: float
     #: Number of partitions of the queue. null for an unpartitioned queue.
     partitions: Count | None
+    #: Omitted unless an operator or a worker has paused the queue.
+    pause: Pause | UnsetType = UNSET
 
 
 class Totals(ResponseStruct):

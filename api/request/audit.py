@@ -109,7 +109,7 @@ class AuditLog:
             return
         action = Action(
             at_ms=ctx.node.replica.wall_ms(),
-            by=_remote(ctx) if ctx.token is None else ctx.token.name,
+            by=operator_name(ctx),
             token=None if ctx.token is None else ctx.token.id,
             did=action_name,
             kind=route_activity.kind,
@@ -177,6 +177,11 @@ def _log_fields(ctx: AuditedRequest, status: int, operation: str | None, name: s
         # untrusted: any client can send this header
         line["forwarded_by"] = _sanitize(request.headers[headers.FORWARDED])
     return line
+
+
+def operator_name(ctx: AuditedRequest) -> str:
+    """Return who sent a request: the name of its token, or the address of a client without a token."""
+    return _remote(ctx) if ctx.token is None else ctx.token.name
 
 
 def _remote(ctx: AuditedRequest) -> str:

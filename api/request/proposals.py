@@ -121,8 +121,7 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
         return command
     if command.feature_name:
         check_version(ctx, command.since, command.feature_name)
-    older: Any = type(command).__base__
-    return downgrade_command(ctx, older(*[getattr(command, name) for name in older.__struct_fields__]))
+    return downgrade_command(ctx, command.fallback())
 
 
 async def _commit_large(

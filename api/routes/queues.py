@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from raftq.api.http import identifiers, problems, request_schemas, response_schemas
 from raftq.api.http.request_schemas import QueueRequest, milliseconds
 from raftq.api.http.responses import Response
-from raftq.api.request import auth
-from raftq.api.request.audit import RequestActivity, activity_for_messages
+from raftq.api.request import auth, grants
+from raftq.api.request.audit import RequestActivity, activity_for_messages, operator_name
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import check_version, propose, read_before_change, request_key
 from raftq.api.request.reads import (
@@ -29,7 +29,7 @@ from raftq.api.routes import stats
 from raftq.queues import commands, replies
 from raftq.queues.commands import Backoff, QueueSettings
 from raftq.queues.features.queue_options import OPTIONS, QueueOption
-from raftq.queues.views.view import QueueInfo
+from raftq.queues.views.view import QueueInfo, View
 from raftq.replication.replica import ReplicaError
 from raftq.requests import NAME_CHARACTERS_MAX, BackoffFields
 
@@ -87,12 +87,14 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     dead = command.settings.dead_letter_queue
     dlq_applied = reply.settings is not None and reply.settings.dead_letter_queue == dead
     info = None
+    pause: response_schemas.Pause | UnsetType = UNSET
     # The definition is committed, so ignore errors from here on, such as a lost leader or a shutdown of this node.
     with suppress(ReplicaError):
         await ctx.node.replica.read()  # a follower may not have applied the change yet
     with suppress(ReplicaError):
         view = ctx.node.replica.stale()
         info = view.queue(queue)
+        pause = UNSET if info is None else _pause_response(ctx, view, info)
         if dead is not None and dlq_applied and view.queue(dead) is None:
             create_dlq = commands.DefineQueue(dead, QueueSettings(), only=[])
             await ctx.node.replica.propose(create_dlq, ctx.client, ctx.token)
@@ -102,7 +104,7 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
     if reply.settings is not None:
         ctx.activity = settings_activity(previous, reply.settings, options, created=reply.created)
     partitions = command.partitions if info is None else info.partitions
-    response = queue_response(queue, reply.settings or command.settings, options, partitions)
+    response = queue_response(queue, reply.settings or command.settings, options, partitions, pause=pause)
     return ctx.respond(response, 201 if reply.created else 200)
 
 
@@ -144,10 +146,33 @@ async def change(ctx: RequestContext) -> Response:
 
 
 async def pause(ctx: RequestContext) -> Response:
-    """POST /v1/queues/{queue}/pause: Stop leasing messages until the queue is resumed. Existing leases continue. A
-    definition that omits `paused` does not resume the queue."""
-    await ctx.decode(request_schemas.EMPTY)
-    return await _define(ctx, commands.PauseQueue(ctx.queue, QueueSettings(paused=True), False, ["paused"]))
+    """POST /v1/queues/{queue}/pause: Stop leasing messages until the queue is resumed, or for `seconds`.
+
+    Existing leases continue. The new pause replaces the current one. A definition that omits `paused` does not resume
+    the queue.
+    """
+    seconds = (await ctx.decode(request_schemas.PAUSE)).seconds
+    command = commands.PauseQueueBy(ctx.queue, QueueSettings(paused=True), False, ["paused"], by=operator_name(ctx))
+    if seconds is not None:
+        check_version(ctx, command.since, "Pauses with an end")
+        command.duration_ms = milliseconds(seconds)
+    previous = read_before_change(ctx, lambda view: view.pause(command.queue))
+    response = await _define(ctx, command)
+    if seconds is not None:
+        ctx.activity = RequestActivity("paused", {"paused": True, "seconds": seconds})
+    elif previous is not None and previous.until_ms is not None:
+        ctx.activity = RequestActivity("paused", {"paused": True})
+    return response
+
+
+def _pause_response(ctx: RequestContext, view: View, info: QueueInfo) -> response_schemas.Pause | UnsetType:
+    """Return who paused the queue and until when, if that is recorded. Only a token with `read` gets the name."""
+    pause = view.pause(info.key) if info.settings.paused else None
+    if pause is None:
+        return UNSET
+    may_read = ctx.token is None or grants.allows(ctx.node, ctx.token, "read", *identifiers.split_key(info.key))
+    by = pause.by if may_read and pause.by else None
+    return response_schemas.Pause("worker" if pause.is_by_worker else "operator", by, pause.since_ms, pause.until_ms)
 
 
 async def resume(ctx: RequestContext) -> Response:
@@ -233,6 +258,7 @@ def queue_response(
     options: Mapping[str, int],
     partitions: int | None = None,
     counts: response_schemas.Counts | UnsetType = UNSET,
+    pause: response_schemas.Pause | UnsetType = UNSET,
 ) -> response_schemas.QueueListItem:
     target, backoff = settings.dead_letter_queue, settings.backoff
     return response_schemas.QueueListItem(
@@ -250,6 +276,7 @@ def queue_response(
         max_leased_per_group=settings.max_leased_per_group,
         **{option.setting: _response_value(option, options.get(name)) for name, option in OPTIONS.items()},
         partitions=partitions,
+        pause=pause,
         stats=counts,
     )
 
@@ -261,8 +288,10 @@ def _backoff_response(backoff: Backoff) -> response_schemas.Backoff:
 async def read(ctx: RequestContext) -> Response:
     """GET /v1/queues/{queue}: Read the settings."""
     queue = ctx.queue
-    info = require_queue(await requested_view(ctx), queue)
-    return ctx.respond(queue_response(queue, info.settings, info.options, info.partitions))
+    view = await requested_view(ctx)
+    info = require_queue(view, queue)
+    pause = _pause_response(ctx, view, info)
+    return ctx.respond(queue_response(queue, info.settings, info.options, info.partitions, pause=pause))
 
 
 async def purge(ctx: RequestContext) -> Response:
@@ -299,6 +328,7 @@ async def list_all(ctx: RequestContext) -> Response:
                 info.settings,
                 info.options,
                 counts=stats.queue_counts(view, info, now_ms) if with_stats else UNSET,
+                pause=_pause_response(ctx, view, info),
             )
             for info in infos
         ]

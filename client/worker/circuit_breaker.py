@@ -16,6 +16,7 @@ from typing import Literal
 from raftq.client.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.log import Log
+from raftq.client.pauses import PauseQueue
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failure_log import one_line
 
@@ -104,11 +105,14 @@ class CircuitBreaker:
     def after_job(self, delivery: Delivery, error: BaseException | None) -> bool:
         """Record the outcome of a job. Return True if its message must be released instead of counting a failure.
 
-        A handler that nacks, releases or rejects its message itself has neither succeeded nor failed.
+        A handler that nacks, releases or rejects its message itself, or raises PauseQueue, has neither succeeded nor
+        failed.
         """
         if error is None:
             if delivery.acked or not delivery.settling:
                 self._close()
+            return False
+        if isinstance(error, PauseQueue):
             return False
         is_rejected = isinstance(error, Rejected)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):
@@ -161,15 +165,15 @@ class CircuitBreakers:
         return iter(list(self._breakers.values()))
 
 
-async def release(delivery: Delivery, delay_seconds: float) -> None:
-    """Release a message with a delay. Raises the errors of `Delivery.release`.
+async def release(delivery: Delivery, delay_seconds: float | None = None, pause_seconds: float | None = None) -> None:
+    """Release a message with a delay, or with a pause of its queue. Raises the errors of `Delivery.release`.
 
     A cluster with an old node refuses the delay. The worker then holds the message for up to a second instead.
     """
     try:
-        await delivery.release(delay_seconds=delay_seconds)
+        await delivery.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds)
     except Refused:
-        await asyncio.sleep(min(delay_seconds, 1.0))
+        await asyncio.sleep(min(delay_seconds or pause_seconds or 0.0, 1.0))
         await delivery.release()
 
 

@@ -1,6 +1,7 @@
 """Runs one job: `Handler` calls the program's function with a message, then acks, retries or dead-letters the message.
 
-A message is acked only if the function ran and returned. Any other outcome counts as one failure of the message.
+A message is acked only if the function ran and returned. Any other outcome counts as one failure of the message,
+except for `PauseQueue` and while a circuit breaker is open.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from raftq.client.delivery import Delivery
 from raftq.client.errors import Busy, LeaseLost, RaftqError, Refused
 from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
+from raftq.client.pauses import PauseQueue
 from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
 from raftq.client.worker.circuit_breaker import CircuitBreakers, deferral_seconds, release, release_seconds
 from raftq.client.worker.delivery import HandlerDelivery, Rejected, WorkerLoop
@@ -200,8 +202,8 @@ class Handler:
     ) -> str:
         """Call the function, then `on_work_done`, and settle the message.
 
-        Return the outcome: acked, nacked, rejected, released, or settled (by the function itself). Raises the errors of
-        the settlement.
+        Return the outcome: acked, nacked, rejected, released, paused, or settled (by the function itself). Raises the
+        errors of the settlement.
         """
         retries, work = await self.options(delivery, context)
         breaker = None
@@ -214,6 +216,11 @@ class Handler:
             breaker.before_job(delivery)
         result, error = await self._attempt(delivery, context, retries, work)
         is_outage = breaker is not None and breaker.after_job(delivery, error)
+        if error is not None and isinstance(error, PauseQueue) and not delivery.settling:
+            # Skip `on_work_done`, which would let the next job start before the queue is paused.
+            await release(delivery, pause_seconds=error.seconds)
+            _log.info("%s is released, and asked to pause its queue for %g s", label(delivery), error.seconds)
+            return "paused"
         await on_work_done()
         if error is not None:
             if is_outage:

@@ -24,9 +24,17 @@ REQUEST_TIMEOUT_SECONDS = 2.0
 #: Idle time after which a worker asks for the cause. The interval doubles while it stays idle, up to PAUSE_SECONDS_MAX.
 IDLE_SECONDS, PAUSE_SECONDS_MAX = 60.0, 960.0
 #: Types of causes that prevent messages from being leased.
-_BLOCKING_CAUSES: Final = ("paused", "blocked-group", "silent-worker", "group-limit", "rate-limit", "all-delayed")
+_BLOCKING_CAUSES: Final = (
+    "paused",
+    "timed-pause",
+    "blocked-group",
+    "silent-worker",
+    "group-limit",
+    "rate-limit",
+    "all-delayed",
+)
 #: Causes under which messages still arrive from time to time. They are not logged again after each message.
-_TRANSIENT_CAUSES: Final = ("rate-limit", "all-delayed")
+_TRANSIENT_CAUSES: Final = ("timed-pause", "rate-limit", "all-delayed")
 
 _log = Log("raftq.worker")
 

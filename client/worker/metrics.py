@@ -16,7 +16,8 @@ CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 
 class DeliveryCount:
     #: One of: acked, nacked, rejected; settled (by the handler itself); lost (the lease was lost); unknown (no response
-    #: to the settlement); released (for example, because the worker had to stop, or by a circuit breaker).
+    #: to the settlement); released (for example, because the worker had to stop, or by a circuit breaker); paused
+    #: (released by `PauseQueue`).
     outcome = "released"
 
 

@@ -372,6 +372,8 @@ class WorkerRun:
                         slot.push_async_callback(self._release_slot, queue_tasks.limit)
                     if has_slot and not self.stopping.is_set() and self._not_isolating.is_set():
                         count.outcome = await self._handle(binding, delivery, slot.aclose)
+                        if count.outcome == "paused" and queue_tasks.consumer is not None:
+                            queue_tasks.consumer.release_prefetched()
                     else:
                         await delivery.release()
             except LeaseLost as error:

@@ -1,35 +1,60 @@
-"""Keeps a queue that an operator paused from being resumed when a program redefines the queue.
+"""Pauses of queues by operators and workers: they survive definitions, and can end at a given time.
 
-Programs define their queues at each start, usually without mentioning `paused`. A pause made with `PauseQueue` survives
-a definition that replaces all settings. Only a command that names `paused` in `only` lifts it. A pause that was made by
-a definition has no record here, and the next definition lifts it.
+Every pause sets `QueueSettings.paused`, which is all that the core reads. This feature records the pauses that are more
+than a setting. Programs define their queues at each start, usually without mentioning `paused`, so a recorded pause
+survives a definition that replaces all settings. Only a command that names `paused` in `only` lifts it early. A pause
+that was made by a definition has no record here, and the next definition lifts it.
 
-Owns the table PAUSE. Invariant: each record belongs to a queue that is paused. Each partition has its own record.
+- An operator's command replaces the current pause, whether that makes it longer or shorter.
+- A worker's `ReleaseAndPause` only starts a pause, or makes a timed pause longer.
+- A definition with `paused` set replaces a timed pause, so that the timer does not resume the queue.
+
+Owns the table PAUSE. Invariants: each record belongs to a queue that is paused, and a record with an end has a timer in
+WALL_TIMER. All partitions of a queue pause and resume together. They share one record under the partitioned name,
+except after `PauseQueue`, which gives each partition an empty record.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
-from raftq.queues import definitions, records
-from raftq.queues.command_base import Effect, Refused, handles
+from raftq.queues import definitions, expiry, keys, leases, records
+from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.definitions import DefineQueue, QueueDefined
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.records import QueueRecord, QueueSettings
+from raftq.queues.leases import ReleaseLater, Settled
+from raftq.queues.reads import Reads
+from raftq.queues.records import QueueRecord, QueueSettings, WorkerLeaseRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
-#: Table: queue key -> Pause, for each queue that an operator paused.
+#: Table: key of a queue or of a partitioned name -> Pause.
 PAUSE = table(b"\x92")
+
+#: The longest pause that a release can make.
+WORKER_PAUSE_MS_MAX: Final = 3_600_000
 
 
 class Pause(msgspec.Struct, omit_defaults=True, gc=False, frozen=True):
-    """An operator's pause. It is encoded as a map that omits defaults, so adding an optional field does not change
-    older records.
+    """A pause by an operator or a worker. It is encoded as a map that omits defaults, so adding an optional field does
+    not change older records.
     """
+
+    #: Name of the operator or the worker. Empty if unknown.
+    by: str = ""
+    is_by_worker: bool = False
+    #: Wall time at which the pause began. None if unknown.
+    since_ms: int | None = None
+    #: Wall time at which the queue resumes. None: the pause lasts until it is lifted.
+    until_ms: int | None = None
+
+
+decode_pause = msgspec.msgpack.Decoder(Pause).decode
 
 
 class PauseQueue(DefineQueue, tag=75):
@@ -38,39 +63,176 @@ class PauseQueue(DefineQueue, tag=75):
     since = 11
 
 
+class PauseQueueBy(PauseQueue, tag=102):
+    """A `PauseQueue` that records the operator, and that can end by itself."""
+
+    since = 12
+    by: str = ""
+    #: Length of the pause. None: until it is lifted. The fallback to `PauseQueue` would lose this field, so propose a
+    #: duration only if the cluster supports this command.
+    duration_ms: int | None = None
+
+
+class ReleaseAndPause(ReleaseLater, tag=101):
+    """Release messages, and pause their queue if at least one receipt still held its message.
+
+    The messages get no delay beyond `delay_ms`, so they keep their positions and can be leased when the queue resumes.
+    """
+
+    since = 12
+    feature_name = ""
+    retry_of = ReleaseLater
+    #: Length of the pause. It is cut to `WORKER_PAUSE_MS_MAX`.
+    pause_ms: int = 0
+
+    @override
+    def fallback(self) -> QueueCommand:
+        """Return a release that delays only these messages for the length of the pause."""
+        delay_ms = max(self.delay_ms, min(self.pause_ms, WORKER_PAUSE_MS_MAX))
+        return ReleaseLater(self.queue, self.queue_number, self.leases, self.request, delay_ms)
+
+
 class Pauses(Feature):
     def __init__(self, state: State) -> None:
-        self._txn = state.txn
+        self._state, self._txn = state, state.txn
 
-    def add(self, key: str) -> None:
-        self._txn.put(PAUSE + key.encode(), records.encode(Pause()))
+    def name_of(self, key: str) -> str:
+        """Return the partitioned name if the queue is a partition, else the queue's own key."""
+        parent = key.rpartition(".")[0]
+        name = self._state.partitioned.get(parent)
+        return parent if name is not None and key in name.queues else key
 
-    def _has(self, key: str) -> bool:
-        return self._txn.get(PAUSE + key.encode()) is not None
+    def keys_of(self, name: str) -> list[str]:
+        """Return the keys of the partitions of a partitioned name, or else only the name itself."""
+        partitioned = self._state.partitioned.get(name)
+        return [name] if partitioned is None else partitioned.queues
+
+    def find(self, key: str) -> Pause | None:
+        """Return the recorded pause of a queue, a partition or a partitioned name."""
+        name, first = self.name_of(key), self.keys_of(key)[0]
+        pause = self._get(name)
+        return self._get(first) if pause is None and first != name else pause
+
+    def _get(self, key: str) -> Pause | None:
+        value = self._txn.get(PAUSE + key.encode())
+        return None if value is None else decode_pause(value)
+
+    def put(self, key: str, pause: Pause) -> None:
+        self.remove(key)
+        self._txn.put(PAUSE + key.encode(), records.encode(pause))
+        if pause.until_ms is not None:
+            self._state.wall_timers.add(pause.until_ms, PAUSE + key.encode())
+
+    def remove(self, key: str) -> None:
+        pause = self._get(key)
+        if pause is None:
+            return
+        self._txn.delete(PAUSE + key.encode())
+        if pause.until_ms is not None:
+            self._state.wall_timers.remove(pause.until_ms, PAUSE + key.encode())
+
+    def set_paused(self, meta: Meta, name: str, *, paused: bool) -> list[QueueRecord]:
+        """Change the setting `paused` of a queue or of all its partitions, and return their records."""
+        state, queue_keys, changed = self._state, self.keys_of(name), []
+        for key in queue_keys:
+            queue = state.queues.get_flushed(key)
+            assert queue is not None, key
+            settings = msgspec.structs.replace(queue.settings, paused=paused)
+            definitions.change_settings(state, meta, queue, settings, len(queue_keys))
+            changed.append(queue)
+        return changed
 
     @override
     def before_define(self, queue: QueueRecord, settings: QueueSettings, command: DefineQueue) -> QueueSettings:
-        if command.only is None and queue.settings.paused and self._has(queue.key):
+        if command.only is None and queue.settings.paused and self.find(queue.key) is not None:
             return msgspec.structs.replace(settings, paused=True)
         return settings
 
     @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         if before.paused and not queue.settings.paused:
-            self.on_queue_delete(queue.key)
+            self.remove(queue.key)
+            self.remove(self.name_of(queue.key))
         return False
 
     @override
+    def after_define(self, queue: QueueRecord, command: DefineQueue) -> None:
+        if command.settings.paused and (command.only is None or "paused" in command.only):
+            name = self.name_of(queue.key)
+            if (pause := self._get(name)) is not None and pause.until_ms is not None:
+                self.remove(name)
+
+    @override
     def on_queue_delete(self, key: str) -> None:
-        if self._has(key):
-            self._txn.delete(PAUSE + key.encode())
+        self.remove(key)
 
 
-@handles(PauseQueue, weight=definitions.weight, accepts_partitioned=True)
+@handles(PauseQueue, PauseQueueBy, weight=definitions.weight, accepts_partitioned=True)
 def pause(state: State, meta: Meta, command: PauseQueue) -> tuple[QueueDefined | Refused, list[Effect]]:
     reply, effects = partitions.define(state, meta, command)
-    if isinstance(reply, QueueDefined) and reply.settings is not None and reply.settings.paused:
-        name = state.partitioned.get(command.queue)
-        for key in [command.queue] if name is None else name.queues:
-            state.component(Pauses).add(key)
+    if not (isinstance(reply, QueueDefined) and reply.settings is not None and reply.settings.paused):
+        return reply, effects
+    pauses = state.component(Pauses)
+    if isinstance(command, PauseQueueBy):
+        for key in pauses.keys_of(command.queue):
+            pauses.remove(key)
+        until_ms = None if command.duration_ms is None else keys.after(meta.wall_ms, command.duration_ms)
+        pauses.put(command.queue, Pause(command.by, since_ms=meta.wall_ms, until_ms=until_ms))
+    else:
+        pauses.remove(command.queue)
+        for key in pauses.keys_of(command.queue):
+            pauses.put(key, Pause())
     return reply, effects
+
+
+def _release_weight(state: State, command: ReleaseAndPause) -> int:
+    pauses = state.component(Pauses)
+    return leases.settle_weight(state, command) + 2 * len(pauses.keys_of(pauses.name_of(command.queue)))
+
+
+@handles(ReleaseAndPause, weight=_release_weight)
+def release_and_pause(state: State, meta: Meta, command: ReleaseAndPause) -> tuple[Settled | Refused, list[Effect]]:
+    queue = state.queues.get_flushed(command.queue)
+    worker = None if queue is None else _lease_holder(state, queue, command)  # the release may clear the worker's name
+    reply, effects = leases.release(state, meta, command)
+    if queue is None or worker is None or command.pause_ms <= 0:
+        return reply, effects
+    pauses = state.component(Pauses)
+    name, until_ms = pauses.name_of(queue.key), keys.after(meta.wall_ms, min(command.pause_ms, WORKER_PAUSE_MS_MAX))
+    if not queue.settings.paused:
+        pauses.set_paused(meta, name, paused=True)
+        pauses.put(name, Pause(worker, is_by_worker=True, since_ms=meta.wall_ms, until_ms=until_ms))
+    elif (current := pauses.find(name)) is not None and current.until_ms is not None and current.until_ms < until_ms:
+        pauses.put(name, Pause(worker, is_by_worker=True, since_ms=current.since_ms, until_ms=until_ms))
+    return reply, []
+
+
+def _lease_holder(state: State, queue: QueueRecord, command: ReleaseAndPause) -> str | None:
+    """Return the worker of the first receipt that still holds its message: "" if it has no name, and None if no receipt
+    holds a message.
+    """
+    for receipts in command.leases:
+        lease = leases.find(state, queue, command.queue_number, receipts.lease_id)
+        if lease is not None and leases.bits_of(receipts.slots, lease.count) & ~records.decode_bits(lease.settled):
+            return lease.worker if isinstance(lease, WorkerLeaseRecord) else ""
+    return None
+
+
+def _end_pause(step: expiry.ExpiryStep, key: bytes) -> None:
+    """Resume the queue whose timed pause is over. `Pauses.on_define` removes the record and its timer."""
+    for queue in step.state.component(Pauses).set_paused(step.meta, key[1:].decode(), paused=False):
+        step.always_notify(queue)
+        step.budget -= 1
+
+
+expiry.GLOBAL_TIMER_HANDLERS[PAUSE] = _end_pause
+
+
+class PauseReads(Reads):
+    """Queries about the pauses of queues."""
+
+    __slots__ = ()
+
+    def pause(self, key: str) -> Pause | None:
+        """Return who paused the queue and until when. None if it is not paused, or only by its definition."""
+        return self._state.component(Pauses).find(key)

@@ -14,7 +14,7 @@ from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
 from raftq.queues.features.batches.follow_ups import FollowUp
 from raftq.queues.features.metadata import QueueMetadata
-from raftq.queues.features.pauses import PAUSE
+from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
@@ -70,8 +70,8 @@ class QueueCopy(NamedTuple):
     #: Number of finished messages whose outcome is still retained.
     results: int
     is_redriving: bool
-    #: True if an operator paused the queue, so that redefining the queue does not resume it.
-    is_paused_by_operator: bool
+    #: The pause by an operator or a worker, which redefining the queue does not lift.
+    pause: Pause | None
     #: The live messages in enqueue order, one partition after the other. The iterator can be consumed only once.
     messages: Iterator[MessageCopy]
 
@@ -106,7 +106,7 @@ class CopyReads(Reads):
             finished_dedup_ids=sum([finished for _, finished in ids]),
             results=sum(outcome.count for outcome in outcomes if outcome.expires_ms > now_ms),
             is_redriving=any(redrive.due_ms is not None for redrive in redrives),
-            is_paused_by_operator=state.txn.get(PAUSE + queues[0].key.encode()) is not None,
+            pause=state.component(Pauses).find(key),
             messages=(
                 self._copy_of(queue, None if info.partitions is None else offset, message, ids[offset][0], now_ms)
                 for offset, queue in enumerate(queues)

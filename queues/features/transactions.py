@@ -41,6 +41,7 @@ from raftq.queues.enqueue import (
 from raftq.queues.features import message_options
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.message_options import EnqueueWithOptions
+from raftq.queues.features.pauses import ReleaseAndPause
 from raftq.queues.features.results import SMALL_BYTES_MAX, AckWithResults
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.queues.leases import DONE, GONE, Ack, Extend, Nack, Reject, Release, Settle, Settled, Slots
@@ -58,6 +59,7 @@ else:
             Enqueue,
             EnqueueWithOptions,
             NackToTail,
+            ReleaseAndPause,
             *(kind for kind in tagged_subclasses(Settle) if not issubclass(kind, Extend)),
         ],
     )

@@ -14,6 +14,7 @@ from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.groups.tables import MEMBER
 from raftq.queues.features.lease_limits import LeaseLimits
+from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.records import DelayedRange, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
@@ -66,6 +67,8 @@ class QueueDiagnostics(NamedTuple):
     created_index: int
     #: The queue's `max_leased`, if it is reached. The leases of all partitions count.
     reached_max_leased: int | None = None
+    #: Who paused the queue and until when, if that is recorded.
+    pause: Pause | None = None
 
 
 def diagnose(
@@ -96,6 +99,7 @@ def diagnose(
         first is not None and message_format.extension_of(first).dead is not None,
         queue.created_index,
         None if lease_limits.allowed(queue.key, 1) else lease_limits.limits[queue.key],
+        state.component(Pauses).find(queue.key) if queue.settings.paused else None,
     )
 
 

@@ -9,6 +9,7 @@ from raftq.queues.features.groups.group_reads import GroupReads
 from raftq.queues.features.ids_after_restore import IdSkipReads
 from raftq.queues.features.message_history import HistoryReads
 from raftq.queues.features.metadata import MetadataReads
+from raftq.queues.features.pauses import PauseReads
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import OptionReads
 from raftq.queues.features.redrives import RedriveReads
@@ -56,6 +57,7 @@ class View(
     MetadataReads,
     OptionReads,
     PartReads,
+    PauseReads,
     RedriveReads,
     ResultReads,
     ScheduleReads,

@@ -21,6 +21,8 @@ DELAY_SECONDS_MAX = 366 * DAY_SECONDS
 PERIOD_SECONDS_MAX = 30 * DAY_SECONDS
 LEASE_SECONDS_MAX = DAY_SECONDS // 2
 RETENTION_SECONDS_MAX = 3650 * DAY_SECONDS
+#: The longest pause of a queue that a release can make.
+WORKER_PAUSE_SECONDS_MAX = 3600.0
 NAME_CHARACTERS_MAX = 128
 #: Maximum size of a request id, dedup id, replace key or group key.
 ID_BYTES_MAX = 128
@@ -39,6 +41,8 @@ RECEIPT_PATTERN = r"^(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0
 
 Delay = Annotated[float, Meta(ge=0, le=DELAY_SECONDS_MAX)]
 Period = Annotated[float, Meta(ge=0, le=PERIOD_SECONDS_MAX)]
+#: A value above WORKER_PAUSE_SECONDS_MAX is cut instead of refused, since a refused release would end in a failure.
+PauseSeconds = Annotated[float, Meta(ge=0)]
 Priority = Annotated[int, Meta(ge=0, le=9)]
 #: Duration of a lease. It is at least 1 ms, so that it is never rounded to 0.
 LeaseSeconds = Annotated[float, Meta(ge=0.001, le=LEASE_SECONDS_MAX)]
@@ -128,6 +132,8 @@ class NackRequest(ReceiptsRequest):
 class ReleaseRequest(ReceiptsRequest):
     #: Time until the messages are ready again.
     delay_seconds: Delay | None = None
+    #: Also pause the queue for this time, if a receipt still holds its message. More than an hour counts as an hour.
+    pause_seconds: PauseSeconds | None = None
 
 
 class RejectRequest(ReceiptsRequest):
@@ -156,6 +162,7 @@ class NackOperation(SettleOperation, frozen=True):
 
 class ReleaseOperation(SettleOperation, frozen=True):
     delay_seconds: Delay | None = None
+    pause_seconds: PauseSeconds | None = None
 
 
 class RejectOperation(SettleOperation, frozen=True):

@@ -6,6 +6,7 @@ import signal
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -75,7 +76,7 @@ FIELDS: dict[Any, dict[str, str]] = {
         INTERNAL: f"{' '.join(COUNTS)} number created_index next_number heads retention_due_ms ids_number "
         "with_replace_key blocked regroup_due_ms regroup_cursor",
     },
-    Pause: {},
+    Pause: {RESTORED: "until_ms", INTERNAL: "by is_by_worker since_ms"},
     SubscriptionRecord: {RESTORED: "filter", INTERNAL: "created_index"},
     NewMessage: {
         RESTORED: "body encoding attributes group priority delay_seconds eta dedup_id dedup_until replace_key "
@@ -248,6 +249,20 @@ async def test_only_the_pause_of_an_operator_survives_a_definition_after_the_res
     await scene.lose()
     assert await scene.restore() == {}
     assert (await scene.client.define_queue("jobs", {"lease_seconds": 5}))["paused"] is by_operator
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_a_timed_pause_keeps_its_end_time(scene: Scene, monkeypatch: pytest.MonkeyPatch, has_ended: bool) -> None:
+    await scene.client.define_queue("jobs", {})
+    until_ms = (await scene.client.pause("jobs", seconds=7_200))["pause"]["until_ms"]
+    assert until_ms is not None
+    await scene.lose()
+    now = until_ms / 1000 + (1 if has_ended else -600)
+    monkeypatch.setattr("raftq.cli.queue_copy.time", SimpleNamespace(time=lambda: now))
+    assert await scene.restore() == {}
+    restored: Any = await scene.client.queue_settings("jobs")
+    assert restored["paused"] is not has_ended
+    assert has_ended or restored["pause"]["until_ms"] - restored["pause"]["since_ms"] == 600_000
 
 
 async def test_the_retention_of_a_restored_message_counts_from_the_end_of_its_delay(scene: Scene, raftq: Raftq) -> None:

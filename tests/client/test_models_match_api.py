@@ -77,6 +77,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Token, shown.TokenInfo, set()),
     (models.MadeToken, shown.CreateTokenResponse, set()),
     (settings.QueueState, shown.Queue, set()),
+    (settings.PauseState, shown.Pause, set()),
     (stats.Stats, shown.QueueStats, {"queues"}),
     (stats.Stats, shown.AllStats, {"name", "paused"}),
     (stats.Totals, shown.Totals, set()),

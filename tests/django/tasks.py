@@ -7,7 +7,7 @@ from typing import Any
 
 from django.db import connections
 
-from raftq import Rejected
+from raftq import PauseQueue, Rejected
 from raftq.django import task_options
 from raftq.django.tasks_api import TaskContext, task
 
@@ -80,6 +80,14 @@ def sync(number: int) -> None:
 @task_options(retries=0, circuit_breaker_seconds=600)
 def sync_with_breaker(number: int) -> None:
     _call_partner(number)
+
+
+@task
+@task_options(retries=0)
+def throttled() -> None:
+    done.append("throttled")
+    if len(done) == 1:
+        raise PauseQueue(seconds=0.01)
 
 
 @task

@@ -40,6 +40,7 @@ from tests.django.tasks import (
     send,
     sync,
     sync_with_breaker,
+    throttled,
 )
 
 
@@ -151,6 +152,12 @@ def test_each_task_has_its_own_circuit_breaker(
     statuses = {found.args[0]: found.status for found in finished if found.task.name == task.name}
     assert statuses == dict(enumerate(["FAILED"] * 5 + ["SUCCESSFUL"] * 3))
     assert (len(finished), done.count("down")) == (16, 8)
+
+
+def test_a_task_that_pauses_its_queue_uses_up_no_attempt(run: Run, finished: list[TaskResult]) -> None:
+    throttled.enqueue()
+    run()
+    assert (done, [found.status for found in finished]) == (["throttled"] * 2, ["SUCCESSFUL"])
 
 
 def test_a_wrong_circuit_breaker_is_refused() -> None:

@@ -35,7 +35,7 @@ MADE = sorted(FORMATS.glob("v[0-9]*"), key=lambda made: int(made.name[1:]))
 #: Folders with the log from its first entry on.
 LOGS = [*MADE, *sorted(FORMATS.glob("*/closed"))]
 #: Fields and options that no command has: the state machine sets them in messages that it keeps for later.
-ONLY_KEPT = {"InBatch.is_promised", "InBatch.part", "FailureMessageAhead"}
+ONLY_KEPT = {"InBatch.is_reserved", "InBatch.part", "FailureMessageAhead"}
 
 
 class Old:

@@ -72,12 +72,19 @@ export const editQueue = (name, settings) =>
     buildRequest: (values) => ({ method: "PATCH", path: path`v1/queues/${name}`, body: changedSettings(values, settings) }),
   });
 
+const PAUSE_LABEL = "Resume after (minutes)";
+
 export const togglePause = (name, paused) =>
   requestDialog({
     title: `${paused ? "Resume" : "Pause"} ${name}?`,
     text: paused ? "Workers get its messages again." : "It goes on taking messages, and workers get none.",
     button: paused ? "Resume" : "Pause",
-    buildRequest: () => ({ method: "POST", path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`, body: {} }),
+    fields: paused ? [] : [field(PAUSE_LABEL, "minutes", { type: "number", min: 0.1, step: "any", placeholder: "until it is resumed" })],
+    buildRequest: ({ minutes }) => ({
+      method: "POST",
+      path: path`v1/queues/${name}/${paused ? "resume" : "pause"}`,
+      body: minutes ? { seconds: 60 * parseNumber(PAUSE_LABEL, minutes) } : {},
+    }),
   });
 
 export const purgeQueue = async (name) => {

@@ -2,7 +2,7 @@
 
 import { causeList } from "./cause_list.js";
 import { fact, h, render } from "./dom.js";
-import { age, bytes, count, duration, rate } from "./format.js";
+import { age, bytes, count, duration, rate, time } from "./format.js";
 import { queueCharts } from "./history_charts.js";
 import { get, path } from "./http.js";
 import { queueLink } from "./links.js";
@@ -25,6 +25,13 @@ const drainTime = (stats) => {
   const speed = rateOf(stats, "acked") - rateOf(stats, "enqueued");
   if (!left || !rateOf(stats, "acked")) return left ? "–" : "now";
   return speed > 0 ? `in ${duration(left / speed)}` : "never: it grows";
+};
+
+/** Describe a paused queue. `pause` is missing if only the queue's definition has paused it. */
+const pauseText = (pause) => {
+  if (!pause) return "paused";
+  const who = pause.by ? `${pause.source} ${pause.by}` : `the ${pause.source}`;
+  return `paused by ${who}${pause.until_ms === null ? "" : ` until ${time(pause.until_ms)}`}`;
 };
 
 const statFacts = (stats) => [
@@ -135,7 +142,7 @@ export const queue = (name, { parts, filter }) => {
         return;
       }
       const sources = deadLetterSources(name);
-      render(numbers, sources.length > 0 && fact("dead letters of", links(sources)), stats.paused && fact("state", "paused"), statFacts(stats));
+      render(numbers, sources.length > 0 && fact("dead letters of", links(sources)), stats.paused && fact("state", pauseText(settings?.pause)), statFacts(stats));
     },
     close() {
       clearInterval(timer);

@@ -26,6 +26,7 @@ from raftq.requests import (
     PROGRESS_BYTES_MAX,
     REASON_BYTES_MAX,
     RESULT_BYTES_MAX,
+    WORKER_PAUSE_SECONDS_MAX,
     NackOperation,
     NackRequest,
     ReceiptsRequest,
@@ -59,7 +60,7 @@ def nack(ctx: RequestContext) -> Awaitable[Response]:
 
 def release(ctx: RequestContext) -> Awaitable[Response]:
     """POST /v1/queues/{queue}/release: Return messages without counting a failure. They are ready again after the
-    delay."""
+    delay. With `pause_seconds`, also pause the queue."""
     return _settle(ctx, request_schemas.RELEASE, release_factory)
 
 
@@ -112,6 +113,9 @@ def release_factory(
     queue: str, payload: ReleaseRequest | ReleaseOperation, _: str, request: RequestKey | None = None
 ) -> CommandFactory[commands.Release]:
     delay_ms = milliseconds(payload.delay_seconds or 0)
+    if payload.pause_seconds:
+        pause_ms = milliseconds(min(payload.pause_seconds, WORKER_PAUSE_SECONDS_MAX))
+        return partial(commands.ReleaseAndPause, queue, request=request, delay_ms=delay_ms, pause_ms=pause_ms)
     if not delay_ms:
         return partial(commands.Release, queue, request=request)
     return partial(commands.ReleaseLater, queue, request=request, delay_ms=delay_ms)

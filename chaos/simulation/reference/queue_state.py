@@ -20,6 +20,7 @@ from raftq.chaos.simulation.reference.round_robin import RoundRobin
 from raftq.queues import message_format
 from raftq.queues.commands import EnqueuePart, QueueSettings, Redrive
 from raftq.queues.features.message_history import Entry, FinishedHistoryRecord
+from raftq.queues.features.pauses import Pause
 from raftq.queues.features.queue_options import RATE_MS
 from raftq.queues.features.topics import filters
 from raftq.queues.message_age import AGES_VERSION
@@ -313,8 +314,8 @@ class Queue:
     #: Wall time of the next scan for messages past retention: when the oldest message that became ready since the last
     #: scan is too old.
     retention_check_ms: int | None = None
-    #: An operator has paused the queue, so redefining the queue does not resume it.
-    keeps_pause: bool = False
+    #: The pause by an operator or a worker, which redefining the queue does not lift.
+    pause: Pause | None = None
     #: The order in which groups are served. Used only if the queue is fair.
     round_robin: RoundRobin = field(default_factory=RoundRobin)
     #: The cumulative counters of `QueueInfo` since the queue was created, such as "acked".

@@ -49,7 +49,7 @@ from raftq.queues.features.groups.tables import (
     decode_rate_window,
 )
 from raftq.queues.features.partitions import PARTITIONED, decode_partitioned
-from raftq.queues.features.pauses import PAUSE
+from raftq.queues.features.pauses import PAUSE, decode_pause
 from raftq.queues.features.queue_options import OPTIONS_TABLE, RATE_MS
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import NEWEST, REPLACE_KEY
@@ -123,6 +123,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
         if state is None or (state.ticks >= decode_repeat_limit(value).last and state.next_ms is not None):
             raise_invariant_broken(f"{key!r} ends a schedule that does not exist, or that goes on")
     paused = {PAUSE + queue.key.encode() for queue in queues.values() if queue.settings.paused}
+    paused |= {PAUSE + name.encode() for name in partitioned if PAUSE + f"{name}.0".encode() in paused}
     paused |= {SCHEDULE_PAUSE + item.key.encode() for item in schedules if item.definition.paused}
     pauses = {key for table in (PAUSE, SCHEDULE_PAUSE) for key, _ in _table(txn, table)}
     _expect_equal("pauses without a paused queue or schedule", pauses - paused, set())
@@ -251,6 +252,7 @@ def _expected_wall_timers(txn: Tables) -> Counter[tuple[int, bytes]]:
     ]
     found += [(key, records.decode_int(value)) for key, value in _table(txn, MIGRATION)]
     found += [(key, decode_redrive(value).due_ms) for key, value in _table(txn, REDRIVE)]
+    found += [(key, decode_pause(value).until_ms) for key, value in _table(txn, PAUSE)]
     expiring = [(key, token.expires_ms) for key, token in _token_records(txn).items()]
     found += [(key, ms and removal_ms(ms)) for key, ms in expiring]
     timers.update(batch_audit.expected_timers(txn))

@@ -98,6 +98,7 @@ FIXED: set[str] = {
     "metadata.METADATA_BYTES_MAX",
     "message_format.BLOB_BYTES_MAX",
     "partitions.PARTITIONS_MAX",
+    "pauses.WORKER_PAUSE_MS_MAX",
     "queue_store.QUEUES_MAX",
     "records.MAX_FAILURES",
     "results.SMALL_BYTES_MAX",

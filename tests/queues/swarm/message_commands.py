@@ -46,6 +46,7 @@ def _slots(load: Workload) -> tuple[HeldLease, list[int]]:
 @generates(c.Ack, weight=5, essential=True)
 @generates(c.Reject, weight=5)
 @generates(c.AckWithResults, c.Nack, c.NackWithReason, c.NackToTail, c.Release, c.ReleaseLater, weight=2)
+@generates(c.ReleaseAndPause, weight=0.5)
 @generates(c.Extend, c.ExtendAndReport, c.ExtendLate)
 def settle(load: Workload, kind: Any) -> Any:
     if not load.leases:
@@ -55,6 +56,7 @@ def settle(load: Workload, kind: Any) -> Any:
         "delay_ms": load.pick(None, 0, 50) if issubclass(kind, c.Nack) else load.pick(1, 100),
         "lease_ms": load.pick(None, 10, 5_000),
         "messages": [[held.messages[slot] for slot in slots]],
+        "pause_ms": load.pick(0, 1, 50, 2_000),
         "progress": load.pick(b"", b"5"),
         "reason": load.pick("", "timeout"),
         "request": load.request(),

@@ -127,6 +127,7 @@ def repeat_version(load: Workload, kind: Any) -> Any:
     return kind(load.view.version)
 
 
-@generates(c.PauseQueue, weight=0.3)
+@generates(c.PauseQueue, c.PauseQueueBy, weight=0.3)
 def pause(load: Workload, kind: Any) -> Any:
-    return kind(load.queue(), c.QueueSettings(paused=load.pick(True, False)), False, ["paused"])
+    fields = {"by": "ops", "duration_ms": load.pick(None, 1, 50, 2_000)} if kind is c.PauseQueueBy else {}
+    return kind(load.queue(), c.QueueSettings(paused=load.pick(True, True, False)), False, ["paused"], **fields)

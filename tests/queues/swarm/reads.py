@@ -9,6 +9,7 @@ def read_all(load: Workload) -> None:
     view = load.view
     for info in view.queues("default")[0]:
         key = info.key
+        assert info.settings.paused or view.pause(key) is None
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
         if view.partitions(key) is None:

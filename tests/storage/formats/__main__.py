@@ -69,6 +69,7 @@ from raftq.queues.commands import (
     NackToTail,
     NackWithReason,
     PauseQueue,
+    PauseQueueBy,
     PauseSchedule,
     Publish,
     PublishStripped,
@@ -79,6 +80,7 @@ from raftq.queues.commands import (
     Redrive,
     Reject,
     Release,
+    ReleaseAndPause,
     ReleaseLater,
     RequestKey,
     ResumeSchedule,
@@ -167,6 +169,7 @@ class Story:
         await self._extended_late()
         await self._aged()
         await self._paused()
+        await self._paused_for_a_time()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -538,6 +541,19 @@ class Story:
             await self._do(PauseSchedule(name))
             await self._do(DefineSchedule(name, monthly, next_ms))
         await self._do(ResumeSchedule("default/resumed", monthly.times, next_ms))
+
+    async def _paused_for_a_time(self) -> None:
+        """Queues that an operator and a worker have paused for a time, and others whose pause is over."""
+        paused = QueueSettings(paused=True)
+        await self._do(PauseQueueBy("default/exports", paused, by="ops", duration_ms=MONTH_MS))
+        await self._do(PauseQueueBy("default/shards", paused, partitions=2, duration_ms=1_000))
+        await self._do(PauseQueueBy("default/payouts", paused, False, ["paused"], by="ops"))
+        for name, pause_ms in (("crm", 60 * MINUTE_MS), ("mail", 1_000)):
+            await self._do(Enqueue(f"default/{name}", [_part("throttled")]))
+            leased = await self._do(LeaseBy(f"default/{name}", 1, worker="worker 1"))
+            held, again = [Slots(leased.lease_id, [0])], RequestKey("pause-1", 60 * MINUTE_MS)
+            await self._do(ReleaseAndPause(f"default/{name}", leased.queue_number, held, again, 500, pause_ms))
+        await self._pass(2)
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

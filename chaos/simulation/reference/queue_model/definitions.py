@@ -1,7 +1,7 @@
-"""Reference model of the commands that define or pause a queue, with its settings, metadata and options.
+"""Reference model of the commands that define a queue, with its settings, metadata and options.
 
-The state machine implements this in `queues/definitions.py`, and in `metadata.py`, `queue_options.py` and `pauses.py`
-of `queues/features/`.
+The state machine implements this in `queues/definitions.py`, and in `metadata.py` and `queue_options.py` of
+`queues/features/`.
 """
 
 from __future__ import annotations
@@ -43,19 +43,8 @@ def define_queue(model: ModelState, meta: Meta, command: DefineQueue, queue: Que
         return Refused("not_empty")
     if settings.max_leased_per_group is None and "group_rate" in queue.options:
         return INVALID
-    apply_settings(queue, settings)
+    apply_settings(queue, settings, command)
     return QueueDefined(queue.number, created=False, settings=settings)
-
-
-def pause_queue(model: ModelState, meta: Meta, command: commands.PauseQueue) -> Reply:
-    if model.version < command.since:
-        return TOO_EARLY
-    reply = model.dispatch(meta, DefineQueue(*msgspec.structs.astuple(command)))
-    if isinstance(reply, QueueDefined):
-        partitioned = model.partitioned.get(command.queue)
-        for key in partitioned.keys if partitioned else [command.queue]:
-            model.queues[key].keeps_pause = model.queues[key].settings.paused
-    return reply
 
 
 def define_with_metadata(model: ModelState, meta: Meta, command: commands.DefineQueueWithMetadata) -> Reply:

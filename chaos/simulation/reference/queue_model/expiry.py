@@ -17,6 +17,7 @@ from raftq.chaos.simulation.reference.queue_model.leases import (
     requeue_delay_ms,
 )
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
+from raftq.chaos.simulation.reference.queue_model.pauses import end_pause, name_and_queues
 from raftq.chaos.simulation.reference.queue_model.redrives import step_redrive
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, RedriveState, size_of
 from raftq.queues import replies, retries
@@ -24,6 +25,7 @@ from raftq.queues.expiry import OVERDUE_COST
 from raftq.queues.features import tokens
 from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
 from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
+from raftq.queues.features.pauses import Pause
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
@@ -55,6 +57,8 @@ def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
             budget -= FOLLOW_UP_COST * model.batches.send_next(meta) - 1
         elif isinstance(record, Batch):
             done.records_removed += owner.on_due(meta, record)
+        elif isinstance(record, Pause):
+            budget -= end_pause(model, owner.key) - 1
         elif isinstance(record, RedriveState):
             scanned, size = step_redrive(model, meta, owner, record, budget + 1)
             budget -= max(scanned - 1, 0)
@@ -150,7 +154,7 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
     """Return the timers that are due by wall time, as (sort key, owner, record). The sort key begins with the due
     time.
 
-    The record is a batch, a redrive, a delayed message, a queue with messages past retention, a record of
+    The record is a batch, a redrive, a pause, a delayed message, a queue with messages past retention, a record of
     `message_options`, or a key to delete from its owner, which is then a dict.
     """
     until = meta.wall_ms
@@ -166,6 +170,9 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
         if queue.retention_check_ms is not None and queue.retention_check_ms <= until:
             found.append(((queue.retention_check_ms, 1, queue.number), queue, queue))
         found += [(order, queue, option) for order, option in model.message_options.due(queue) if order[0] <= until]
+        if queue.pause is not None and queue.pause.until_ms is not None and queue.pause.until_ms <= until:
+            name, _ = name_and_queues(model, queue.key)
+            found.append(((queue.pause.until_ms, 5, name.encode()), queue, queue.pause))
         delayed = [(m.due_ms, m) for m in queue.messages if m.state == "delayed" and m.due_ms is not None]
         found += [((ms, 2, queue.number, m.sort_key), queue, m) for ms, m in delayed if ms <= until]
     caches = [(0, model.requests), *((queue.first_queue_number, queue.requests) for queue in model.queues.values())]

@@ -12,6 +12,7 @@ from typing import Any, Final
 from raftq.chaos.simulation.reference import message_history_audit, queue_state
 from raftq.chaos.simulation.reference.queue_model.enqueue import add_moved
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
+from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_worker
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
@@ -85,6 +86,11 @@ def settle_messages(
     )
     if size_of(dead_letters) > retries.MOVED_BYTES_MAX:
         return Refused("too_large")
+    if isinstance(command, commands.ReleaseAndPause) and command.pause_ms > 0:
+        for receipts, slots in zip(command.leases, named, strict=True):
+            if any(slot and slot.state == "held" for slot in slots):
+                pause_by_worker(model, meta, queue, receipts.lease_id, command.pause_ms)
+                break
     results: list[bytes] = []
     dead: list[Message] = []
     texts = command.results if isinstance(command, commands.AckWithResults) else []

@@ -18,7 +18,6 @@ from raftq.chaos.simulation.reference.queue_model.definitions import (
     define_queue,
     define_with_metadata,
     define_with_options,
-    pause_queue,
 )
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     check_limits,
@@ -30,6 +29,7 @@ from raftq.chaos.simulation.reference.queue_model.expiry import due_by_lease_tim
 from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, lease_messages, settle_messages
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
+from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_operator
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
 from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
@@ -46,7 +46,16 @@ from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
 #: Base commands that share their reply cache entries with the commands that extend them.
-_BASE_COMMANDS: Final = (Ack, Nack, Extend, commands.Publish, commands.PurgeQueue, commands.LeaseGroups, Lease)
+_BASE_COMMANDS: Final = (
+    Ack,
+    Nack,
+    commands.ReleaseLater,
+    Extend,
+    commands.Publish,
+    commands.PurgeQueue,
+    commands.LeaseGroups,
+    Lease,
+)
 
 
 class Model(ModelState):
@@ -177,7 +186,7 @@ class Model(ModelState):
             case commands.DefineQueueWithMetadata():
                 return define_with_metadata(self, meta, command)
             case commands.PauseQueue():
-                return pause_queue(self, meta, command)
+                return pause_by_operator(self, meta, command)
             case commands.DefineQueueWithOptions():
                 return define_with_options(self, meta, command)
         partitioned, queue = self.partitioned.get(command.queue), self.queues.get(command.queue)

@@ -93,5 +93,5 @@ def _define_partitions(command: DefineQueue, partitioned: Partitioned, partition
     if any(toggles_group_limit(queue, settings) for queue in partitions):
         return Refused("not_empty")
     for queue in partitions:
-        apply_settings(queue, settings)
+        apply_settings(queue, settings, command)
     return QueueDefined(partitioned.number, created=False, settings=settings)

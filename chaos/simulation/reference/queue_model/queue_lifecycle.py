@@ -71,9 +71,9 @@ def _forget_outcomes(model: ModelState, number: int) -> None:
 
 
 def new_settings(command: DefineQueue, queue: Queue | None) -> QueueSettings:
-    if queue is not None and queue.keeps_pause and command.only is None:
-        return msgspec.structs.replace(command.settings, paused=True)
     """Return the settings that the queue will have after the command."""
+    if queue is not None and queue.pause is not None and command.only is None:
+        return msgspec.structs.replace(command.settings, paused=True)
     if queue is None or command.only is None:
         return command.settings
     changes = {name: getattr(command.settings, name) for name in command.only}
@@ -90,8 +90,10 @@ def toggles_group_limit(queue: Queue, settings: QueueSettings) -> bool:
     return limited[0] != limited[1] and bool(queue.messages)
 
 
-def apply_settings(queue: Queue, settings: QueueSettings) -> None:
+def apply_settings(queue: Queue, settings: QueueSettings, command: DefineQueue) -> None:
     old_retention_ms, queue.settings = queue.settings.retention_ms, settings
-    queue.keeps_pause = queue.keeps_pause and settings.paused
+    asks_for_pause = command.settings.paused and (command.only is None or "paused" in command.only)
+    if not settings.paused or (asks_for_pause and queue.pause is not None and queue.pause.until_ms is not None):
+        queue.pause = None
     if settings.retention_ms != old_retention_ms:
         queue.reschedule_retention_check()

@@ -1,0 +1,69 @@
+"""The exception `PauseQueue`, and the conversion of a `Retry-After` value to the length of a pause."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+from raftq import units
+from raftq.client.log import Log
+from raftq.requests import WORKER_PAUSE_SECONDS_MAX
+
+#: The length of a pause: seconds, a duration, an end time, or the text of a `Retry-After` header.
+PauseLength = float | str | bytes | timedelta | datetime
+
+#: Length of a pause whose value is missing or unreadable.
+DEFAULT_SECONDS = 60.0
+#: Length of a pause whose value is 0 or in the past. Without a pause, workers would repeat the refused call at once.
+ELAPSED_SECONDS = 1.0
+
+_log = Log("raftq.worker")
+
+
+class PauseQueue(Exception):
+    """Raise this in a handler to release its message and pause its queue for all workers. No failure is counted.
+
+    seconds: how long, at most an hour. A `Retry-After` header can be passed as it is, with seconds or with a date. 0
+    pauses for a second, and None or an unreadable value for a minute.
+    """
+
+    def __init__(self, seconds: PauseLength | None = None) -> None:
+        #: The length of the pause, after conversion.
+        self.seconds = pause_length_seconds(seconds)
+        super().__init__(f"pause the queue for {self.seconds:g} s")
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle as the base class, so that a subclass with other arguments also arrives from a handler process."""
+        return PauseQueue, (self.seconds,)
+
+
+def pause_length_seconds(value: PauseLength | None) -> float:
+    """Return a valid length for a pause.
+
+    Never raises: the value often comes from another server, and an error would count as a failure of the message.
+    """
+    try:
+        seconds = DEFAULT_SECONDS if value is None else _to_seconds(value)
+    except (TypeError, ValueError, OverflowError):
+        seconds = math.nan
+    if math.isnan(seconds):
+        _log.warning("cannot read %.100r as the length of a pause: pausing for %g s", value, DEFAULT_SECONDS)
+        return DEFAULT_SECONDS
+    return ELAPSED_SECONDS if seconds < 0.001 else min(seconds, WORKER_PAUSE_SECONDS_MAX)
+
+
+def _to_seconds(value: PauseLength) -> float:
+    if isinstance(value, bytes):
+        value = value.decode()
+    if isinstance(value, str):
+        for parse in (float, units.seconds):
+            with suppress(ValueError):
+                return float(parse(value))
+        value = parsedate_to_datetime(value)
+        value = value if value.tzinfo else value.replace(tzinfo=UTC)  # HTTP dates are in UTC, even without a zone
+    if isinstance(value, datetime):
+        return value.timestamp() - datetime.now(UTC).timestamp()
+    return value.total_seconds() if isinstance(value, timedelta) else float(value)

@@ -1,0 +1,62 @@
+"""Pauses with an end over HTTP: who may make them, and how the API describes them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from raftq.queues.commands import PauseQueueBy
+from raftq.replication.commands import SetVersion
+from tests.api.conftest import Client, Serve
+from tests.api.token_helpers import bearer
+
+QUEUE = "/v1/queues/jobs"
+
+
+@pytest.fixture
+async def client(serve: Serve) -> Client:
+    client = await serve()
+    client.replica.apply(SetVersion(PauseQueueBy.since))
+    return client
+
+
+@pytest.mark.parametrize("settings", [{}, {"partitions": 2}])
+async def test_an_operator_pauses_a_queue_for_a_time(client: Client, settings: dict[str, Any]) -> None:
+    await client("PUT", QUEUE, settings)
+    await client("POST", f"{QUEUE}/messages", {"body": 1})
+    pause = (await client("POST", f"{QUEUE}/pause", {"seconds": 7_200})).json["pause"]
+    assert (pause["source"], pause["by"], pause["until_ms"] - pause["since_ms"]) == ("operator", "127.0.0.1", 7_200_000)
+    assert (await client("PUT", QUEUE, settings | {"max_failures": 5})).json["pause"] == pause
+    assert all(queue["pause"] == pause for queue in (await client("GET", "/v1/queues")).json["queues"])
+    assert (await client("POST", f"{QUEUE}/lease", {})).json["messages"] == []
+    client.replica.later(7_200)
+    assert len((await client("POST", f"{QUEUE}/lease", {})).json["messages"]) == 1
+    assert "pause" not in (await client("GET", QUEUE)).json
+
+
+@pytest.mark.parametrize("seconds", [0, -1, "30m", 1e12])
+async def test_an_invalid_length_pauses_nothing(client: Client, seconds: Any) -> None:
+    await client("PUT", QUEUE)
+    assert (await client("POST", f"{QUEUE}/pause", {"seconds": seconds})).status == 422
+    assert not (await client("GET", QUEUE)).json["paused"]
+
+
+async def test_a_pause_with_an_end_is_refused_before_the_upgrade(serve: Serve) -> None:
+    client = await serve()
+    client.replica.apply(SetVersion(PauseQueueBy.since - 1))
+    await client("PUT", QUEUE)
+    assert (await client("POST", f"{QUEUE}/pause", {"seconds": 60})).status == 409
+    assert not (await client("GET", QUEUE)).json["paused"]
+
+
+async def test_a_consumer_pauses_only_through_a_release_and_only_readers_see_its_name(client: Client) -> None:
+    await client("POST", f"{QUEUE}/messages", {"body": 1})
+    client.node.tokens_required = True
+    consumer = bearer(client, "consume:jobs") | {"Raftq-Worker": "crm-1"}
+    assert (await client("POST", f"{QUEUE}/pause", {"seconds": 60}, headers=consumer)).status == 403
+    [message] = (await client("POST", f"{QUEUE}/lease", {}, headers=consumer)).json["messages"]
+    await client("POST", f"{QUEUE}/release", {"receipts": [message["receipt"]], "pause_seconds": 60}, headers=consumer)
+    for scope, by in (("read", "crm-1"), ("produce", None)):
+        pause = (await client("GET", QUEUE, headers=bearer(client, f"{scope}:jobs"))).json["pause"]
+        assert (pause["source"], pause["by"]) == ("worker", by)

@@ -1,0 +1,167 @@
+"""`PauseQueue` and `pause_seconds`: the message is released, no failure counts, and the queue waits."""
+
+from __future__ import annotations
+
+import math
+import pickle
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from email.utils import format_datetime
+from typing import Any
+
+import pytest
+
+from raftq import AsyncClient, Delivery, PauseQueue, Release, Worker
+from raftq.client.transactions import fields_for_older_node
+from raftq.client.worker.circuit_breaker import FAILURES_TO_OPEN
+from raftq.queues.commands import ReleaseAndPause, ReleaseLater
+from raftq.replication.commands import SetVersion
+from raftq.testing import Recorder
+from tests.client.fake_nodes import Node
+from tests.client.test_consumer import until
+from tests.client.worker.processes.test_pool import Load, load  # noqa: F401 - a fixture
+from tests.client.worker.test_worker import QUEUE, at_work, enqueued
+
+
+async def pause_ms(client: AsyncClient) -> int:
+    pause: Any = (await client.queue_settings(QUEUE))["pause"]
+    return int(pause["until_ms"] - pause["since_ms"])
+
+
+@pytest.mark.parametrize(
+    ("values", "seconds"),
+    [
+        ([90, 90.0, "90", b" 90 ", "1m30s", Decimal(90), timedelta(seconds=90)], 90),
+        ([0.25, "0.25"], 0.25),
+        (
+            [
+                0,
+                "0",
+                -5,
+                1e-9,
+                "Sun, 06 Nov 1994 08:49:37 GMT",
+                "Sun Nov  6 08:49:37 1994",
+                datetime(2000, 1, 1, tzinfo=UTC),
+            ],
+            1,
+        ),
+        ([86_400, "86400", math.inf, "Fri, 31 Dec 9999 23:59:59 GMT"], 3_600),
+        ([None, "", "soon", math.nan, b"\xff", [5]], 60),
+    ],
+)
+def test_every_value_gives_a_valid_pause(values: list[Any], seconds: float) -> None:
+    assert [PauseQueue(seconds=value).seconds for value in values] == [seconds] * len(values)
+
+
+def test_a_date_gives_the_time_until_then() -> None:
+    assert 1_200 < PauseQueue(format_datetime(datetime.now(UTC) + timedelta(minutes=30), usegmt=True)).seconds <= 1_800
+
+
+def test_a_subclass_with_other_arguments_survives_pickling() -> None:
+    class Throttled(PauseQueue):
+        def __init__(self) -> None:
+            super().__init__(5)
+
+    assert pickle.loads(pickle.dumps(Throttled())).seconds == 5
+
+
+@pytest.mark.parametrize(("prefix", "process"), [("async ", False), ("", False), ("", True)])
+async def test_a_handler_pauses_its_queue_without_a_failure(
+    node: Node,
+    client: AsyncClient,
+    load: Load,  # noqa: F811 - the imported fixture
+    prefix: str,
+    process: bool,
+) -> None:
+    node.replica.apply(SetVersion(ReleaseAndPause.since))
+    worker = load(f"""
+from raftq import Delivery, PauseQueue
+
+@worker.handler("jobs", concurrency=1, prefetch=5, retries=0, dead_letter_queue="dead", process={process})
+{prefix}def sync(number: int, delivery: Delivery) -> None:
+    if number == 1 and delivery.deliveries == 1:
+        raise PauseQueue(seconds="600")
+""").worker
+    worker.urls = client
+    await enqueued(client, *range(9))
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "paused"] and not node.replica.stale().sums()["leased"])
+        assert (await pause_ms(client), (await client.stats(QUEUE))["ready"]) == (600_000, 8)
+        node.replica.later(600)
+        await until(lambda: worker.counts.ended[QUEUE, "acked"] == 9)
+    totals = (await client.stats(QUEUE))["totals"]
+    assert totals["nacked"] + totals["rejected"] + totals["expired"] == 0
+
+
+@pytest.mark.parametrize("how", ["client", "stream", "transaction", "delivery", "block"])
+@pytest.mark.parametrize("version", [ReleaseAndPause.since, ReleaseLater.since])
+async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upgrade(
+    node: Node, client: AsyncClient, how: str, version: int
+) -> None:
+    node.replica.apply(SetVersion(version))
+    await enqueued(client, 1)
+    async with client.queue(QUEUE).consume(prefetch=0) as consumer:
+        delivery = await anext(consumer)
+    if how == "client":
+        await client.release(QUEUE, [delivery.receipt], pause_seconds="86400")
+    elif how == "stream":
+        async with client.stream() as stream:
+            await stream.release(QUEUE, [delivery.receipt], pause_seconds=86_400)
+    elif how == "transaction":
+        await client.transact([Release(QUEUE, [delivery.receipt], pause_seconds=86_400)])
+    elif how == "delivery":
+        await delivery.release(pause_seconds=math.inf)
+    else:
+        with pytest.raises(PauseQueue):
+            async with delivery:
+                raise PauseQueue(86_400)
+    stats, is_upgraded = await client.stats(QUEUE), version == ReleaseAndPause.since
+    assert (stats["paused"], stats["delayed"]) == (is_upgraded, not is_upgraded)
+    node.replica.later(3_000)
+    assert await client.lease(QUEUE) == []
+    node.replica.later(600)
+    assert [message.failures for message in await client.lease(QUEUE)] == [0]
+
+
+def test_a_node_that_does_not_know_pauses_gets_a_delay() -> None:
+    fields = {"receipts": ["1.1.0"], "delay_seconds": 5, "pause_seconds": 86_400}
+    assert fields_for_older_node(fields, "pause_seconds") == {"receipts": ["1.1.0"], "delay_seconds": 3_600}
+
+
+async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, client: AsyncClient) -> None:
+    node.replica.apply(SetVersion(ReleaseLater.since))  # without real pauses, the next messages arrive at once
+    worker, states = Worker(client), list[bool]()
+    steps = ["pause"] * FAILURES_TO_OPEN + ["fail"] * FAILURES_TO_OPEN + ["pause", "succeed"]
+
+    @worker.handler(QUEUE, concurrency=1, backoff_seconds=600, circuit_breaker_seconds=600)
+    async def sync(step: str, delivery: Delivery) -> None:
+        states.append(delivery.circuit_breaker_open)
+        if step != "succeed":
+            raise PauseQueue(600) if step == "pause" else ConnectionError("503")
+
+    await enqueued(client, *steps)
+    async with at_work(worker):
+        await until(lambda: worker.counts.ended[QUEUE, "acked"])
+    assert states[: len(steps)] == [False] * 2 * FAILURES_TO_OPEN + [True, True]
+
+
+def test_a_recorder_pauses_only_the_queue_of_the_handler() -> None:
+    worker, calls = Worker("http://127.0.0.1:1"), list[str]()
+
+    @worker.handler(QUEUE, retries=0, dead_letter_queue="dead")
+    def sync(name: str) -> None:
+        calls.append(name)
+        if len(calls) == 1:
+            raise PauseQueue(60)
+
+    @worker.handler("notes")
+    def note(text: str) -> None:
+        calls.append(text)
+
+    with Recorder() as recorder:
+        sync.enqueue_many(["a", "b"])
+        note.enqueue("note")
+        recorder.work(worker, seconds=59)
+        assert calls == ["a", "note"]
+        recorder.work(worker, seconds=1)
+    assert (calls, recorder.enqueued("dead")) == (["a", "note", "a", "b"], [])
