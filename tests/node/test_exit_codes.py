@@ -246,7 +246,7 @@ def test_a_library_that_is_not_installed(settings: Settings) -> None:
 
 
 def test_an_unexpected_error_is_one_line_too(settings: Settings, environ: dict[str, str]) -> None:
-    code = "import raftq.node.identity as i; i.begin = None; from raftq.cli.main import main; main()"
+    code = "import raftq.node.identity as i; i.record_start = None; from raftq.cli.main import main; main()"
     command = [sys.executable, "-P", "-c", code, "node", *settings.flags]
     ended = subprocess.run(command, capture_output=True, text=True, check=False, env=environ)
     assert (ended.returncode, len(ended.stderr.splitlines())) == (Exit.UNEXPECTED, 1), ended.stderr
@@ -258,13 +258,13 @@ def test_a_node_that_gets_no_memory(settings: Settings, environ: dict[str, str])
 import raftq.node.identity as identity
 from raftq.cli.main import main
 
-def begin(*_):
+def record_start(*_):
     try:
         raise MemoryError
     finally:
         raise RuntimeError("can't start new thread")
 
-identity.begin = begin
+identity.record_start = record_start
 main()
 """
     command = [sys.executable, "-P", "-c", code, "node", *settings.flags]
