@@ -79,7 +79,18 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "failing-queue": {"queue": "crm", "workers": ", on 3 workers", "jobs": "185", **_FAILURE_FACTS},
     "failing-worker": {"queue": "crm", "who": "Only `worker-3`", "jobs": "96", **_FAILURE_FACTS},
     "all-delayed": {"all": "All 41 messages are", "next": "The next is due in 5 h 40 min"},
-    "paused": {"paused": "has been paused since 00:30 UTC", "wait": "807 messages wait"},
+    "paused": {
+        "paused": "has been paused since 00:30 UTC",
+        "wait": "807 messages wait",
+        "operator": " The operator `ops` paused it.",
+    },
+    "timed-pause": {
+        "queue": "crm",
+        "who": "The worker `worker-3`",
+        "until": "14:05 UTC",
+        "left": "48 s",
+        "wait": "807 messages wait",
+    },
     "full": {"has": "10,000", "most": "10,000 messages"},
     "group-limit": {
         "ready": "12",

@@ -17,6 +17,7 @@ from raftq.queues.commands import (
     CancelMessage,
     DefineScheduleWithRepeat,
     DeleteQueue,
+    PauseQueueBy,
     PauseSchedule,
     PurgeQueue,
     Redrive,
@@ -69,6 +70,20 @@ async def test_activity_shows_who_did_what(raftq: Raftq) -> None:
     assert (await raftq("activity", "--since", "2001-01-01 9:00")).out.splitlines() == [head, *rows]
     found = (await raftq("activity", "--queue", "jobs", "--limit", "1", "--json")).json
     assert [action["did"] for action in found["actions"]] == ["paused"]
+
+
+async def test_a_timed_pause_shows_its_operator_and_its_end(raftq: Raftq) -> None:
+    raftq.node.replica.apply(SetVersion(PauseQueueBy.since))
+    await raftq("queues", "create", "jobs")
+    out = (await raftq("queues", "pause", "jobs", "--for", "30m")).out
+    assert out.startswith("jobs is paused until 2")
+    for command in (["list"], ["show", "jobs"]):
+        assert (
+            f"by operator 127.0.0.1 {out.removeprefix('jobs is paused ').strip()}"
+            in (await raftq("queues", *command)).out
+        )
+    raftq.node.replica.later(1_800)
+    assert not (await raftq("queues", "show", "jobs", "--json")).json["paused"]
 
 
 async def test_stats_say_that_a_queue_is_paused(raftq: Raftq) -> None:

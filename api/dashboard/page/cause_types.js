@@ -28,6 +28,7 @@ const CAUSE_TYPES = {
   "failing-worker": { title: "One worker fails", button: "Show workers", open: tab("workers") },
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
   paused: { title: "Paused", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
+  "timed-pause": { title: "Paused for a time", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
   full: { title: "Full", button: "Show settings", open: tab("settings") },
   "group-limit": { title: "Groups are at their limit" },
   "large-group": { title: "One group has most messages" },

@@ -74,10 +74,10 @@ class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
 def to_past_cause(finding: Finding, now_ms: int) -> PastCause | None:
     """Convert a finding to a history row.
 
-    Return None for a paused queue, because the activity log already records pauses.
+    Return None for an operator's pause, because the activity log already records it.
     """
     cause = finding.cause
-    if cause.type == "paused":
+    if cause.type == "paused" or (cause.type == "timed-pause" and cause.worker is None):
         return None
     kind, name = _subject(cause)
     return PastCause(

@@ -27,6 +27,7 @@ CauseType = Literal[
     "failing-worker",
     "all-delayed",
     "paused",
+    "timed-pause",
     "full",
     "group-limit",
     "large-group",
@@ -175,10 +176,17 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
     ),
     "paused": CauseTemplate(
         "look",
+        "`{queue}` {paused}. {wait}.{operator}",
         "`{queue}` {paused}. {wait}.",
-        "",
         "`raftq queues resume {queue}` lets consumers lease again.",
-        "messages wait in a queue that is paused",
+        "messages wait in a queue whose pause has no end",
+    ),
+    "timed-pause": CauseTemplate(
+        "look",
+        "{who} has paused `{queue}` until {until}, for another {left}. {wait}.",
+        "`{queue}` is paused until {until}, for another {left}. {wait}.",
+        "It resumes by itself. `raftq queues resume {queue}` ends the pause now.",
+        "messages wait in a queue that an operator or a worker has paused for a time",
     ),
     "full": CauseTemplate(
         "look",

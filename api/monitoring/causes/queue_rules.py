@@ -24,6 +24,7 @@ from raftq.api.monitoring.causes.consumer_activity import ConsumerActivity
 from raftq.api.monitoring.causes.worker_rules import LeaseFacts, Workload
 from raftq.api.monitoring.failure_reasons import ReasonCount
 from raftq.queues.features.groups.group_reads import LargestGroup
+from raftq.queues.features.pauses import Pause
 from raftq.queues.features.schedules.schedules import ScheduleRecord
 from raftq.queues.views.diagnostics import ExhaustedRateLimit, FailingMessage, QueueDiagnostics
 
@@ -198,13 +199,34 @@ def _no_consumer_cause(facts: QueueFacts) -> Finding | None:
 
 
 def _paused_cause(facts: QueueFacts) -> Finding:
-    queue, since_ms = facts.queue, facts.paused_ms
+    queue, pause = facts.queue, facts.queue.pause or Pause()
+    if pause.until_ms is not None:
+        return _timed_pause_cause(facts, pause, pause.until_ms)
+    since_ms = pause.since_ms or facts.paused_ms
     return make_finding(
         "paused",
         queue.key,
         since_ms,
         queue=_queue_name(facts),
         paused="is paused" if since_ms is None else f"has been paused since {format_time(since_ms, facts.now_ms)}",
+        waiting=queue.ready,
+        wait=_format_waiting(queue.ready) if queue.ready else "No message waits",
+        operator=f" The operator `{pause.by}` paused it." if pause.by else "",
+    )
+
+
+def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Finding:
+    """A pause that ends by itself has its own type, so that it triggers no alert for forgotten pauses."""
+    queue, role = facts.queue, "worker" if pause.is_by_worker else "operator"
+    return make_finding(
+        "timed-pause",
+        queue.key,
+        pause.since_ms,
+        queue=_queue_name(facts),
+        worker=pause.by if pause.is_by_worker and pause.by else None,
+        who=f"The {role} `{pause.by}`" if pause.by else f"An unknown {role}",
+        until=format_time(until_ms, facts.now_ms),
+        left=format_duration(until_ms - facts.now_ms),
         waiting=queue.ready,
         wait=_format_waiting(queue.ready) if queue.ready else "No message waits",
     )

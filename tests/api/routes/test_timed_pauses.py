@@ -60,3 +60,15 @@ async def test_a_consumer_pauses_only_through_a_release_and_only_readers_see_its
     for scope, by in (("read", "crm-1"), ("produce", None)):
         pause = (await client("GET", QUEUE, headers=bearer(client, f"{scope}:jobs"))).json["pause"]
         assert (pause["source"], pause["by"]) == ("worker", by)
+
+
+async def test_a_timed_pause_is_not_reported_like_a_forgotten_one(client: Client) -> None:
+    await client("POST", f"{QUEUE}/messages", {"body": 1})
+    [message] = (await client("POST", f"{QUEUE}/lease", {}, headers={"Raftq-Worker": "crm-1"})).json["messages"]
+    await client("POST", f"{QUEUE}/release", {"receipts": [message["receipt"]], "pause_seconds": 600})
+    [cause] = (await client("GET", f"{QUEUE}/causes")).json["causes"]
+    assert (cause["type"], cause["level"], cause["worker"]) == ("timed-pause", "look", "crm-1")
+    assert cause["text"].startswith("The worker `crm-1` has paused `jobs` until ")
+    await client("POST", f"{QUEUE}/pause", {})
+    [cause] = (await client("GET", f"{QUEUE}/causes")).json["causes"]
+    assert (cause["type"], cause["text"].endswith("The operator `127.0.0.1` paused it.")) == ("paused", True)
