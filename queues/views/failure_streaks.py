@@ -174,8 +174,8 @@ class FailureStreaks(Feature):
         record.streak = record.streak or Streak(*start)
         streaks = [record.streak]
         if worker:
-            self._size += worker not in record.workers
-            record.workers[worker] = record.workers.pop(worker, None) or Streak(*start)
+            record.workers[worker] = self._remove_worker(record, worker) if worker in record.workers else Streak(*start)
+            self._size += 1
             streaks.append(record.workers[worker])
         for streak in streaks:
             streak.add(queue.number, ranges, outcome)
@@ -237,7 +237,12 @@ class FailureStreaks(Feature):
 
 
 class FailureReads(Reads):
+    """The queries of the rules for failing jobs."""
+
     __slots__ = ()
+
+    def __init__(self, view: Reads) -> None:
+        super().__init__(view._state)
 
     def failure_streaks(self) -> Mapping[str, QueueStreaks]:
         """Return queue key -> streaks, for each queue that has a worker whose last job failed."""

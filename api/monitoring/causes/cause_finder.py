@@ -15,10 +15,11 @@ from msgspec.structs import astuple
 
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.activity_log import ActivityLog, query_last_pauses
-from raftq.api.monitoring.causes import batch_rules, node_rules, queue_rules
+from raftq.api.monitoring.causes import batch_rules, failure_rules, node_rules, queue_rules
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.monitoring.causes.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.monitoring.causes.dead_letter_reasons import DeadLetterReasons
+from raftq.api.monitoring.causes.failure_rules import FailureFacts
 from raftq.api.monitoring.causes.queue_rules import FAILURES_MIN, GROWING_MINUTES, MinuteStats, QueueFacts
 from raftq.api.monitoring.causes.worker_rules import SILENT_MS, LeaseFacts
 from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
@@ -26,6 +27,7 @@ from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
+from raftq.queues.views.failure_streaks import FailureReads
 
 #: How long the result of a search over all queues is reused.
 _CACHE_SECONDS = 1.0
@@ -33,6 +35,8 @@ _CACHE_SECONDS = 1.0
 _QUEUES_PER_REQUEST = 250
 #: Maximum number of leases that are examined per queue.
 _LEASES_MAX = 50
+#: Number of queues whose failure streaks are examined in one scan step. Each may have 200 workers.
+_STREAKS_PER_STEP = 10
 #: Pause before batches are scanned again, as a multiple of the last scan's duration. A scan can be expensive: 10,000
 #: batches may be running, each with a cause.
 _BATCH_SCAN_PAUSE_FACTOR = 10
@@ -82,6 +86,7 @@ class CauseFinder:
                 await self._refresh_batches()
                 self._findings = [
                     *self._queue_findings,
+                    *await self._find_failures(list(FailureReads(self._node.replica.stale()).failure_streaks())),
                     *await self._scan_pages(self._schedule_page),
                     *self._batch_findings,
                 ]
@@ -101,9 +106,28 @@ class CauseFinder:
         view = self._node.replica.stale()
         states = [state for key in keys if (state := view.diagnostics(key, 1)) is not None]
         node_findings = node_rules.find(self._node.replica.status(), self._node.replica.wall_ms())
-        return [finding for finding in node_findings if finding.cause.headline] + await self._evaluate(
-            states, detailed=True
-        )
+        names = list(dict.fromkeys(view.names(key)[-1] for key in keys))
+        return [
+            *(finding for finding in node_findings if finding.cause.headline),
+            *await self._find_failures(names),
+            *await self._evaluate(states, detailed=True),
+        ]
+
+    async def _find_failures(self, keys: Sequence[str]) -> list[Finding]:
+        """Return the causes about failing jobs. These also apply to queues that are empty, because every message has
+        become a dead letter. A partitioned queue is judged as a whole.
+        """
+
+        def evaluate(chunk: Sequence[str]) -> list[Finding]:
+            view, now_ms = FailureReads(self._node.replica.stale()), self._node.replica.wall_ms()
+            findings: list[Finding] = []
+            for key in chunk:
+                if (streaks := view.failure_streaks().get(key)) is not None:
+                    reason = partial(view.failure_reason, key)
+                    findings += failure_rules.find(FailureFacts(streaks, now_ms, view.waiting_count(key), reason))
+            return findings
+
+        return await self._scanner.map_in_steps(keys, evaluate, _STREAKS_PER_STEP)
 
     async def _refresh_queues(self) -> None:
         """Reload the cached state of changed queues.

@@ -20,6 +20,8 @@ ALL_TYPES: Final = "-0.5"
 OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
     "failing-queue": "failing-message",
     "failing-worker": "failing-message",
+    "timed-pause": "paused",
+    "lease-limit": "rate-limit",
 }
 
 
