@@ -25,7 +25,6 @@ from raftq.queues.expiry import Expire
 from raftq.queues.features import partition_routing
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES
 from raftq.queues.features.batches.commands import PARTS_MAX, CloseBatch, CreateBatch, InBatch
-from raftq.queues.features.batches.follow_ups import FollowUp
 from raftq.queues.features.bulk_actions import ManageMessages
 from raftq.queues.features.control_commands import DigestTaken
 from raftq.queues.features.groups.fair_queues import NackToTail
@@ -33,7 +32,7 @@ from raftq.queues.features.groups.fifo_redelivery import AWS_VERSION, LeaseGroup
 from raftq.queues.features.ids_after_restore import SkipIds
 from raftq.queues.features.late_lease_extension import DeliveredMessage, ExtendLate
 from raftq.queues.features.message_history import CancelMessageBy
-from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, MessageOption
+from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, FollowUp, MessageOption
 from raftq.queues.features.metadata import DefineQueueWithMetadata
 from raftq.queues.features.pauses import PauseQueue, PauseQueueBy, ReleaseAndPause
 from raftq.queues.features.purges import DeleteMessage, PurgeQueue, PurgeQueueAndIds

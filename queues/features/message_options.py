@@ -1,26 +1,35 @@
 """An extension point for rarely used per-message options, such as a TTL or membership in a batch.
 
 An option is a subclass of `MessageOption`, declared in the module of its feature. `EnqueueWithOptions` is an enqueue
-that carries options.
+that carries options. A `FollowUp` is a message that is stored with its options, to be enqueued later.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 import msgspec
 
 from raftq.queues import enqueue
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, union_of_subclasses
 from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_packed
-from raftq.queues.records import MessagePosition
+from raftq.queues.records import MessagePosition, QueueKey
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-if TYPE_CHECKING:
-    from raftq.queues.features.batches.follow_ups import FollowUp
+
+class FollowUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
+    """A message that is enqueued when a batch, or the previous step of a chain, completes."""
+
+    queue: QueueKey
+    #: Contains exactly one message.
+    part: EnqueuePart
+    #: The message's options, each an encoded `MessageOption`.
+    options: list[msgspec.Raw] = []
+    #: If true, the result of the previous step becomes the body of this message.
+    takes_result: bool = False
 
 
 class MessageOption(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -12,7 +12,7 @@ from typing import Final, Literal, NamedTuple
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
-from raftq.queues.features.batches.follow_ups import FollowUp
+from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.pauses import Pause, Pauses
 from raftq.queues.features.redrives import REDRIVE, decode_redrive

@@ -31,7 +31,8 @@ from raftq.queues.features.batches.batches import (
 )
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.batches.follow_up_backlog import BACKLOG
-from raftq.queues.features.batches.follow_ups import FollowUp, SendCondition
+from raftq.queues.features.batches.follow_ups import SendCondition
+from raftq.queues.features.message_options import FollowUp
 from raftq.queues.invariants import raise_invariant_broken
 from raftq.replication.state_machine import Tables
 

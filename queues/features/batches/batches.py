@@ -27,7 +27,8 @@ from raftq.queues.enqueue import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import follow_up_backlog, follow_ups, part_queues
-from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION, FollowUp
+from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION
+from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table

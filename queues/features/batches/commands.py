@@ -14,8 +14,8 @@ from raftq.queues.enqueue import count_per_part
 from raftq.queues.features import message_options
 from raftq.queues.features.batches.batch_reads import BatchState, state_of
 from raftq.queues.features.batches.batches import Batches, BatchRecord, PartId
-from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, FollowUp, has_failure_message
-from raftq.queues.features.message_options import MessageOption, consecutive_runs
+from raftq.queues.features.batches.follow_ups import FAILURE_MESSAGE_AHEAD, has_failure_message
+from raftq.queues.features.message_options import FollowUp, MessageOption, consecutive_runs
 from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override

@@ -16,10 +16,9 @@ import msgspec
 
 from raftq.queues import records
 from raftq.queues.command_base import TOO_EARLY, Refused
-from raftq.queues.enqueue import EnqueuePart
 from raftq.queues.features import message_options
-from raftq.queues.features.message_options import MessageOption
-from raftq.queues.records import MessagePosition, QueueKey
+from raftq.queues.features.message_options import FollowUp, MessageOption
+from raftq.queues.records import MessagePosition
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
@@ -28,18 +27,6 @@ from raftq.requests import When
 #: From this machine version on, the outcome decides which follow-ups are sent, and acking a dead letter is not a
 #: success. In older versions, a chain continues however its step finished.
 OUTCOME_VERSION: Final = 11
-
-
-class FollowUp(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A message that is enqueued when a batch, or the previous step of a chain, completes."""
-
-    queue: QueueKey
-    #: Contains exactly one message.
-    part: EnqueuePart
-    #: The message's options, each an encoded `MessageOption`.
-    options: list[msgspec.Raw] = []
-    #: If true, the result of the previous step becomes the body of this message.
-    takes_result: bool = False
 
 
 class SendCondition(MessageOption, tag=87):

@@ -14,7 +14,7 @@ from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import part_queues
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
-from raftq.queues.features.batches.follow_ups import FollowUp
+from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.results import queues_in
 from raftq.queues.reads import Reads
