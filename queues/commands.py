@@ -20,7 +20,8 @@ from raftq.queues.command_base import (
     union_of_subclasses,
 )
 from raftq.queues.definitions import DefineQueue, DeleteQueue
-from raftq.queues.enqueue import Enqueue, EnqueuePart
+from raftq.queues.enqueue import Enqueue
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import Expire
 from raftq.queues.features import partition_routing
 from raftq.queues.features.batches.batches import BATCH_ATTRIBUTES

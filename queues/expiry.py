@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterator
 
 from raftq.queues import dedup, keys, leases, records, reply_cache, retries
 from raftq.queues.command_base import Effect, QueueCommand, Reply, handles, ready_effects
-from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import TimerIndex

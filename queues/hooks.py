@@ -11,19 +11,14 @@ features pays nothing for them.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal, Protocol
 
+from raftq.queues.delivery import Delivery, LeasedRange
+from raftq.queues.enqueue_part import EnqueuePart
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord, QueueSettings
 from raftq.replication.state_machine import Meta
-
-if TYPE_CHECKING:
-    # These modules call the hooks, so importing them at run time would be circular.
-    from raftq.queues.definitions import DefineQueue
-    from raftq.queues.enqueue import EnqueuePart
-    from raftq.queues.leases import Lease, Leased
-    from raftq.queues.reads import Delivery
-    from raftq.queues.ready_messages import LeaseSelection
 
 #: Maximum number of queues for which the list of applicable features is cached.
 _CACHE_MAX: Final = 10_000
@@ -33,6 +28,13 @@ AttemptOutcome = Literal["failed", "expired", "released", "rejected"]
 #: What a feature attaches to a new message while it is stored: True for a plain flag, or a key together with the
 #: message's index in its part.
 Mark = bool | tuple[str, int]
+
+
+class SettingsCommand(Protocol):
+    """What hooks see of a command that creates a queue or changes its settings: `DefineQueue` or a subclass."""
+
+    #: Names of the settings to change in an existing queue. None: replace all settings.
+    only: list[str] | None
 
 
 class Feature:
@@ -105,10 +107,10 @@ class Feature:
     def remove_ready(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
         """Remove and return one ready message that the feature owns, or return None if it does not own the message."""
 
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+    def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
         """Return how many messages can be leased now, given that `count` could be leased without this feature.
 
-        `kind` is the type of the lease command.
+        `whole_groups` is true for a lease that takes all ready messages of each group that it starts.
         """
         return count
 
@@ -117,7 +119,9 @@ class Feature:
     def on_lease(self, queue: QueueRecord, count: int) -> None:
         """Called after `count` messages of the queue were leased."""
 
-    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
+    def before_delivery(
+        self, queue_number: int, lease_id: int, ranges: list[LeasedRange], deliveries: list[Delivery | None]
+    ) -> None:
         """Called before the messages of a lease are sent to the worker.
 
         The feature may replace items of `deliveries`, which is indexed by slot, to add information.
@@ -188,12 +192,12 @@ class Feature:
 
     # Hooks for the life cycle of queues, called for every queue
 
-    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: DefineQueue) -> QueueSettings:
+    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: SettingsCommand) -> QueueSettings:
         """Return the settings that an existing queue actually gets when a command requests `settings`."""
         return settings
 
     def validate_settings(
-        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
+        self, queue: QueueRecord | None, settings: QueueSettings, command: SettingsCommand
     ) -> tuple[str, str] | None:
         """Return (reason, detail) of a refusal if the queue cannot have these settings, else None.
 

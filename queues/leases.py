@@ -9,6 +9,7 @@ command in the log (see `expiry`), not by a clock: until that command is applied
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import ClassVar
 
 import msgspec
 
@@ -24,8 +25,9 @@ from raftq.queues.command_base import (
     ready_effects,
     unknown_queue,
 )
+from raftq.queues.delivery import LeasedRange
 from raftq.queues.hooks import AttemptOutcome
-from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.records import (
     LeaseRecord,
     MessageRange,
@@ -55,6 +57,9 @@ _SLOTS = list(range(1024))
 
 
 class Lease(QueueCommand, tag=2):
+    #: Whether the command, after taking the first message of a group, also takes the group's following messages.
+    whole_groups: ClassVar[bool] = False
+
     queue: QueueKey
     #: Maximum number of messages, 1 to 1,000.
     max: int
@@ -145,19 +150,6 @@ class Extend(Settle, tag=6):
     request: RequestKey | None = None
 
 
-class LeasedRange(msgspec.Struct, array_like=True, gc=False):
-    """Leased messages with the sequence numbers `first` to `first + count - 1` in one queue and priority, with equal
-    delivery and failure counts.
-    """
-
-    priority: int
-    first: int
-    count: int
-    #: Number of deliveries so far, including this delivery.
-    deliveries: int
-    failures: int
-
-
 class Leased(Reply, tag=2):
     """The reply to a lease: the leased messages in delivery order. Slot i is the i-th message across all ranges.
 
@@ -208,13 +200,13 @@ def _weight_per_message(state: State, key: str) -> float:
     return 0.0 if queue is None else state.hooks.weight_per_message(queue)
 
 
-def leasable(state: State, queue: QueueRecord, kind: type[Lease] = Lease) -> int:
-    """Return how many messages a lease command of type `kind` could start with now."""
+def leasable(state: State, queue: QueueRecord, whole_groups: bool = False) -> int:
+    """Return how many messages a lease could start with now. `whole_groups` is that of the lease command."""
     if queue.settings.paused:
         return 0
     count = queue.leasable
     for feature in state.hooks.by_queue[queue.number]:
-        count = feature.leasable_count(queue, count, kind)
+        count = feature.leasable_count(queue, count, whole_groups)
     return count
 
 
@@ -225,13 +217,12 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Leased | Refused, l
         return unknown_queue(command.queue), []
     if command.groups is not None and queue.settings.max_leased_per_group is None:
         return Refused("invalid", f"groups: {WITHOUT_GROUPS}"), []
-    kind = type(command)
-    if not leasable(state, queue, kind) or command.max <= 0 or command.replay_only:
+    if not leasable(state, queue, command.whole_groups) or command.max <= 0 or command.replay_only:
         return Leased(queue.number, 0, [], 0), []
     maximum, features = command.max, state.hooks.by_queue[queue.number]
     for feature in features:
         maximum = feature.leasable_count(queue, maximum)
-    selection = LeaseSelection(maximum, command.max_bytes, kind)
+    selection = LeaseSelection(maximum, command.max_bytes, command.whole_groups)
     if command.groups is None:
         state.waiting.ready.take(queue, selection)
     else:

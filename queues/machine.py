@@ -161,7 +161,7 @@ class Machine:
         """
         found = self._read_deliveries(leased)
         for feature in self._hooks.by_queue[leased.queue_number]:
-            feature.before_delivery(leased, found)
+            feature.before_delivery(leased.queue_number, leased.lease_id, leased.ranges, found)
         return found
 
     def _read_deliveries(self, leased: Leased) -> list[Delivery | None]:

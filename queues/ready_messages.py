@@ -15,86 +15,16 @@ Owns the table RETURNED, and the heads in the queue records.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from raftq.queues import keys, records
 from raftq.queues.blocks import Block, BlockStore
 from raftq.queues.hooks import Feature, Hooks
 from raftq.queues.invariants import raise_invariant_broken
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.message_age import AgeIndex
 from raftq.queues.records import Head, MessageRange, QueueRecord
 from raftq.queues.timer_index import FirstKeyCaches
 from raftq.replication.state_machine import Tables
-
-if TYPE_CHECKING:
-    from raftq.queues.leases import Lease
-
-#: Maximum number of messages that one lease may skip. After that, the lease returns the messages that it has found so
-#: far.
-SKIPS_MAX = 1_000
-
-
-class LeaseSelection:
-    """Collects the messages that a command takes out of a queue, up to a count and a size in bytes. The first message
-    always fits.
-
-    `kind` is the type of the lease command. Retention sets `enqueued_ms_max` to take all messages that had started to
-    age by then (see `message_age`), whether or not they can be leased.
-    """
-
-    __slots__ = ("blocks", "bytes_left", "count_left", "enqueued_ms_max", "full", "kind", "ranges", "skips_left")
-
-    def __init__(
-        self, count_max: int, bytes_max: int, kind: type[Lease] | None = None, enqueued_ms_max: int | None = None
-    ) -> None:
-        self.ranges: list[MessageRange] = []
-        #: The block of each range in `ranges`, or None if the block was not read.
-        self.blocks: list[Block | None] = []
-        self.count_left = count_max
-        self.bytes_left = bytes_max
-        #: Number of messages that may still be skipped before the selection gives up.
-        self.skips_left = SKIPS_MAX
-        self.full = count_max <= 0
-        self.kind = kind
-        self.enqueued_ms_max = enqueued_ms_max
-
-    def count_fitting(self, block: Block, start: int, count: int) -> int:
-        """Return how many of `count` messages of the block, starting at index `start`, still fit.
-
-        If none fits, mark the selection as full.
-        """
-        count = min(count, self.count_left)
-        if block.bytes <= self.bytes_left:
-            return count
-        fitting = block.count_fitting(start, count, self.bytes_left)
-        if fitting == 0 and not self.ranges:
-            return 1
-        self.full = fitting == 0
-        return fitting
-
-    def add(self, message_range: MessageRange, available: int, block: Block | None = None) -> None:
-        """Add a range of messages. `available` is how many were on offer: if the range has fewer, the selection is
-        full.
-        """
-        self.ranges.append(message_range)
-        self.blocks.append(block)
-        self.count_left -= message_range.count
-        self.bytes_left -= message_range.bytes
-        self.full = message_range.count < available or self.count_left == 0
-
-    def extend(self, count: int, size: int, available: int) -> None:
-        """Grow the last range by the `count` messages that follow it."""
-        last = self.ranges[-1]
-        last.count += count
-        last.bytes += size
-        self.count_left -= count
-        self.bytes_left -= size
-        self.full = count < available or self.count_left == 0
-
-    def record_skips(self, count: int) -> None:
-        """Count skipped messages, and mark the selection as full after too many."""
-        self.skips_left -= count
-        self.full = self.skips_left <= 0
 
 
 class ReadyMessages:

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from raftq.queues import enqueue, message_format
 from raftq.queues.command_base import Refused
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.hooks import MoveCallback
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.records import Backoff, MessageRange, QueueRecord, QueueSettings
@@ -198,7 +199,7 @@ def enqueue_moved(
 def _put(state: State, meta: Meta, target: QueueRecord, moved_messages: list[MovedMessage], are_redriven: bool) -> None:
     priority, number = moved_messages[0].priority, target.next_number
     blob = message_format.pack([moved_message.data for moved_message in moved_messages])
-    enqueue.store(state, meta, target, [enqueue.EnqueuePart(priority, 0, blob)], [len(moved_messages)])
+    enqueue.store(state, meta, target, [EnqueuePart(priority, 0, blob)], [len(moved_messages)])
     for offset, moved_message in enumerate(moved_messages, number):
         for callback in moved_message.callbacks:
             callback((target.number, priority, offset), are_redriven)

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature
-from raftq.queues.leases import Lease, leasable
+from raftq.queues.leases import leasable
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
@@ -39,7 +39,7 @@ class LeaseLimits(Feature):
         return queue.key in self.limits
 
     @override
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+    def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
         return self.allowed(queue.key, count)
 
     def allowed(self, key: str, count: int) -> int:

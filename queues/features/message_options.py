@@ -14,7 +14,8 @@ import msgspec
 
 from raftq.queues import enqueue
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, union_of_subclasses
-from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_packed
+from raftq.queues.enqueue import Enqueue, Enqueued, count_packed
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.records import MessagePosition, QueueKey
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta

@@ -15,7 +15,8 @@ from msgspec.structs import replace
 
 from raftq.queues import message_format
 from raftq.queues.command_base import Effect, Refused
-from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_per_part, in_request_order, subset
+from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, in_request_order, subset
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options, transactions
 from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.partitions import PARTITIONED_HANDLERS, PartitionedRecord, Partitions

@@ -24,7 +24,7 @@ from raftq.queues import definitions, expiry, keys, leases, records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
 from raftq.queues.definitions import DefineQueue, QueueDefined
 from raftq.queues.features import partitions
-from raftq.queues.hooks import Feature
+from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
 from raftq.queues.leases import ReleaseLater, Settled
 from raftq.queues.reads import Reads
@@ -143,7 +143,7 @@ class Pauses(Feature):
         return changed
 
     @override
-    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: DefineQueue) -> QueueSettings:
+    def before_define(self, queue: QueueRecord, settings: QueueSettings, command: SettingsCommand) -> QueueSettings:
         if command.only is None and queue.settings.paused and self.find(queue.key) is not None:
             return msgspec.structs.replace(settings, paused=True)
         return settings

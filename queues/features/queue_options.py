@@ -22,7 +22,7 @@ from raftq.queues.features.metadata import (
     define_with_metadata,
     exists,
 )
-from raftq.queues.hooks import Feature
+from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
@@ -166,7 +166,7 @@ class QueueOptions(NamedValueTable[int], Feature):
 
     @override
     def validate_settings(
-        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
+        self, queue: QueueRecord | None, settings: QueueSettings, command: SettingsCommand
     ) -> tuple[str, str] | None:
         """Refuse to remove `max_leased_per_group` from a queue with a per-group rate limit.
 

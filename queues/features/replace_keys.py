@@ -11,7 +11,7 @@ SIDE_BLOCK, so that other messages need no lookup.
 from __future__ import annotations
 
 from raftq.queues import keys, retries
-from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.hooks import Feature, Mark
 from raftq.queues.keys import table
 from raftq.queues.records import MessageRange, QueueRecord

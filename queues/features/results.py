@@ -22,12 +22,13 @@ from msgspec.structs import replace
 
 from raftq.queues import keys, leases, message_format, records, retries
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
+from raftq.queues.delivery import LeasedRange
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features import purges
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
-from raftq.queues.leases import DONE, Ack, Extend, Leased, LeasedRange, Settled, Slots
+from raftq.queues.leases import DONE, Ack, Extend, Settled, Slots
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery, Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
@@ -244,11 +245,13 @@ class Results(Feature):
         return [(keys.position_of(key)[1], decode_job(value)) for key, value in self._txn.scan(low, high)]
 
     @override
-    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
+    def before_delivery(
+        self, queue_number: int, lease_id: int, ranges: list[LeasedRange], deliveries: list[Delivery | None]
+    ) -> None:
         """Add the progress that earlier attempts reported to the deliveries of a lease."""
         first_slot = 0
-        for leased_range in leased.ranges if leased.queue_number in self.queues else ():
-            for number, job in self._jobs(leased.queue_number, leased_range):
+        for leased_range in ranges if queue_number in self.queues else ():
+            for number, job in self._jobs(queue_number, leased_range):
                 slot = first_slot + number - leased_range.first
                 if (delivery := deliveries[slot]) is not None:
                     deliveries[slot] = replace(delivery, progress=job.progress)

@@ -28,16 +28,8 @@ from raftq.queues.command_base import (
     tagged_subclasses,
     too_many_queues,
 )
-from raftq.queues.enqueue import (
-    DEFAULTS,
-    Enqueue,
-    Enqueued,
-    EnqueuePart,
-    check_limits,
-    count_per_part,
-    malformed,
-    store,
-)
+from raftq.queues.enqueue import DEFAULTS, Enqueue, Enqueued, check_limits, count_per_part, malformed, store
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import message_options
 from raftq.queues.features.groups.fair_queues import NackToTail
 from raftq.queues.features.message_options import EnqueueWithOptions

@@ -8,8 +8,8 @@ Invariant: a reader outside the state machine sees the state after a log entry, 
 
 from __future__ import annotations
 
+from raftq.queues.delivery import Delivery
 from raftq.queues.reads.base import PAGE_BYTES_MAX
-from raftq.queues.reads.deliveries import Delivery
 from raftq.queues.reads.idempotency import IdempotencyReads
 from raftq.queues.reads.leased_messages import LeasedMessage
 from raftq.queues.reads.peek import END, PeekReads

@@ -5,35 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from itertools import repeat
 
-import msgspec
-
 from raftq.queues import keys, records
 from raftq.queues.blocks import Block
+from raftq.queues.delivery import Delivery
 from raftq.queues.leases import Leased
 from raftq.queues.records import MessageRange
 from raftq.queues.state import State
-
-
-class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
-    """A leased message with everything that its worker receives."""
-
-    priority: int
-    number: int
-    #: Number of deliveries so far, including this delivery.
-    deliveries: int
-    failures: int
-    enqueued_at_ms: int
-    #: The packed message. Decode it with `message_format.unpack_message`.
-    data: bytes
-    #: The reason given with the message's last nack in this queue, if any. See `message_format.Extension.last_reason`.
-    nack_reason: str | None = None
-    #: The progress that an earlier attempt reported last, as JSON text, or b"".
-    progress: bytes = b""
-    #: Key of the batch that the message is a part of. "" if it is in no batch but has follow-up messages, and None if
-    #: it has neither.
-    batch: str | None = None
-    #: True if the job's result is not needed: its batch retains no results, and no follow-up takes the result.
-    drops_result: bool = False
 
 
 def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | None]:

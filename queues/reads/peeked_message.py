@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 from msgspec.structs import astuple
 
 from raftq.queues import message_format
-from raftq.queues.reads.deliveries import Delivery
+from raftq.queues.delivery import Delivery
 
 MessageState = Literal["ready", "delayed", "leased"]
 

@@ -150,6 +150,6 @@ def count_leasable(
 ) -> int:
     """Return how many messages of one queue or partition can be leased now. See `View.ready` for the arguments."""
     if groups is None or queue.settings.paused:
-        return leasable(state, queue, LeaseGroups if whole_groups else Lease)
+        return leasable(state, queue, whole_groups)
     count = state.component(RateLimits).allowed(queue, state.component(GroupLimits).count_leasable(queue, groups))
     return state.component(LeaseLimits).allowed(queue.key, count)

@@ -23,7 +23,8 @@ from typing import Final, Literal
 import msgspec
 
 from raftq.queues import enqueue, keys, message_format, records, retries
-from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.delivery import Delivery, LeasedRange
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
 from raftq.queues.features.batches import follow_up_backlog, follow_ups, part_queues
@@ -32,9 +33,8 @@ from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
-from raftq.queues.leases import Leased, Slots
+from raftq.queues.leases import Slots
 from raftq.queues.message_format import DeadLetter
-from raftq.queues.reads import Delivery
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.queues.state import State
@@ -472,15 +472,17 @@ class Batches(Feature):
                 yield number - first, batch
 
     @override
-    def before_delivery(self, leased: Leased, deliveries: list[Delivery | None]) -> None:
+    def before_delivery(
+        self, queue_number: int, lease_id: int, ranges: list[LeasedRange], deliveries: list[Delivery | None]
+    ) -> None:
         """Add the batch key to each delivery that is a part, and tell the worker whether its result is needed."""
         last = self._state.last_lease
-        if leased.lease_id == last.lease_id and last.auto_ack_reasons is not None:
+        if lease_id == last.lease_id and last.auto_ack_reasons is not None:
             return
         slot, keeps_results = 0, {"": False}
-        for leased_range in leased.ranges:
+        for leased_range in ranges:
             for offset, batch in self.named_parts(
-                leased.queue_number, leased_range.priority, leased_range.first, leased_range.count
+                queue_number, leased_range.priority, leased_range.first, leased_range.count
             ):
                 delivery = deliveries[slot + offset]
                 if delivery is None:
@@ -489,7 +491,7 @@ class Batches(Feature):
                     found = self.find(batch)
                     keeps_results[batch] = found is not None and bool(found[1].keep_ms)
                 is_needed = keeps_results[batch] or self._passes_result(
-                    leased.queue_number, delivery.priority, delivery.number
+                    queue_number, delivery.priority, delivery.number
                 )
                 if batch or is_needed:
                     deliveries[slot + offset] = msgspec.structs.replace(

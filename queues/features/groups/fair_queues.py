@@ -25,7 +25,7 @@ from itertools import chain, islice
 from raftq.queues import keys, message_format, records
 from raftq.queues.blocks import Block
 from raftq.queues.command_base import Effect, Refused, handles
-from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import QUEUE_TIMER_HANDLERS, TIMER_LOOKUPS, ExpiryStep
 from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
 from raftq.queues.features.groups.fair_schedule import FAIR_SCHEDULE, FairSchedules, schedule_key
@@ -34,8 +34,8 @@ from raftq.queues.features.groups.group_limits import GroupLimits
 from raftq.queues.features.results import queues_in
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.leases import Nack, Settled, nack, settle_weight
-from raftq.queues.ready_messages import LeaseSelection
 from raftq.queues.records import Head, MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override

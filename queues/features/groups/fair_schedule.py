@@ -26,7 +26,7 @@ from raftq.queues.features.groups.fair_subqueues import Subqueues, bits_of, subr
 from raftq.queues.features.groups.tables import ELIGIBLE
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
-from raftq.queues.ready_messages import LeaseSelection
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 

@@ -19,7 +19,8 @@ from raftq.queues import keys, records
 from raftq.queues.blocks import Block
 from raftq.queues.features.results import queues_in
 from raftq.queues.keys import table
-from raftq.queues.ready_messages import LeaseSelection, floor_key
+from raftq.queues.lease_selection import LeaseSelection
+from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches

@@ -43,6 +43,7 @@ class LeaseGroups(Lease, tag=30):
     """
 
     since = 6
+    whole_groups = True
 
 
 class LeaseGroupsBy(LeaseGroups, tag=36):

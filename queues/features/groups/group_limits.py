@@ -22,12 +22,11 @@ from collections.abc import Iterable, Iterator
 from heapq import merge
 
 from raftq.queues import keys, records
-from raftq.queues.definitions import DefineQueue
-from raftq.queues.enqueue import EnqueuePart
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, QUEUE_TIMER_HANDLERS, ExpiryStep
 from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.fair_rotation import EXACT_TURNS_VERSION, Rotation
-from raftq.queues.features.groups.fifo_redelivery import LeaseGroups, ReturnedHeads
+from raftq.queues.features.groups.fifo_redelivery import ReturnedHeads
 from raftq.queues.features.groups.rate_limits import RateLimits
 from raftq.queues.features.groups.tables import (
     ELIGIBLE,
@@ -39,10 +38,9 @@ from raftq.queues.features.groups.tables import (
     GroupRecord,
     decode_group,
 )
-from raftq.queues.hooks import Feature
-from raftq.queues.leases import Lease
+from raftq.queues.hooks import Feature, SettingsCommand
+from raftq.queues.lease_selection import LeaseSelection
 from raftq.queues.message_format import group_of, unpack
-from raftq.queues.ready_messages import LeaseSelection
 from raftq.queues.records import MessageRange, QueueRecord, QueueSettings
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
@@ -85,7 +83,7 @@ class GroupLimits(Feature):
 
     @override
     def validate_settings(
-        self, queue: QueueRecord | None, settings: QueueSettings, command: DefineQueue
+        self, queue: QueueRecord | None, settings: QueueSettings, command: SettingsCommand
     ) -> tuple[str, str] | None:
         limit = settings.max_leased_per_group
         if limit is not None and not 1 <= limit <= LEASED_PER_GROUP_MAX:
@@ -154,10 +152,9 @@ class GroupLimits(Feature):
         return None if value is None else records.decode_range(value)
 
     @override
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+    def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
         """For a `LeaseGroups`, add 1 for each priority that has messages in RETURNED_HEAD."""
-        is_group_lease = kind is not None and issubclass(kind, LeaseGroups)
-        return count + len(self.returned_heads.first_keys(queue)) if is_group_lease else count
+        return count + len(self.returned_heads.first_keys(queue)) if whole_groups else count
 
     @override
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
@@ -171,9 +168,7 @@ class GroupLimits(Feature):
             return None  # a returned head has no round-robin turn, so groups that have a turn go first
         first = None if is_round_robin else self._first_keys.of(queue.number, priority).get()
         return (
-            keys.earlier(first, self.returned_heads.first(queue.number, priority))
-            if _is_group_lease(selection)
-            else first
+            keys.earlier(first, self.returned_heads.first(queue.number, priority)) if selection.whole_groups else first
         )
 
     @override
@@ -198,7 +193,7 @@ class GroupLimits(Feature):
         group, end = self._lease(queue, key)
         selection.add(message_range, 1)
         leased_together = [message_range]
-        while _is_group_lease(selection) and not selection.full:
+        while selection.whole_groups and not selection.full:
             blocked = self._next_blocked(queue, group, end)
             if blocked is None or not fitting(queue, blocked, selection):
                 break
@@ -569,11 +564,6 @@ def _is_stale(queue: QueueRecord, key: bytes) -> bool:
     `key` is the key of the group's record in GROUP.
     """
     return queue.regroup_due_ms is not None and key[keys.QUEUE_PREFIX_BYTES :] >= queue.regroup_cursor
-
-
-def _is_group_lease(selection: LeaseSelection) -> bool:
-    """Return whether the selection is for a `LeaseGroups` command."""
-    return selection.kind is not None and issubclass(selection.kind, LeaseGroups)
 
 
 def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:

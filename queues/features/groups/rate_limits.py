@@ -19,7 +19,6 @@ from raftq.queues.features.groups import tables
 from raftq.queues.features.groups.tables import RATE_WINDOW, RateWindowRecord, decode_rate_window
 from raftq.queues.features.queue_options import QueueOptions, RateLimit
 from raftq.queues.hooks import Feature
-from raftq.queues.leases import Lease
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
@@ -43,7 +42,7 @@ class RateLimits(Feature):
         return queue.key in self.limits
 
     @override
-    def leasable_count(self, queue: QueueRecord, count: int, kind: type[Lease] | None = None) -> int:
+    def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
         return self.allowed(queue, count)
 
     def allowed(self, queue: QueueRecord, count: int, group: bytes = b"") -> int:

@@ -19,7 +19,8 @@ import msgspec
 
 from raftq.queues import keys, message_format, records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
-from raftq.queues.enqueue import Enqueue, Enqueued, EnqueuePart, count_per_part, enqueue
+from raftq.queues.enqueue import Enqueue, Enqueued, count_per_part, enqueue
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features import partition_routing
 from raftq.queues.features.pauses import Pause
 from raftq.queues.features.topics import publishing, topics

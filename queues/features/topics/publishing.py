@@ -17,7 +17,6 @@ from raftq.queues import message_format
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, ready_effects
 from raftq.queues.dedup import ID_OWNERS
 from raftq.queues.enqueue import (
-    EnqueuePart,
     check_limits,
     count_packed,
     count_per_part,
@@ -27,6 +26,7 @@ from raftq.queues.enqueue import (
     subset,
     weight_of_parts,
 )
+from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.features.message_options import AppliedOption, EnqueueWithOptions, apply_options, validate_options
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.partition_routing import split_by_partition

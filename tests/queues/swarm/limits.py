@@ -49,7 +49,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "reads.leased_messages.LEASES_SCANNED_MAX": _COUNTS,
     "reads.queue_stats._AGES_BYTES_MAX": _SIZES,
     "reads.ready_and_delayed._POINT_LOOKUPS_MAX": _COUNTS,
-    "ready_messages.SKIPS_MAX": _COUNTS,
+    "lease_selection.SKIPS_MAX": _COUNTS,
     "redrives.SCANNED_BYTES_MAX": _SIZES,
     "redrives.SCANNED_MAX": _COUNTS,
     "redrives.HISTORY_MAX": _COUNTS,

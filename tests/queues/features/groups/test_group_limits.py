@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftq.chaos.simulation.reference import table_audit
-from raftq.queues import keys, message_format, ready_messages
+from raftq.queues import keys, lease_selection, message_format
 from raftq.queues.commands import (
     AWS_VERSION,
     Ack,
@@ -387,7 +387,7 @@ def test_a_command_on_a_stale_key_moves_only_its_own_messages(one: Driver, monke
 def test_a_lease_skips_a_bounded_number_of_full_groups(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
     """When all keys are done, waiting leases are told about the messages that earlier leases did not reach."""
     monkeypatch.setattr(group_limits, "REGROUPED_MAX", 1)
-    monkeypatch.setattr(ready_messages, "SKIPS_MAX", 2)
+    monkeypatch.setattr(lease_selection, "SKIPS_MAX", 2)
     limited(driver, 2)
     put(driver, *[f"{letter}{at}" for letter in "abcdef" for at in (1, 2)])
     for letter in "abcdef":
@@ -409,7 +409,7 @@ def test_a_second_change_of_the_limit_announces_skipped_messages(
     driver: Driver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(group_limits, "REGROUPED_MAX", 1)
-    monkeypatch.setattr(ready_messages, "SKIPS_MAX", 1)
+    monkeypatch.setattr(lease_selection, "SKIPS_MAX", 1)
     limited(driver, 2)
     put(driver, "a1", "a2", "b1", "b2", "z1")
     for letter in "ab":
@@ -453,7 +453,7 @@ def test_limits_that_change_all_the_time(steps: list[tuple[str, int]]) -> None:
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(group_limits, "REGROUPED_MAX", 1)
-        patch.setattr(ready_messages, "SKIPS_MAX", 1)
+        patch.setattr(lease_selection, "SKIPS_MAX", 1)
         driver = Twins()
         limited(driver, 2)
         limit, held = 2, []

@@ -1,0 +1,40 @@
+"""The data types that describe leased messages: as ranges in the reply to a lease, and one by one for the worker."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class LeasedRange(msgspec.Struct, array_like=True, gc=False):
+    """Leased messages with the sequence numbers `first` to `first + count - 1` in one queue and priority, with equal
+    delivery and failure counts.
+    """
+
+    priority: int
+    first: int
+    count: int
+    #: Number of deliveries so far, including this delivery.
+    deliveries: int
+    failures: int
+
+
+class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
+    """A leased message with everything that its worker receives."""
+
+    priority: int
+    number: int
+    #: Number of deliveries so far, including this delivery.
+    deliveries: int
+    failures: int
+    enqueued_at_ms: int
+    #: The packed message. Decode it with `message_format.unpack_message`.
+    data: bytes
+    #: The reason given with the message's last nack in this queue, if any. See `message_format.Extension.last_reason`.
+    nack_reason: str | None = None
+    #: The progress that an earlier attempt reported last, as JSON text, or b"".
+    progress: bytes = b""
+    #: Key of the batch that the message is a part of. "" if it is in no batch but has follow-up messages, and None if
+    #: it has neither.
+    batch: str | None = None
+    #: True if the job's result is not needed: its batch retains no results, and no follow-up takes the result.
+    drops_result: bool = False
