@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from raftq.queues import keys, records
 from raftq.queues.features import message_options
-from raftq.queues.features.batches import part_queues
+from raftq.queues.features.batches import queues_with_parts
 from raftq.queues.features.batches.batches import (
     BATCH,
     BATCH_COUNTERS,
@@ -115,7 +115,7 @@ def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:
 
 def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
     """Check the table PART_QUEUES: only named batches have a record, and it lists the queue of each of their parts."""
-    found = _table(txn, part_queues.PART_QUEUES, part_queues.decode)
+    found = _table(txn, queues_with_parts.PART_QUEUES, queues_with_parts.decode)
     listed = {int.from_bytes(key[1:], "big"): queues for key, queues in found}
     for number, queues in listed.items():
         if number not in batches or not batches[number].key or len(set(queues)) != len(queues):
@@ -126,7 +126,7 @@ def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
         batch_queues, queue = listed.get(parts.batch if parent is None else parent[0]), names.get(keys.queue_of(key))
         if batch_queues is None or queue is None or queue in batch_queues:
             continue
-        if len("\n".join(["", *batch_queues, queue, ""])) <= part_queues.RECORD_BYTES_MAX:
+        if len("\n".join(["", *batch_queues, queue, ""])) <= queues_with_parts.RECORD_BYTES_MAX:
             raise_invariant_broken(f"{parts} are in {queue}, and their batch lists {batch_queues}")
 
 

@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 from raftq.queues import keys
 from raftq.queues.command_base import Reply
-from raftq.queues.features.batches import part_queues
+from raftq.queues.features.batches import queues_with_parts
 from raftq.queues.features.batches.batches import (
     BATCH_NAME,
     UNFINISHED,
@@ -108,10 +108,10 @@ class BatchReads(Reads):
     def part_queues(self, key: str) -> list[str] | None:
         """Return the keys of the queues that have held parts of a batch, or an empty list for an unknown batch.
 
-        Return None if the queues were not recorded, see the module `part_queues`.
+        Return None if the queues were not recorded, see the module `queues_with_parts`.
         """
         number = self._state.component(Batches).number_of(key)
-        return [] if number is None else part_queues.read(self._state, number)
+        return [] if number is None else queues_with_parts.read(self._state, number)
 
     def batch_of(self, position: MessagePosition) -> str | None:
         """Return the key of the batch that a live message is a part of."""

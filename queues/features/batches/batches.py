@@ -27,7 +27,7 @@ from raftq.queues.delivery import Delivery, LeasedRange
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import CLEANUP_HANDLERS, GLOBAL_TIMER_HANDLERS, READ_BYTES_PER_UNIT, ExpiryStep
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import follow_up_backlog, follow_ups, part_queues
+from raftq.queues.features.batches import follow_up_backlog, follow_ups, queues_with_parts
 from raftq.queues.features.batches.follow_ups import OUTCOME_VERSION
 from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
@@ -217,7 +217,7 @@ class Batches(Feature):
             for names in (BATCH_NAME, UNFINISHED):
                 self._txn.put(name_key(record.key, names), number.to_bytes(8, "big"))
             self._state.wall_timers.add(record.due_ms, _key(number))
-            part_queues.on_create(self._state, number)
+            queues_with_parts.on_create(self._state, number)
         self._txn.put(BATCH_COUNTERS, records.encode(counters))
         self._mark_dirty(number, record)
         return number
@@ -362,7 +362,7 @@ class Batches(Feature):
             self._state.wall_timers.add(last_ms, key)
         else:
             del self._dirty[number]
-            part_queues.on_forget(self._state, number)
+            queues_with_parts.on_forget(self._state, number)
             self._txn.delete(key)
             for names in (BATCH_NAME, UNFINISHED):
                 self._txn.delete(name_key(record.key, names))
@@ -404,7 +404,7 @@ class Batches(Feature):
         The parts must have been reserved with `reserve`.
         """
         queue, priority, first = position
-        part_queues.on_part(self._state, self.named_batch(part[0])[0], queue)
+        queues_with_parts.on_part(self._state, self.named_batch(part[0])[0], queue)
         if queue not in self._queues:
             self._queues.add(queue)
             self._state.hooks.by_queue.pop(queue, None)

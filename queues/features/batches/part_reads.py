@@ -11,7 +11,7 @@ from typing import NamedTuple
 from raftq.queues import dedup, keys, message_format
 from raftq.queues.enqueue import Enqueue, Enqueued, in_request_order
 from raftq.queues.features import message_options, partition_routing
-from raftq.queues.features.batches import part_queues
+from raftq.queues.features.batches import queues_with_parts
 from raftq.queues.features.batches.batches import PARTS, Batches, decode_parts
 from raftq.queues.features.batches.commands import InBatch
 from raftq.queues.features.message_options import FollowUp
@@ -34,7 +34,7 @@ class PartReads(Reads):
 
     def queues_to_search(self, batch: int) -> Iterator[str]:
         """Yield the keys of the queues that may hold parts of a batch."""
-        listed = part_queues.read(self._state, batch)
+        listed = queues_with_parts.read(self._state, batch)
         if listed is not None:
             yield from listed
         else:

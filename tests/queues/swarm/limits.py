@@ -31,7 +31,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "blocks._STATS_CACHE_MAX": _COUNTS,
     "batches.follow_up_backlog.FOLLOW_UPS_PER_ENTRY_MAX": _COUNTS,
     "batches.batch_reads._RESULTS_MAX": _COUNTS,
-    "batches.part_queues.RECORD_BYTES_MAX": _SIZES,
+    "batches.queues_with_parts.RECORD_BYTES_MAX": _SIZES,
     "expiry.LEASE_BYTES_PER_UNIT": _SIZES,
     "expiry.READ_BYTES_PER_UNIT": _SIZES,
     "groups.fair_queues.MAIN_LIST_MAX": _COUNTS,

@@ -11,7 +11,7 @@ from raftq.api.http import token_format
 from raftq.client.client import AsyncClient
 from raftq.client.errors import Forbidden
 from raftq.queues.commands import VERSION_MAX
-from raftq.queues.features.batches.part_queues import PART_QUEUES_VERSION
+from raftq.queues.features.batches.queues_with_parts import PART_QUEUES_VERSION
 from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Serve
 from tests.api.streams.test_stream_handler import opener
