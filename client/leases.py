@@ -29,7 +29,8 @@ from raftq.client.settlements import Action, Settle, Settlements, Verb
 #: remain, and counts as lost when less than one remains.
 CHECKS_PER_LEASE = 6
 EXTEND_AT = 4.5
-#: For how many lease lengths the guard process extends the lease of a prefetched message that no task has started.
+#: For how many lease lengths the lease guard (a helper process that acts while this process is blocked) extends the
+#: lease of a prefetched message that no task has started.
 PREFETCHED_LEASES_MAX = 10
 #: Suffix of the error message about a lost lease.
 LOST_LEASE_SUFFIX = "; another program may have it"
@@ -59,7 +60,8 @@ class LeaseHolder(Protocol):
     lease_seconds: float
     #: The earliest event loop time at which the lease may expire.
     until: float
-    #: The lease's record in the memory shared with the guard process, or None if it is not guarded.
+    #: The lease's record in the memory shared with the helper process that extends leases while this process is
+    #: blocked, or None if the lease has no record there.
     place: GuardSlot | None
 
     @property
@@ -302,7 +304,7 @@ class Leases:
     async def _renewal_loop(self, shortest_seconds: float) -> None:
         """Check all leases periodically, while any are held or requested.
 
-        The guard process takes over if these checks stop.
+        If these checks stop, a helper process (the lease guard) extends the leases.
         """
         pause, now = shortest_seconds / CHECKS_PER_LEASE, asyncio.get_running_loop().time
         try:

@@ -108,7 +108,7 @@ class PauseState(TypedDict):
 
 
 class QueueState(TypedDict):
-    """A queue with all of its settings: see `QueueSettings`."""
+    """A queue with the current values of all its settings. `QueueSettings` explains each setting."""
 
     name: str
     lease_seconds: float

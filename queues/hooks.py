@@ -25,8 +25,9 @@ _CACHE_MAX: Final = 10_000
 
 #: The ways in which a lease can end without an ack.
 AttemptOutcome = Literal["failed", "expired", "released", "rejected"]
-#: What a feature attaches to a new message while it is stored: True for a plain flag, or a key together with the
-#: message's index in its part.
+#: A mark is a temporary label by which a feature singles out a new message for special storage. It is passed back to
+#: the feature's `before_store` and `after_store`, and is not stored. It is True, or a key together with the message's
+#: index in its `EnqueuePart`.
 Mark = bool | tuple[str, int]
 
 
@@ -52,18 +53,21 @@ class Feature:
     # Hooks for storing new messages
 
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> Sequence[Mark | None] | None:
-        """Return a mark or None for each message of a part that is about to be stored. Return None if no message is
-        marked.
+        """Choose the new messages that the feature handles itself. Return a list with a label (`Mark`) for each such
+        message of `part` and None for the others, or return None if there is no such message.
 
-        Marked messages are stored in side blocks, and share a block only with messages that have an equal mark. If the
-        part has replace keys, this hook is called even for queues that the feature does not apply to.
+        Labelled messages are stored in the table SIDE_BLOCK, which leases do not scan, and share a block only with
+        messages that have an equal label. If the part has replace keys, this hook is called even for queues that the
+        feature does not apply to.
         """
 
     def before_store(self, meta: Meta, queue: QueueRecord, mark: Mark) -> None:
-        """Called before messages with this mark, from `mark_new_messages`, are stored."""
+        """Called before storing the messages for which `mark_new_messages` returned the label `mark`."""
 
     def after_store(self, queue: QueueRecord, mark: Mark, priority: int, number: int) -> None:
-        """Called after messages with this mark were stored. `number` is the sequence number of the first."""
+        """Called after storing the messages for which `mark_new_messages` returned the label `mark`. `number` is the
+        sequence number of the first.
+        """
 
     # Hooks for ready messages
 
@@ -88,7 +92,7 @@ class Feature:
         """Called before ready messages are taken out of the queue: into `selection`, or individually if `selection` is
         None.
 
-        A feature with its own delivery order takes ownership of the messages in the queue's main list here.
+        A feature with its own delivery order takes ownership of the queue's never-delivered messages here.
         """
 
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:

@@ -418,7 +418,8 @@ class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: How long the results of the parts are stored after the batch completes. The default is a day, the maximum.
     result_seconds: Annotated[float, Meta(ge=0, le=RESULTS_MS_MAX / 1000)] = RESULTS_MS_MAX / 1000
     #: What happens when a part is dead-lettered. wait: the batch does not complete until the dead letter is redriven or
-    #: removed. count: the part counts as lost.
+    #: removed. count: the batch does not wait, and adds the part to its count `lost` of parts that finished without
+    #: success.
     dead: Literal["wait", "count"] = "wait"
     #: Tracing context, added to the attributes of all messages in `then` if they have room. A retry of the request may
     #: have a different trace.

@@ -1,7 +1,7 @@
 """Checks the invariants of the state machine's tables by reading all of them.
 
-- Each live message has exactly one holder: the main list from its head on, a returned range, a delayed range, a lease
-  or a group.
+- Each live message has exactly one holder: the never-delivered part of the table BLOCK, a returned range, a delayed
+  range, a lease or a group.
 - In each group, the first messages are eligible: as many as the group's limit allows in addition to its leased
   messages.
 - The counters of a queue equal the result of the scan.
