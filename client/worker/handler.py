@@ -299,7 +299,7 @@ class Handler:
             context.failures.log(delivery, error, is_retried=False)
         await delivery.reject(reason=reason)
         level = logging.ERROR if error is None else logging.WARNING
-        _log.log(level, "%s was given up and is now in %s", label(delivery), dead)
+        _log.log(level, "%s was dead-lettered to %s", label(delivery), dead)
         return True
 
     async def _on_late_nack(

@@ -201,7 +201,7 @@ async def test_a_message_is_dead_lettered_after_its_retries(
         ("WARNING", False),
         ("ERROR", True),
     ]
-    assert caplog.messages[-1].endswith("delivery 3 was given up and is now in dead")
+    assert caplog.messages[-1].endswith("delivery 3 was dead-lettered to dead")
 
 
 async def test_handlers_without_options_have_those_of_the_worker(client: AsyncClient) -> None:
