@@ -34,6 +34,8 @@ Mark = bool | tuple[str, int]
 class SettingsCommand(Protocol):
     """What hooks see of a command that creates a queue or changes its settings: `DefineQueue` or a subclass."""
 
+    #: The requested settings.
+    settings: QueueSettings
     #: Names of the settings to change in an existing queue. None: replace all settings.
     only: list[str] | None
 
@@ -216,7 +218,7 @@ class Feature:
         """
         return False
 
-    def after_define(self, queue: QueueRecord, command: DefineQueue) -> None:
+    def after_define(self, queue: QueueRecord, command: SettingsCommand) -> None:
         """Called after `on_define`, if a definition changed the settings. A pause also changes them without one."""
 
     def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from raftq.queues.features.groups.fifo_redelivery import LeaseGroups
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature
 from raftq.queues.leases import leasable
@@ -110,4 +109,4 @@ class LeaseLimits(Feature):
         leased_before, self._leased_before = self._leased_before, {}
         for owner, before in leased_before.items():
             if owner in self.limits and self.leased(owner) < before:
-                yield from (queue for queue in self._queues(owner) if leasable(self._state, queue, LeaseGroups))
+                yield from (queue for queue in self._queues(owner) if leasable(self._state, queue, whole_groups=True))

@@ -156,7 +156,7 @@ class Pauses(Feature):
         return False
 
     @override
-    def after_define(self, queue: QueueRecord, command: DefineQueue) -> None:
+    def after_define(self, queue: QueueRecord, command: SettingsCommand) -> None:
         if command.settings.paused and (command.only is None or "paused" in command.only):
             name = self.name_of(queue.key)
             if (pause := self._get(name)) is not None and pause.until_ms is not None:

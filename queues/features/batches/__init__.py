@@ -1,6 +1,6 @@
 """Batches and chains: workflows that enqueue follow-up messages when a set of jobs, or a single job, has finished.
 
 Start with `batches`, which counts the parts. `commands` creates and closes batches, `follow_ups` decides which
-follow-ups an outcome sends, and `follow_up_backlog` spreads that work over several steps. `queues_with_parts` records which
-queues held parts, for authorization. `batch_reads` and `part_reads` are the queries.
+follow-ups an outcome sends, and `follow_up_backlog` spreads that work over several steps. `queues_with_parts` records
+which queues held parts, for authorization. `batch_reads` and `part_reads` are the queries.
 """
