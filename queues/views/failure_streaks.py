@@ -40,7 +40,7 @@ SPAN_MS_MIN: Final = 10_000
 QUEUE_IDLE_MS: Final = 3_600_000
 #: While other workers ack, a worker's streak is discarded after this long without a failure.
 WORKER_IDLE_MS: Final = 300_000
-#: A streak that begins with a redelivery this soon after the tracker's start may have begun before that start.
+#: A streak that begins with a release or a redelivery this soon after the tracker's start may have begun earlier.
 _WARM_UP_MS: Final = 600_000
 _REASON_CHARACTERS_MAX: Final = 200
 _LEASES_CACHED_MAX: Final = 1_000
@@ -169,7 +169,7 @@ class FailureStreaks(Feature):
         now_ms = meta.wall_ms
         record = self._record_of(queue, now_ms)
         worker, began_ms = self._worker_of(queue.number, lease_id)
-        is_partial = ranges[0].deliveries > 1 and now_ms - self._started_ms < _WARM_UP_MS
+        is_partial = (outcome == "released" or ranges[0].deliveries > 1) and now_ms - self._started_ms < _WARM_UP_MS
         start = now_ms, now_ms, is_partial, record.acked, record.failed_between_acks
         record.streak = record.streak or Streak(*start)
         streaks = [record.streak]

@@ -173,6 +173,8 @@ async def test_an_outage_is_named_while_a_circuit_breaker_holds_messages_back_an
     [cause] = await blamed(client)
     assert cause["level"] == "stuck"
     assert cause["text"].endswith('last with "503". 800 jobs were released with a delay, which uses no retry.')
+    await lease(client, "worker-2", max=10, lease_seconds=600)
+    await client.enqueue(*range(10))  # the first release after the restart is of messages that are new
     restart(client)
     await hold_back(client, 25)
     [cause] = await blamed(client)
