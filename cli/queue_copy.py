@@ -122,7 +122,9 @@ class QueueCopier:
         count = info.ready + info.delayed + info.leased
         needed = {"max_messages": count, "max_bytes": info.bytes + count * _SENDER_BYTES}
         deferred_limits = {name: settings[name] for name, need in needed.items() if (settings[name] or need) < need}
-        await self._client.define_queue(self._target, settings | dict.fromkeys(deferred_limits))
+        # Unset settings are left out, because older nodes refuse the names that they do not know.
+        initial = {name: value for name, value in settings.items() if value is not None and name not in deferred_limits}
+        await self._client.define_queue(self._target, initial)
         await self._copy_pause()
         await self._copy_content()
         if deferred_limits:

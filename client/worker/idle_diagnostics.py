@@ -31,10 +31,11 @@ _BLOCKING_CAUSES: Final = (
     "silent-worker",
     "group-limit",
     "rate-limit",
+    "lease-limit",
     "all-delayed",
 )
 #: Causes under which messages still arrive from time to time. They are not logged again after each message.
-_TRANSIENT_CAUSES: Final = ("timed-pause", "rate-limit", "all-delayed")
+_TRANSIENT_CAUSES: Final = ("lease-limit", "timed-pause", "rate-limit", "all-delayed")
 
 _log = Log("raftq.worker")
 

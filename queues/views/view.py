@@ -7,6 +7,7 @@ from raftq.queues.features.batches.batch_reads import BatchReads
 from raftq.queues.features.batches.part_reads import PartReads
 from raftq.queues.features.groups.group_reads import GroupReads
 from raftq.queues.features.ids_after_restore import IdSkipReads
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.message_history import HistoryReads
 from raftq.queues.features.metadata import MetadataReads
 from raftq.queues.features.pauses import PauseReads
@@ -102,12 +103,13 @@ class View(
         With `whole_groups`, count for a `LeaseGroups` command, which can start with more messages. The result is 0 for
         a paused or unknown queue. Messages whose group has reached its limit do not count.
         """
-        return sum(
+        count = sum(
             [
                 lookahead.count_leasable(self._state, queue, groups, whole_groups=whole_groups)
                 for queue in self._queue_records(key)
             ]
         )
+        return self._state.component(LeaseLimits).allowed(key, count)  # partitions share one limit
 
     def diagnostics(self, key: str, failures_min: int) -> QueueDiagnostics | None:
         """Return the facts that explain why a queue's messages are waiting, including a message that has failed at

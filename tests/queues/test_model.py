@@ -99,6 +99,7 @@ from tests import state_machines
 from tests.queues.model.age_rules import AgeRules
 from tests.queues.model.batch_rules import BatchRules
 from tests.queues.model.fair_queue_rules import TurnRules
+from tests.queues.model.lease_limit_rules import LeaseLimitRules
 from tests.queues.model.message_option_rules import OptionRules
 from tests.queues.model.pause_rules import PauseRules
 from tests.queues.model.replica import Outcome, Replica
@@ -126,7 +127,7 @@ from tests.queues.model.visible_state import earliest, held_by_workers, holders,
 EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
 
-class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, TurnRules):
+class MachineModel(AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, TopicRules, TurnRules):
     def __init__(self) -> None:
         super().__init__()
         self.folder = Path(tempfile.mkdtemp(dir="/dev/shm" if Path("/dev/shm").is_dir() else None))
@@ -990,7 +991,8 @@ class MachineModel(AgeRules, BatchRules, OptionRules, PauseRules, TopicRules, Tu
             assert shown_name.ready == sum(len(queue.in_state("ready")) for queue in of_name)
             enqueued = sum(queue.counts["enqueued"] for queue in of_name)
             assert shown_name.enqueued == view.counter_values(key)["enqueued"] == enqueued
-            assert view.ready(key) == sum(view.ready(one) for one in name.keys)
+            allowance = self.model.queues[name.keys[0]].lease_allowance()
+            assert view.ready(key) == min(sum(view.ready(one) for one in name.keys), allowance)
             of_each = [holder for queue in of_name for holder in held_by_workers(queue, wall_ms - lease_ms)]
             assert holders(view, key) == sorted(of_each, key=lambda holder: holder.lease_id)
         for namespace, names in groupby(sorted(self.model.queues), key=lambda key: key.partition("/")[0]):

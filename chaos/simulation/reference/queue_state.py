@@ -294,6 +294,8 @@ class Queue:
     #: Wall time of the last applied command.
     now_ms: int
     options: dict[str, int] = field(default_factory=dict)
+    #: For a partition, all partitions of its queue, including itself. They share one `max_leased`.
+    partitions: list[Queue] = field(default_factory=list, repr=False)
     #: Group key -> sliding window of that group's rate limit. The key "" has the window of the whole queue.
     windows: dict[str, RateWindow] = field(default_factory=dict)
     #: If true, the current command wakes long polls as if all ready messages of the queue were new.
@@ -348,6 +350,20 @@ class Queue:
         is_same = window is not None and window.ms == self.options.get("rate_ms", RATE_MS)
         return max(limit - (sum(window.leased.values()) if window and is_same else 0), 0)
 
+    def leased_against_limit(self) -> int:
+        """Return the number of leased messages that count against `max_leased`, or 0 without that limit."""
+        if "max_leased" not in self.options:
+            return 0
+        return sum(m.state == "leased" for queue in self.partitions or [self] for m in queue.messages)
+
+    def lease_allowance(self) -> int:
+        """Return how many more messages `max_leased` allows to be leased now."""
+        return max(self.options.get("max_leased", _NO_LIMIT) - self.leased_against_limit(), 0)
+
+    def allowance(self) -> int:
+        """Return how many more messages the limits of the whole queue allow to be leased now."""
+        return min(self.rate_allowance(), self.lease_allowance())
+
     def count_leased(self, group: str, now_ms: int, count: int) -> None:
         if ("group_rate" if group else "rate") in self.options:
             window_ms, window = self.options.get("rate_ms", RATE_MS), self.windows.get(group)
@@ -386,7 +402,7 @@ class Queue:
     def ready_now(self, groups: list[str] | None = None) -> int:
         """Return how many messages can be leased now, optionally only from `groups`."""
         found = [message for message in self.leasable() if groups is None or message.group in groups]
-        return 0 if self.settings.paused else min(len(found), self.rate_allowance())
+        return 0 if self.settings.paused else min(len(found), self.allowance())
 
     def before_leased(self) -> dict[str, list[Message]]:
         """Return group key -> the ready messages that precede the group's leased messages, for groups that were leased

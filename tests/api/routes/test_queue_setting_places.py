@@ -54,7 +54,7 @@ ALL_SETTINGS = {*request_schemas.QueueRequest.__struct_fields__, *(option.settin
 def test_a_setting_is_in_every_place(setting: str) -> None:
     missing = [place for place, names in SETTING_PLACES.items() if setting not in names]
     for name, option in OPTIONS.items():
-        if option.setting == setting and name != "max_leased":  # the model and the swarm test do not have it yet
+        if option.setting == setting:
             missing += [place for place, words in OPTION_PLACES.items() if name not in words]
     assert not missing, "\n".join([f"add {setting} to:", *missing])
 

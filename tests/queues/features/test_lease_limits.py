@@ -103,7 +103,8 @@ def test_partitions_share_one_limit(driver: Driver) -> None:
     first, second = f"{QUEUE}.0", f"{QUEUE}.1"
     fill(driver, first)
     fill(driver, second)
-    assert driver.machine.view().lookahead(QUEUE).leasable == 3
+    view = driver.machine.view()
+    assert (view.ready(QUEUE), view.lookahead(QUEUE).leasable) == (3, 3)
     assert count(driver.do(Lease(first, 2))) == 2
     driver.restart()
     assert (count(driver.do(Lease(second, 9))), count(driver.lease())) == (1, 0)

@@ -6,6 +6,7 @@ from typing import Any
 
 from raftq.queues import commands as c
 from raftq.queues.features.ids_after_restore import SkipIds
+from raftq.queues.features.queue_options import OPTIONS
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from tests.queues.swarm.workload import Workload, generates
 
@@ -33,6 +34,8 @@ def _settings(load: Workload, queue: str) -> c.QueueSettings:
 
 def _options(load: Workload, queue: str) -> dict[str, int | None]:
     options = {"result_ms": load.maybe("results", 1_000, 100_000)}
+    if load.view.version >= OPTIONS["max_leased"].since:
+        options["max_leased"] = load.maybe("max_leased", 1, 4, 20)
     if "parted" not in queue:
         options["fair"] = None if load.uses("not fair") else 1
         options["rate"], options["group_rate"] = load.maybe("rate", 5, 50), load.maybe("group rate", 1, 2)

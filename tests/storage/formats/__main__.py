@@ -161,6 +161,7 @@ class Story:
         await self._within_rates()
         await self._continued()
         await self._with_options()
+        await self._within_max_leased()
         await self._lasting()
         await self._in_batches()
         await self._backlog()
@@ -418,6 +419,14 @@ class Story:
         for group, count in ((b"customer 1", 4), (b"customer 2", 1)):
             await self._do(Enqueue("default/slow", [_part(*"abcd"[:count], group=group)]))
         await self._lease("default/slow", 3)
+
+    async def _within_max_leased(self) -> None:
+        """Two partitions share a limit, so the second lease gets only one of its partition's messages."""
+        await self._do(DefineQueueWithOptions("default/few", QueueSettings(), partitions=2, options={"max_leased": 3}))
+        for partition, count in (("default/few.0", 2), ("default/few.1", 1)):
+            await self._do(Enqueue(partition, [_part("a", "b")]))
+            leased = await self._do(commands.Lease(partition, 2, 60 * MINUTE_MS))
+            assert leased.ranges[0].count == count, leased
 
     async def _continued(self) -> None:
         """A message that returns in a year, and a dead letter with the progress of its work."""

@@ -101,7 +101,9 @@ def define_with_options(model: ModelState, meta: Meta, command: commands.DefineQ
         return reply
     partitioned = model.partitioned.get(key)
     for queue in [model.queues[queue_key] for queue_key in (partitioned.keys if partitioned else [key])]:
-        queue.announce_all = _rates(before) != _rates(options) or ("fair" in before) != ("fair" in options)
+        queue.announce_all = _rates(before) != _rates(options) or any(
+            before.get(name) != options.get(name) for name in ("fair", "max_leased")
+        )
         queue.options = options
         queue.update_round_robin()
     if partitioned is not None:

@@ -38,7 +38,7 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         before_leased = queue.before_leased() if command.groups is None else {}
         candidates = queue.with_groups(candidates, before_leased)
     taken: list[Message] = []
-    for message in candidates[: min(command.max, queue.rate_allowance())]:
+    for message in candidates[: min(command.max, queue.allowance())]:
         if taken and size_of([*taken, message]) > command.max_bytes:
             break
         taken.append(message)
@@ -187,7 +187,7 @@ def _resume_expired_leases(model: ModelState, meta: Meta, command: commands.Exte
         for at, identity in zip(named.slots, delivered, strict=False):
             ready = [m for m in queue.messages if m.state == "ready" and m.deliveries]
             message = next((m for m in ready if (m.priority, m.number, m.deliveries) == identity), None)
-            if message is not None and at >= 0 and 0 < named.lease_id <= model.last_lease:
+            if message is not None and at >= 0 and 0 < named.lease_id <= model.last_lease and queue.lease_allowance():
                 _resume_lease(meta, command.worker, queue, named.lease_id, at, message)
 
 

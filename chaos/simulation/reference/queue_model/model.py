@@ -72,7 +72,11 @@ class Model(ModelState):
             key: (queue.settings.paused, len(queue.leasable()), queue.first_before_leased())
             for key, queue in self.queues.items()
         }
-        return self.reply_to(meta, command), self._effects(before)
+        leased_before = {queue: queue.leased_against_limit() for queue in self.queues.values()}
+        reply = self.reply_to(meta, command)
+        for queue, leased in leased_before.items():
+            queue.announce_all = queue.announce_all or queue.leased_against_limit() < leased
+        return reply, self._effects(before)
 
     def _effects(self, before: dict[str, tuple[bool, int, set[Message]]]) -> list[replies.Effect]:
         """Return a `QueueReady` effect for each queue that has new leasable messages, sorted by queue key.
@@ -85,7 +89,7 @@ class Model(ModelState):
             announce_all = was_paused or queue.announce_all
             more = len(queue.leasable()) > (0 if announce_all else ready_before)
             more = more or bool(queue.first_before_leased() - (set() if announce_all else first_before))
-            if more and not queue.settings.paused and queue.rate_allowance():
+            if more and not queue.settings.paused and queue.allowance():
                 effects.append(replies.QueueReady(key, queue.ready_now()))
         return effects
 

@@ -79,8 +79,9 @@ def create_partitions(model: ModelState, meta: Meta, command: DefineQueue, count
         return INVALID
     model.last_queue += 1
     model.partitioned[key] = Partitioned(model.last_queue, meta.index, partitions)
-    for queue_key in partitions:
-        create_queue(model, meta, queue_key, command.settings)
+    queues = [create_queue(model, meta, queue_key, command.settings) for queue_key in partitions]
+    for queue in queues:
+        queue.partitions = queues
     return QueueDefined(model.partitioned[key].number, created=True, settings=command.settings)
 
 

@@ -34,7 +34,7 @@ async def test_a_lease_reports_the_limit(client: Client, accept: str, partitions
     assert (len(found["messages"]), found["rate_limited"], found["max_leased"]) == (2, True, 2)
 
 
-@pytest.mark.parametrize("partitions", [None])
+@pytest.mark.parametrize("partitions", [None, 3])
 async def test_an_ack_wakes_one_of_many_long_polls(
     client: Client, monkeypatch: pytest.MonkeyPatch, partitions: int | None
 ) -> None:
