@@ -18,7 +18,16 @@ import click
 from raftq import terminals, text_files, units
 from raftq.cli.option_types import FILE
 from raftq.client.body_encoding import encode_json
-from raftq.client.errors import Busy, FileRefused, OutcomeUnknown, Refused, Unauthorized, Unavailable, reword
+from raftq.client.errors import (
+    OLDER_NODE_HINT,
+    Busy,
+    FileRefused,
+    OutcomeUnknown,
+    Refused,
+    Unauthorized,
+    Unavailable,
+    reword,
+)
 from raftq.client.validation import checked_token
 from raftq.node import local_credentials, secret_file
 from raftq.node.cluster_file import ClusterFile, LocalClusterState
@@ -192,6 +201,7 @@ def resolve_urls(url: str | None = None, *, secure: bool = False) -> list[str]:
 #: (pattern, replacement) pairs that rewrite the HTTP requests suggested in a node's error messages to the equivalent
 #: CLI commands.
 _ROUTE_TO_COMMAND = (
+    OLDER_NODE_HINT,
     (r"PUT /v1/queues/([\w.-]*\w)", r"raftq queues create \1"),
     (r"PUT /v1/topics/([\w.-]*\w)", r"raftq topics create \1"),
     (r"PUT /v1/schedules/([\w.-]*\w)", r"raftq schedules set \1"),

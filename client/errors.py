@@ -23,8 +23,11 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
+#: Pattern and replacement for an older node's refusal of `max_leased`, which suggests a setting with another meaning.
+OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs raftq 0.5.0: upgrade every node")
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
+    OLDER_NODE_HINT,
     (r"PUT /v1/queues/([\w.-]*\w)", r'client.queue("\1").define()'),
     (r"PUT /v1/topics/([\w.-]*\w)", r'client.define_topic("\1")'),
     (r"PUT /v1/schedules/([\w.-]*\w)", r'client.define_schedule("\1", ...)'),

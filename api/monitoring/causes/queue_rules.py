@@ -83,6 +83,10 @@ def find(facts: QueueFacts) -> Iterator[Finding]:
             yield _paused_cause(facts)
     elif queue.holds_dead_letters:
         yield _dead_letters_cause(facts)
+    elif queue.reached_max_leased is not None and waiting:
+        # A queue at its limit works as configured, so the list of all queues shows it only if it falls behind.
+        if facts.detailed or worker_findings or _slow_consumers_cause(facts) is not None:
+            yield _lease_limit_cause(facts, queue.reached_max_leased)
     elif not worker_findings:
         yield from _backlog_causes(facts)
     if (full := _full_cause(facts)) is not None:
@@ -160,6 +164,19 @@ def _rate_limit_cause(facts: QueueFacts, rate: ExhaustedRateLimit) -> Finding:
         waiting=waiting,
         most=f"{limit} {'is' if rate.limit == 1 else 'are'}",
         window=format_duration(window_ms) if window_ms >= 60_000 else f"{window_ms / 1000:g} s",
+        wait=_format_waiting(waiting),
+    )
+
+
+def _lease_limit_cause(facts: QueueFacts, limit: int) -> Finding:
+    waiting = facts.queue.ready
+    return make_finding(
+        "lease-limit",
+        facts.queue.key,
+        None,
+        queue=_queue_name(facts),
+        waiting=waiting,
+        most=format_count(limit, "message", "messages"),
         wait=_format_waiting(waiting),
     )
 

@@ -204,6 +204,28 @@ async def test_a_queue_at_its_rate_limit_says_so_while_messages_wait(client: Cli
     assert await types(client, CAUSES) == ["rate-limit look"]
 
 
+async def test_a_queue_at_max_leased_says_so_instead_of_lacking_workers(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1})
+    await client.enqueue("a", "b")
+    await client.lease(lease_seconds=3600)
+    assert await types(client) == []
+    [found] = (await client("GET", CAUSES)).json["causes"]
+    text = "`jobs` is at its concurrency limit: `max_leased` allows 1 message to be leased at once. 1 message waits."
+    assert (found["type"], found["text"], found["waiting"]) == ("lease-limit", text, 1)
+    client.replica.later(400)
+    assert sorted(await types(client, CAUSES)) == ["lease-limit look", "long-lease stuck"]
+
+
+async def test_a_partition_that_waits_for_the_leases_of_another_does_not_lack_workers(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
+    await client.enqueue("a")
+    await client.enqueue("b")
+    await client.lease()
+    assert await types(client, CAUSES) == ["lease-limit look"]
+
+
 async def test_a_queue_whose_groups_are_at_their_rate_limit_says_so(client: Client) -> None:
     client.replica.apply(SetVersion(VERSION_MAX))
     settings = QueueSettings(max_leased_per_group=9)
