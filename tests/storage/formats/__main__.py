@@ -427,6 +427,7 @@ class Story:
             await self._do(Enqueue(partition, [_part("a", "b")]))
             leased = await self._do(commands.Lease(partition, 2, 60 * MINUTE_MS))
             assert leased.ranges[0].count == count, leased
+        await self._do(DefineQueueWithOptions("default/few", QueueSettings(), False, [], options={"max_leased": 9}))
 
     async def _continued(self) -> None:
         """A message that returns in a year, and a dead letter with the progress of its work."""
