@@ -82,11 +82,11 @@ class QueueCounts(NamedTuple):
     #: Age of the oldest ready message.
     oldest_seconds: float | None
     paused: bool
-    #: Who paused the queue and until when, as in the API. None if that is unknown.
-    pause: Mapping[str, Any] | None = None
+    #: Who paused the queue and until when, as text. Empty if that is unknown.
+    pause: str = ""
 
     def cells(self) -> tuple[str, ...]:
-        details = "" if self.pause is None else f" {format_pause(self.pause)}"
+        details = f" {self.pause}" if self.pause else ""
         name = f"{self.name} (paused{details})" if self.paused else self.name
         counts = (f"{count:,}" for count in (self.ready, self.leased, self.delayed))
         return (
@@ -103,7 +103,8 @@ def queue_counts(queue: dict[str, Any]) -> QueueCounts:
     counters = queue["stats"]
     rates = counters["rates"]["last_10_seconds"]
     counts = (counters["ready"], counters["leased"], counters["delayed"], rates["enqueued"], rates["acked"])
-    return QueueCounts(queue["name"], *counts, counters["oldest_ready_seconds"], queue["paused"], queue.get("pause"))
+    pause = format_pause(queue["pause"]) if "pause" in queue else ""
+    return QueueCounts(queue["name"], *counts, counters["oldest_ready_seconds"], queue["paused"], pause)
 
 
 def format_rate(per_second: float) -> str:
