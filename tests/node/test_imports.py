@@ -9,7 +9,7 @@ UNNEEDED = {"aiohttp.web", "cronsim", "raftq.api.sqs.endpoint", "cryptography.fe
 PROGRAM = """
 import sys
 from raftq.cli import main, node
-node.config = lambda *_: None
+node.load_config = lambda *_: None
 try:
     node.node.callback(None, False)
 except AttributeError:

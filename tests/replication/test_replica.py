@@ -213,10 +213,10 @@ async def test_a_node_that_failed_does_not_finish_its_backup(tmp_path: Path, mon
     """Its process would end only after that."""
     begun = threading.Event()
 
-    def endless(*_: object, between: Callable[[], None], **__: object) -> None:
+    def endless(*_: object, on_chunk: Callable[[], None], **__: object) -> None:
         begun.set()
         while True:
-            between()
+            on_chunk()
 
     monkeypatch.setattr(snapshot, "write", endless)
     async with replicas(tmp_path, size=1) as cluster:

@@ -16,6 +16,17 @@ from raftq.queues.views.view import PeekedMessage, QueueInfo, View
 
 STATES = ("ready", "delayed", "leased")
 DATA, BACKUP, EXPECTED = "data.mdb", "backup.raftq", "expected.json"
+#: Fields that were renamed after they were recorded: the name in the code -> the name in expected.json.
+_RECORDED_NAMES = {
+    "EnqueuePart.request_indexes": "positions",
+    "FinishedHistoryRecord.final_position": "elsewhere",
+    "FinishedHistoryRecord.history": "story",
+    "HistoryRecord.dropped_attempts": "earlier",
+    "JobRecord.original_position": "first",
+    "MessageOutcome.position": "place",
+    "Move.origin": "left",
+    "ScheduleRecord.definition": "given",
+}
 
 
 def copy(made: Path, folder: Path) -> None:
@@ -108,10 +119,9 @@ def _page(view: View, key: str, state: Any) -> list[PeekedMessage]:
 
 def _plain(value: Any) -> Any:
     """Turn structs and named tuples into objects, so that newer fields can be left out of a comparison."""
-    if isinstance(value, msgspec.Struct):
-        return {name: _plain(getattr(value, name)) for name in value.__struct_fields__}
-    if isinstance(value, tuple) and hasattr(value, "_asdict"):
-        return _plain(value._asdict())
+    if fields := getattr(value, "__struct_fields__", None) or getattr(value, "_fields", None):
+        kind = type(value).__name__
+        return {_RECORDED_NAMES.get(f"{kind}.{name}", name): _plain(getattr(value, name)) for name in fields}
     if isinstance(value, Mapping):
         return {key: _plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
