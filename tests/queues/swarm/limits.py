@@ -132,6 +132,13 @@ FIXED: set[str] = {
     "replicated_machine.BYTES_MAX",
     "schedules.tick_proposer.STEPS_MAX",
     "schedules.tick_proposer.TICKS_MAX",
+    # Memory of an observer, on which no command depends
+    "views.failure_streaks.STREAKS_MAX",
+    "views.failure_streaks.WORKERS_MAX",
+    "views.failure_streaks._LEASES_CACHED_MAX",
+    "views.failure_streaks._PARTITIONS_MAX",
+    "views.failure_streaks._REASON_CHARACTERS_MAX",
+    "views.failure_streaks._SAMPLES_MAX",
 }
 
 
