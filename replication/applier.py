@@ -12,8 +12,8 @@ from typing import Any, Generic
 
 from raftq.replication import commands, entries, replica
 from raftq.replication.checkpoints import Checkpoints
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import SetVersion, TakeDigest, UnknownCommand
-from raftq.replication.dependencies import Dependencies
 from raftq.replication.disk_space import DiskSpace
 from raftq.replication.entries import Clocks
 from raftq.replication.forwarding.follower_side import Forwarder

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
-from raftq.replication.dependencies import Dependencies
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage.checkpoint import Checkpoint
 from raftq.storage.database import u64

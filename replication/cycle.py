@@ -21,7 +21,7 @@ import structlog
 
 from raftq.replication.administration import Administration
 from raftq.replication.applier import Applier
-from raftq.replication.dependencies import REAL, Dependencies
+from raftq.replication.clock_and_io_providers import REAL, Dependencies
 from raftq.replication.disk_space import DiskSpace
 from raftq.replication.health_checks import Health
 from raftq.replication.members.member_health import MemberHealth

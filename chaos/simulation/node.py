@@ -35,7 +35,7 @@ from raftq.chaos.simulation.trace import Trace
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
-from raftq.replication.dependencies import Dependencies
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.network.peers import Peers
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft

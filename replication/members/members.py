@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftq.replication.dependencies import Dependencies
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.members import peer_admission
 from raftq.replication.members.bootstrap_guard import BootstrapGuard
 from raftq.replication.members.failure_detector import FailureDetector

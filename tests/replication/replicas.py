@@ -17,7 +17,7 @@ from raftq.free_ports import free_port
 from raftq.queues import message_format
 from raftq.queues.commands import VERSION_MAX, Ack, Enqueue, EnqueuePart, Lease, Slots
 from raftq.queues.replicated_machine import QueueMachine
-from raftq.replication.dependencies import Dependencies
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.raft.progress import Timing
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import NothingReady

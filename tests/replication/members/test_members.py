@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from raftq.queues.replicated_machine import QueueMachine
-from raftq.replication.dependencies import Dependencies
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.members.peer_admission import PERMANENT
 from raftq.replication.network.wire import PROTOCOL, Hello, Refusal
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, Journal

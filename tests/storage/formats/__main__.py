@@ -98,8 +98,8 @@ from raftq.queues.features.message_ttl import Expires
 from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
-from raftq.replication.dependencies import Dependencies
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage import digest, snapshot

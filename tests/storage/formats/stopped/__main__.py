@@ -23,8 +23,8 @@ from raftq.node import identity
 from raftq.queues import commands as c
 from raftq.queues import message_format
 from raftq.queues.replicated_machine import QueueMachine
+from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.commands import SetVersion
-from raftq.replication.dependencies import Dependencies
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage.environment import Environment
