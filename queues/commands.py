@@ -19,7 +19,6 @@ from raftq.queues.command_base import (
     tagged_subclasses,
     union_of_subclasses,
 )
-from raftq.queues.definitions import DefineQueue, DeleteQueue
 from raftq.queues.enqueue import Enqueue
 from raftq.queues.enqueue_part import EnqueuePart
 from raftq.queues.expiry import Expire
@@ -79,6 +78,7 @@ from raftq.queues.leases import (
     Settle,
     Slots,
 )
+from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue
 from raftq.queues.records import MAX_FAILURES, Backoff, QueueKey, QueueSettings
 from raftq.replication.commands import Control, UnknownCommand
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftq.queues.command_base import Effect, QueueReady, Refused, Reply, union_of_subclasses
-from raftq.queues.definitions import QueueDefined, QueueDeleted
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.enqueue import Enqueued
 from raftq.queues.expiry import Expired
@@ -30,6 +29,7 @@ from raftq.queues.features.topics.publishing import Published
 from raftq.queues.features.topics.topics import TopicDefined, TopicDefinedWithMetadata, TopicDeleted
 from raftq.queues.features.transactions import OperationFailure, Transacted
 from raftq.queues.leases import DONE, GONE, Leased, Settled
+from raftq.queues.queue_lifecycle import QueueDefined, QueueDeleted
 
 #: The union of all reply types, for decoding replies.
 ANY: Final[Any] = union_of_subclasses(Reply)

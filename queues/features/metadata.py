@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from raftq.queues import records
 from raftq.queues.command_base import Effect, Refused, Reply, handles
-from raftq.queues.definitions import DefineQueue, weight
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
+from raftq.queues.queue_lifecycle import DefineQueue, weight
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueSettings
 from raftq.queues.state import State

@@ -17,13 +17,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftq.queues import definitions, records
+from raftq.queues import queue_lifecycle, records
 from raftq.queues.command_base import HANDLER_SPECS, HANDLERS, Effect, Handler, Refused, Reply, handles, too_many_queues
-from raftq.queues.definitions import DefineQueue, DeleteQueue, QueueDefined, QueueDeleted
 from raftq.queues.features.purges import Purged, PurgeQueue, PurgeQueueAndIds
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
 from raftq.queues.leases import Lease, Leased
+from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue, QueueDefined, QueueDeleted
 from raftq.queues.records import QueueRecord
 from raftq.queues.state import PartitionedName, State
 from raftq.replication.state_machine import Meta
@@ -137,13 +137,13 @@ def _forward_to_partition(state: State, meta: Meta, command: Any) -> tuple[Reply
     return HANDLERS[type(command)](state, meta, replace(command, queue=key))
 
 
-@handles(DefineQueue, weight=definitions.weight, accepts_partitioned=True)
+@handles(DefineQueue, weight=queue_lifecycle.weight, accepts_partitioned=True)
 def define(state: State, meta: Meta, command: DefineQueue) -> tuple[QueueDefined | Refused, list[Effect]]:
     """Create all partitions, or change the settings of all. Also handles queues without partitions."""
     record = state.component(Partitions).get(command.queue)
     count = command.partitions
     if record is None and count is None:
-        return definitions.define(state, meta, command)
+        return queue_lifecycle.define(state, meta, command)
     if record is None:
         assert count is not None
         if not command.create and state.queues.get_flushed(command.queue) is None:
@@ -159,7 +159,7 @@ def define(state: State, meta: Meta, command: DefineQueue) -> tuple[QueueDefined
     effects: list[Effect] = []
     new_settings = None
     for definition in per_partition:
-        reply, more = definitions.define(state, meta, definition, record.count)
+        reply, more = queue_lifecycle.define(state, meta, definition, record.count)
         # all partitions would refuse alike, so this is the first, and nothing was changed
         if isinstance(reply, Refused):
             return reply, []
@@ -177,7 +177,7 @@ def _create(state: State, meta: Meta, command: DefineQueue, count: int) -> Queue
         if state.queues.get_flushed(key) is not None or (key != record.key and key in state.partitioned):
             return Refused("partitions_fixed", f"there is a queue {key} already: delete it, or choose another name")
     refusal = _refuse_own_dead_letter_queue(new_settings.dead_letter_queue, (record.key, *record.partitions))
-    refusal = refusal or definitions.validate(state, None, new_settings, command)
+    refusal = refusal or queue_lifecycle.validate(state, None, new_settings, command)
     if refusal is not None:
         return refusal
     if not state.queues.has_room(count):
@@ -201,8 +201,8 @@ def _validate_partitions(state: State, per_partition: list[DefineQueue]) -> Refu
     for definition in per_partition:
         queue = state.queues.get_flushed(definition.queue)
         assert queue is not None, definition
-        new_settings = definitions.merged(queue.settings, definition)
-        refusal = _refuse_own_dead_letter_queue(new_settings.dead_letter_queue, own_keys) or definitions.validate(
+        new_settings = queue_lifecycle.merged(queue.settings, definition)
+        refusal = _refuse_own_dead_letter_queue(new_settings.dead_letter_queue, own_keys) or queue_lifecycle.validate(
             state, queue, new_settings, definition
         )
         if refusal is not None:
@@ -214,7 +214,7 @@ def delete(state: State, meta: Meta, command: DeleteQueue) -> tuple[QueueDeleted
     record = state.component(Partitions).require(command.queue)
     count = 0
     for key in record.partitions:
-        reply, _ = definitions.delete(state, meta, DeleteQueue(key))
+        reply, _ = queue_lifecycle.delete(state, meta, DeleteQueue(key))
         assert isinstance(reply, QueueDeleted), reply
         count += reply.messages
     for feature in state.hooks.features:

@@ -20,13 +20,13 @@ from typing import Final
 
 import msgspec
 
-from raftq.queues import definitions, expiry, keys, leases, records
+from raftq.queues import expiry, keys, leases, queue_lifecycle, records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, handles
-from raftq.queues.definitions import DefineQueue, QueueDefined
 from raftq.queues.features import partitions
 from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
 from raftq.queues.leases import ReleaseLater, Settled
+from raftq.queues.queue_lifecycle import DefineQueue, QueueDefined
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings, WorkerLeaseRecord
 from raftq.queues.state import State
@@ -138,7 +138,7 @@ class Pauses(Feature):
             queue = state.queues.get_flushed(key)
             assert queue is not None, key
             settings = msgspec.structs.replace(queue.settings, paused=paused)
-            definitions.change_settings(state, meta, queue, settings, len(queue_keys))
+            queue_lifecycle.change_settings(state, meta, queue, settings, len(queue_keys))
             changed.append(queue)
         return changed
 
@@ -167,7 +167,7 @@ class Pauses(Feature):
         self.remove(key)
 
 
-@handles(PauseQueue, PauseQueueBy, weight=definitions.weight, accepts_partitioned=True)
+@handles(PauseQueue, PauseQueueBy, weight=queue_lifecycle.weight, accepts_partitioned=True)
 def pause(state: State, meta: Meta, command: PauseQueue) -> tuple[QueueDefined | Refused, list[Effect]]:
     reply, effects = partitions.define(state, meta, command)
     if not (isinstance(reply, QueueDefined) and reply.settings is not None and reply.settings.paused):

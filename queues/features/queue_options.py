@@ -10,9 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from raftq.queues import definitions
+from raftq.queues import queue_lifecycle
 from raftq.queues.command_base import TOO_EARLY, Effect, Refused, handles, ready_effects
-from raftq.queues.definitions import DefineQueue, QueueDefined
 from raftq.queues.features import partitions
 from raftq.queues.features.metadata import (
     DefineQueueWithMetadata,
@@ -24,6 +23,7 @@ from raftq.queues.features.metadata import (
 )
 from raftq.queues.hooks import Feature, SettingsCommand
 from raftq.queues.keys import table
+from raftq.queues.queue_lifecycle import DefineQueue, QueueDefined
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueRecord, QueueSettings
 from raftq.queues.state import State
@@ -180,7 +180,7 @@ class QueueOptions(NamedValueTable[int], Feature):
 
 
 def _weight(state: State, command: DefineQueueWithOptions) -> int:
-    return 300 if command.options.get("group_rate") else definitions.weight(state, command)
+    return 300 if command.options.get("group_rate") else queue_lifecycle.weight(state, command)
 
 
 @handles(DefineQueueWithOptions, weight=_weight, accepts_partitioned=True)
@@ -208,7 +208,7 @@ def define_with_options(
     return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects
 
 
-@handles(DefineQueueWithInitialOptions, weight=definitions.weight, accepts_partitioned=True)
+@handles(DefineQueueWithInitialOptions, weight=queue_lifecycle.weight, accepts_partitioned=True)
 def define_with_initial_options(
     state: State, meta: Meta, command: DefineQueueWithInitialOptions
 ) -> tuple[QueueDefinedWithMetadata | Refused, list[Effect]]:
@@ -234,7 +234,7 @@ def _validate(state: State, command: DefineQueueWithOptions, options: dict[str, 
     if "group_rate" not in options:
         return None
     queue = state.queues.get_flushed(command.queue)
-    new_settings = command.settings if queue is None else definitions.merged(queue.settings, command)
+    new_settings = command.settings if queue is None else queue_lifecycle.merged(queue.settings, command)
     if new_settings.max_leased_per_group is None:
         return Refused("invalid", GROUP_RATE_NEEDS_GROUPS)
     return None

@@ -16,7 +16,6 @@ import msgspec
 
 from raftq.queues import records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles
-from raftq.queues.definitions import DefineQueue
 from raftq.queues.enqueue import DEFAULTS
 from raftq.queues.features import partitions
 from raftq.queues.features.metadata import METADATA_BYTES_MAX, Metadata, NamedValueTable, apply_changes
@@ -24,6 +23,7 @@ from raftq.queues.features.partitions import PARTITIONS_MAX
 from raftq.queues.features.topics import filters
 from raftq.queues.hooks import Feature
 from raftq.queues.keys import table
+from raftq.queues.queue_lifecycle import DefineQueue
 from raftq.queues.reads import Reads
 from raftq.queues.records import QueueKey
 from raftq.queues.state import State

@@ -1,6 +1,6 @@
 """Reference model of the commands that define a queue, with its settings, metadata and options.
 
-The state machine implements this in `queues/definitions.py`, and in `metadata.py` and `queue_options.py` of
+The state machine implements this in `queues/queue_lifecycle.py`, and in `metadata.py` and `queue_options.py` of
 `queues/features/`.
 """
 

@@ -1,6 +1,6 @@
 """Reference model of creating, purging and deleting a queue, and of changing its settings.
 
-The state machine implements this in `queues/definitions.py` and `queues/features/purges.py`.
+The state machine implements this in `queues/queue_lifecycle.py` and `queues/features/purges.py`.
 """
 
 from __future__ import annotations
