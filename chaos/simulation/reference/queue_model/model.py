@@ -14,11 +14,6 @@ from raftq.chaos.simulation.reference import queue_state
 from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.queue_model.bulk_actions import manage_messages, remove_message
 from raftq.chaos.simulation.reference.queue_model.control_commands import incarnate, skip_ids
-from raftq.chaos.simulation.reference.queue_model.definitions import (
-    define_queue,
-    define_with_metadata,
-    define_with_options,
-)
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     check_limits,
     check_options,
@@ -31,6 +26,11 @@ from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
 from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_operator
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
+from raftq.chaos.simulation.reference.queue_model.queue_settings import (
+    define_queue,
+    define_with_metadata,
+    define_with_options,
+)
 from raftq.chaos.simulation.reference.queue_model.redrives import start_redrive
 from raftq.chaos.simulation.reference.queue_model.refusals import TOO_EARLY, UNKNOWN_QUEUE
 from raftq.chaos.simulation.reference.queue_model.schedules import apply_to_schedule, pause_or_resume_schedule

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 
 from raftq.chaos.simulation.reference import queue_state
-from raftq.chaos.simulation.reference.queue_model.definitions import merge_metadata
 from raftq.chaos.simulation.reference.queue_model.enqueue import (
     attach_options,
     check_limits,
@@ -20,6 +19,7 @@ from raftq.chaos.simulation.reference.queue_model.enqueue import (
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import create_partitions
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
+from raftq.chaos.simulation.reference.queue_model.queue_settings import merge_metadata
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Partitioned, Queue, Topic
 from raftq.queues import commands, message_format, replies
