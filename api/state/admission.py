@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager, contextmanager
 
 from raftq.api.interfaces import Limits
 from raftq.queues.commands import Lease
-from raftq.queues.views.lookahead import Lookahead
+from raftq.queues.views.next_lease_estimate import Lookahead
 from raftq.replication.stage_metrics import Histogram
 
 #: A client may acquire more of a budget only while it holds less than this multiple of the free remainder.

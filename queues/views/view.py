@@ -31,9 +31,9 @@ from raftq.queues.reads import (
     Reads,
 )
 from raftq.queues.state import State
-from raftq.queues.views import diagnostics, lookahead
+from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
-from raftq.queues.views.lookahead import Lookahead
+from raftq.queues.views.next_lease_estimate import Lookahead
 
 __all__ = [
     "END",
@@ -105,7 +105,7 @@ class View(
         """
         count = sum(
             [
-                lookahead.count_leasable(self._state, queue, groups, whole_groups=whole_groups)
+                next_lease_estimate.count_leasable(self._state, queue, groups, whole_groups=whole_groups)
                 for queue in self._queue_records(key)
             ]
         )

@@ -20,7 +20,7 @@ from raftq.api.request.reads import linearizable_view, require_queue, try_to_cat
 from raftq.api.routes.messages import large_json, message_responses
 from raftq.api.state.long_poll_waiters import Waiter
 from raftq.queues import commands, replies
-from raftq.queues.views.lookahead import Lookahead
+from raftq.queues.views.next_lease_estimate import Lookahead
 from raftq.replication.replica import Committed, NothingReady, NotLeader, ReplicaError
 
 

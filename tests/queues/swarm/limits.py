@@ -64,7 +64,7 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "counters._HISTORY_ENTRIES_MAX": _COUNTS,
     "timer_index._CACHES_MAX": _COUNTS,
     "topics.body_index._UNINDEXED_MAX": _COUNTS,
-    "views.lookahead._SMALL_BYTES": _SIZES,
+    "views.next_lease_estimate._SMALL_BYTES": _SIZES,
 }
 
 #: Constants that split no work.
