@@ -4,16 +4,19 @@ Every node applies every command, so each node sees all jobs, whichever node and
 leader knows what the old one knew. A node that restarts or loads a snapshot starts again with no streaks.
 
 Invariants: the tracker only reads the tables, and no command depends on it. A queue has a record only while it has a
-streak, so the acks of healthy queues never reach the tracker.
+streak, so the acks of healthy queues never reach the tracker. The tracker runs while commands are applied, where an
+exception would stop every node. So each of its entry points catches `_BUGS`.
 """
 
 from __future__ import annotations
 
+import struct
 from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Final
 
 import msgspec
+import structlog
 
 from raftq.queues import keys, records
 from raftq.queues.command_base import QueueCommand
@@ -26,6 +29,15 @@ from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.queues.views.diagnostics import diagnose
 from raftq.replication.state_machine import Meta
+
+_log = structlog.get_logger("raftq.causes")
+
+#: The exceptions that a mistake in the tracker can raise. Errors of the storage are not among them: those must stop the
+#: node, whoever has read the table.
+_BUGS: Final = (
+    *(ArithmeticError, AssertionError, AttributeError, LookupError, NameError),
+    *(RuntimeError, StopIteration, TypeError, ValueError, struct.error),
+)
 
 #: Maximum number of streaks of queues and workers together, at up to 3 KB each. The queues that failed least recently
 #: are evicted.
@@ -122,17 +134,32 @@ class FailureStreaks(Feature):
         self._delaying_command = (0, 0)
         #: Lease id -> (worker, start time), so that a lease whose messages are settled one by one is decoded once.
         self._leases: dict[int, tuple[str, int]] = {}
+        self._has_logged_bug = False
+
+    def _on_bug(self, error: Exception) -> None:
+        """Discard all streaks, which may be inconsistent now, and start again as after a restart."""
+        if not self._has_logged_bug:
+            self._has_logged_bug = True
+            _log.error("failure streaks were reset after an internal error: please report it", exc_info=error)
+        self.by_key, self.by_number, self._leases = OrderedDict(), {}, {}
+        self._size, self._started_ms = 0, self._state.cluster.wall_ms
 
     def before_command(self, meta: Meta, command: QueueCommand) -> None:
         """Called before delayed releases, transactions, and acks in the queues of `by_number` are applied."""
-        for operation in command.operations if isinstance(command, Transact) else (command,):
-            if isinstance(operation, ReleaseLater):
-                self._delaying_command = meta.index, meta.position
-            elif isinstance(operation, Ack) and operation.queue_number in self.by_number:
-                self._before_ack(meta, self.by_number[operation.queue_number], operation)
+        try:
+            for operation in command.operations if isinstance(command, Transact) else (command,):
+                if isinstance(operation, ReleaseLater):
+                    self._delaying_command = meta.index, meta.position
+                elif isinstance(operation, Ack) and operation.queue_number in self.by_number:
+                    self._before_ack(meta, self.by_number[operation.queue_number], operation)
+        except _BUGS as error:
+            self._on_bug(error)
 
     def _before_ack(self, meta: Meta, queue: QueueStreaks, ack: Ack) -> None:
         """End the streaks of the queue and of the worker. An ack that comes too late also shows that a job works."""
+        name = self._state.partitioned.get(queue.key)
+        if ack.queue != queue.key and (name is None or ack.queue not in name.queues):
+            return  # the receipts were sent to another queue, to which the client's permission may be limited
         ends_outage = queue.streak is not None and queue.streak.span_ms >= SPAN_MS_MIN
         queue.streak = None
         for receipts in ack.leases:
@@ -142,7 +169,7 @@ class FailureStreaks(Feature):
             queue.acked += len(receipts.slots)
             worker, _ = self._worker_of(ack.queue_number, lease_id)
             if not worker:
-                worker = next((name for name, item in queue.workers.items() if lease_id in item.expired_leases), "")
+                worker = next((key for key, item in queue.workers.items() if lease_id in item.expired_leases), "")
             if worker in queue.workers and ends_outage:
                 self._remove(queue)  # the failures of the other workers were not their fault either
                 return
@@ -166,7 +193,20 @@ class FailureStreaks(Feature):
         # A release without a delay says nothing about the job: workers release prefetched messages, and when they stop.
         if not ranges or (outcome == "released" and self._delaying_command != (meta.index, meta.position)):
             return
-        now_ms = meta.wall_ms
+        try:
+            self._add_jobs(meta.wall_ms, queue, ranges, lease_id, outcome, reason)
+        except _BUGS as error:
+            self._on_bug(error)
+
+    def _add_jobs(
+        self,
+        now_ms: int,
+        queue: QueueRecord,
+        ranges: list[MessageRange],
+        lease_id: int,
+        outcome: AttemptOutcome,
+        reason: str,
+    ) -> None:
         record = self._record_of(queue, now_ms)
         worker, began_ms = self._worker_of(queue.number, lease_id)
         is_partial = (outcome == "released" or ranges[0].deliveries > 1) and now_ms - self._started_ms < _WARM_UP_MS
@@ -192,8 +232,11 @@ class FailureStreaks(Feature):
 
     @override
     def before_clear(self, queue: QueueRecord) -> None:
-        if queue.number in self.by_number:
-            self._remove(self.by_number[queue.number])
+        try:
+            if queue.number in self.by_number:
+                self._remove(self.by_number[queue.number])
+        except _BUGS as error:
+            self._on_bug(error)
 
     def _record_of(self, queue: QueueRecord, now_ms: int) -> QueueStreaks:
         """Return the record to which a failure in this queue is added, and create it if necessary."""

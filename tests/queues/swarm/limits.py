@@ -65,6 +65,10 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "timer_index._CACHES_MAX": _COUNTS,
     "topics.body_index._UNINDEXED_MAX": _COUNTS,
     "views.next_lease_estimate._SMALL_BYTES": _SIZES,
+    "views.failure_streaks.STREAKS_MAX": _COUNTS,
+    "views.failure_streaks.WORKERS_MAX": (1, 2),
+    "views.failure_streaks._LEASES_CACHED_MAX": _COUNTS,
+    "views.failure_streaks._SAMPLES_MAX": _COUNTS,
 }
 
 #: Constants that split no work.
@@ -133,12 +137,8 @@ FIXED: set[str] = {
     "schedules.tick_proposer.STEPS_MAX",
     "schedules.tick_proposer.TICKS_MAX",
     # Memory of an observer, on which no command depends
-    "views.failure_streaks.STREAKS_MAX",
-    "views.failure_streaks.WORKERS_MAX",
-    "views.failure_streaks._LEASES_CACHED_MAX",
     "views.failure_streaks._PARTITIONS_MAX",
     "views.failure_streaks._REASON_CHARACTERS_MAX",
-    "views.failure_streaks._SAMPLES_MAX",
 }
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from raftq.queues.views.failure_streaks import FailureReads
 from tests.queues.swarm.workload import Workload
 
 
@@ -20,6 +21,10 @@ def read_all(load: Workload) -> None:
     for _, *place in load.message_ids[-5:]:
         for read in (view.batch_of, view.outcome, view.job, view.moved_to, view.state_of, view.history):
             read((place[0], place[1], place[2]))
+    failures = FailureReads(view)
+    for key in failures.failure_streaks():
+        failures.waiting_count(key)
+        failures.failure_reason(key)
     view.all_active_leases(10)
     view.counters_page("default")
 

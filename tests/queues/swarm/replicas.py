@@ -1,7 +1,7 @@
 """Two state machines that apply the same log and must stay equal.
 
-The leader also serves reads and never restarts. The follower decodes each command, and restarts when told to. So a
-cache or a read that changes a result makes them differ.
+The leader also serves reads, tracks failure streaks, and never restarts. The follower decodes each command, and
+restarts when told to. So a cache, a read or an observer that changes a result makes them differ.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from raftq.chaos.simulation.reference.memory_transaction import MemoryTxn
 from raftq.queues import commands
 from raftq.queues.commands import Command, QueueCommand
 from raftq.queues.machine import Machine
-from raftq.queues.replies import Leased
+from raftq.queues.replicated_machine import QueueMachine
+from raftq.queues.replies import Effect, Leased, Reply
 from raftq.queues.views.view import Delivery
 from raftq.replication.state_machine import Meta
 
@@ -27,10 +28,36 @@ class _StrictTxn(MemoryTxn):
         super().put(key, value)
 
 
+def _raise(error: Exception) -> None:
+    raise error
+
+
+class _Leader(QueueMachine):
+    """A node's state machine, except that a bug in `FailureStreaks` raises."""
+
+    #: The reply and the effects of the latest command.
+    outcome: tuple[Reply, list[Effect]]
+
+    def __init__(self, tables: MemoryTxn) -> None:
+        super().__init__(tables)
+        self._streaks._on_bug = _raise  # type: ignore[method-assign]
+
+    def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:
+        self.outcome = super().run(meta, command)
+        return self.outcome
+
+    def audit_streaks(self) -> None:
+        streaks = self._streaks
+        records = list(streaks.by_key.values())
+        assert streaks._size == sum(1 + len(record.workers) for record in records)
+        assert streaks.by_number == {number: record for record in records for number in record.numbers}
+        assert all(self._state.queues.peek_number(number) for number in streaks.by_number)
+
+
 class Replicas:
     def __init__(self) -> None:
         self.tables, self._follower_tables = _StrictTxn(), _StrictTxn()
-        self.leader, self._follower = Machine(self.tables), Machine(self._follower_tables)
+        self.leader, self._follower = _Leader(self.tables), Machine(self._follower_tables)
         self.index, self.lease_ms, self.wall_ms = 0, 1_000, 1_700_000_000_000
         #: Each command so far, with the index and the wall time of its entry.
         self.log: list[tuple[int, int, Command]] = []
@@ -56,7 +83,8 @@ class Replicas:
             if isinstance(command, QueueCommand):
                 self.leader.weight_of(command)
             decoded = commands.decode(commands.encode(command))
-            reply, effects = self.leader.run(meta, command)
+            self.leader.apply(meta, command, asked=False)
+            reply, effects = self.leader.outcome
             deliveries = self.leader.deliveries(reply) if isinstance(reply, Leased) else []
             assert (deliveries and reply.repeated) or all(one and one.data for one in deliveries), deliveries
             assert (followed := self._follower.run(meta, decoded)) == (reply, effects), (followed, reply, effects)
@@ -64,6 +92,7 @@ class Replicas:
         for machine in (self.leader, self._follower):
             machine.end_entry(Meta(self.index, 0, 1, self.lease_ms, self.wall_ms))
             machine.take_completed()
+        self.leader.audit_streaks()
         ours, theirs = self.tables.values, self._follower_tables.values
         assert ours == theirs, f"the replicas differ: {sorted(ours.items() ^ theirs.items())[:4]}"
         return outcomes

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 from typing import Any, get_args
+from unittest.mock import patch
 
 import msgspec
 import pytest
+from structlog.testing import capture_logs
 
 from raftq.api.monitoring.causes.cause_types import CauseType
 from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, OLDER_TYPES
@@ -14,10 +16,11 @@ from raftq.queues import commands
 from raftq.queues.commands import VERSION_MAX
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views import failure_streaks
-from raftq.queues.views.failure_streaks import FailureReads
+from raftq.queues.views.failure_streaks import FailureReads, FailureStreaks
 from raftq.replication.commands import SetVersion
 from raftq.replication.replica import ChangeRefused, Committed
 from raftq.replication.state_machine import DetailedReply, Meta
+from raftq.storage.errors import EnvironmentDamaged
 from tests.api.conftest import Client, Serve
 from tests.api.token_helpers import bearer
 
@@ -267,6 +270,40 @@ async def test_receipts_that_name_no_lease_are_harmless(client: Client) -> None:
     for lease_id in (-1, 0, 2**63):
         client.replica.apply(commands.Ack("default/jobs", 1, [commands.Slots(lease_id, [0])]))
     assert list(FailureReads(client.replica.stale()).failure_streaks()["default/jobs"].workers) == ["worker-1"]
+
+
+async def test_a_receipt_that_is_sent_to_another_queue_ends_no_streak(client: Client) -> None:
+    await outage(client)
+    await client.enqueue("call")
+    await client.enqueue("call", queue="other")
+    [message] = await lease(client, "worker-1")
+    await settle(client, "ack", message, "other")
+    assert len(await blamed(client)) == 1
+
+
+@pytest.mark.parametrize(("method", "how"), [("_record_of", "nack"), ("_worker_of", "ack"), ("_remove", "purge")])
+async def test_a_bug_in_the_tracker_is_logged_once_and_fails_no_command(client: Client, method: str, how: str) -> None:
+    with capture_logs() as logs:
+        for _ in range(2):
+            await fail(client, "worker-1")
+            await client.enqueue("call")
+            [message] = await lease(client, "worker-1")
+            assert FailureReads(client.replica.stale()).failure_streaks()
+            with patch.object(FailureStreaks, method, side_effect=KeyError("bug")):
+                if how == "purge":
+                    client.replica.apply(commands.PurgeQueue("default/jobs"))
+                else:
+                    await settle(client, how, message)
+            assert client.replica.stale().queue("default/jobs").leased == 0
+            assert not FailureReads(client.replica.stale()).failure_streaks()
+    assert [type(line["exc_info"]) for line in logs if line["log_level"] == "error"] == [KeyError]
+
+
+async def test_a_storage_error_in_the_tracker_stops_the_node(client: Client) -> None:
+    await fail(client, "worker-1")
+    damaged = patch.object(FailureStreaks, "_worker_of", side_effect=EnvironmentDamaged("bad page"))
+    with damaged, pytest.raises(EnvironmentDamaged):
+        client.replica.apply(commands.Ack("default/jobs", 1, [commands.Slots(1, [0])]))
 
 
 async def test_the_number_of_streaks_is_bounded(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
