@@ -73,9 +73,9 @@ class ActiveLeases:
         self.begun.append((queue, lease_id))
 
     def flush(self) -> None:
-        """Write the bits of the leases in `begun` and `ended`.
+        """Write the leases in `begun` and `ended` to the index of active leases: set or clear the bit of each.
 
-        This is done once per log entry, because leases share bitmaps.
+        One bitmap record covers 256 leases. Writing once per log entry avoids rewriting that record for each lease.
         """
         changed: dict[tuple[int, int], int] = {}
         for queue, lease_id in self.begun:
@@ -113,8 +113,10 @@ class ActiveLeases:
             yield self._describe(queue, lease_id)
 
     def messages(self, queue: QueueRecord, lease_id: int, slot: int) -> Iterator[tuple[LeasedMessageInfo, int]]:
-        """Yield the leased messages from this lease and slot on, the oldest lease first, each with the size of the
-        block that was read for it.
+        """Yield the messages that the queue's active leases hold, the oldest lease first, each with the bytes read for
+        it.
+
+        The iteration starts in the lease `lease_id`, at the message whose index in that lease is `slot`.
         """
         for found in self._ids(queue, lease_id - 1):
             lease = self._lease(queue, found)
@@ -155,7 +157,7 @@ class ActiveLeases:
         return lease
 
     def _wall_ms(self, lease_ms: int) -> int:
-        """Estimate the wall time that corresponds to this lease time."""
+        """Convert a time on the lease clock (the monotonic clock for lease deadlines) to an estimated wall time."""
         return self._cluster.wall_ms + lease_ms - self._cluster.lease_ms
 
     def _describe(self, queue: QueueRecord, lease_id: int) -> tuple[ActiveLease, int]:

@@ -38,10 +38,11 @@ from raftq.replication.state_machine import Tables
 COMPACTION_VERSION = 2
 #: A larger enqueue gets a block of its own: coalescing it with others would cost more than the record that it saves.
 COALESCE_BYTES_MAX = 4096
-#: Delay before a sparse block is compacted. It can be up to a second shorter: timers are rounded down to seconds, so
-#: that repeated timers of one block coincide.
+#: Delay before a sparse block (a record whose messages are mostly removed) is compacted. The due time is rounded down
+#: to a whole second, so that timers set for one block within that second become a single timer.
 COMPACTION_DELAY_MS = 10_000
-#: Compacting this many bytes uses as much of an `Expire` step's budget as removing one record.
+#: One `Expire` command has a limited work budget, in which removing a record costs 1 unit. Compacting this many bytes
+#: also costs 1 unit.
 COMPACTION_BYTES_PER_UNIT = 1024
 #: Maximum total size of the cache of decoded blocks. The cache serves the blocks that are being leased.
 _CACHE_BYTES_MAX = 2 * 1024 * 1024
@@ -250,10 +251,10 @@ class BlockStore:
             self._compaction_timers.add(keys.after(self._cluster.lease_ms, COMPACTION_DELAY_MS) // 1000 * 1000, key)
 
     def sizes_from_head(self, queue: int, head: Head) -> Iterator[tuple[int, int, int]]:
-        """Yield (first sequence number, message count, bytes) for the undelivered messages of each block, from the head
-        on.
+        """Yield (first sequence number, message count, bytes) for the never-delivered messages of each stored block.
 
-        A large block after the first is read only once, because its stats are cached.
+        The scan starts at `head`, the read cursor of one priority. A large block after the first is read only once,
+        because its stats are cached.
         """
         low = keys.position_key(keys.BLOCK, queue, head.priority, head.block)
         for key in self._txn.keys(low, keys.priority_bounds(keys.BLOCK, queue, head.priority)[1]):
@@ -281,7 +282,7 @@ class BlockStore:
         return self._stats_cache.get(key) or self._compute_stats(key, self.get(key))
 
     def full_range(self, key: bytes) -> MessageRange:
-        """Return a range that covers all messages of the block at this key."""
+        """Return a `MessageRange` that covers all messages of the stored block at this key."""
         (priority, first), block = keys.position_of(key), self.stats(key)
         return MessageRange(
             priority, first, key[:1] == keys.SIDE_BLOCK, block.count, first, block.count, block.bytes, 0, 0
@@ -296,7 +297,7 @@ class BlockStore:
         return block
 
     def key_of(self, queue: int, message_range: MessageRange) -> bytes:
-        """Return the key of the block that contains the range."""
+        """Return the key of the block (the storage record) that contains these messages."""
         return keys.position_key(
             keys.SIDE_BLOCK if message_range.in_side_table else keys.BLOCK,
             queue,
@@ -327,7 +328,10 @@ class BlockStore:
         return block
 
     def find_live(self, queue: int, priority: int, number: int) -> MessageRange | None:
-        """Return a range for the whole block that contains the message, or None if the message does not exist."""
+        """Return a `MessageRange` for all messages that are stored in the same block as this one.
+
+        Return None if the message does not exist.
+        """
         for table in (keys.BLOCK, keys.SIDE_BLOCK):
             low, end = (
                 keys.position_key(table, queue, priority, 0),
@@ -355,10 +359,10 @@ class BlockStore:
         return found
 
     def live_from(self, queue: int, priorities: Iterable[int], number: int) -> Iterator[tuple[int, MessageRange]]:
-        """Yield (sequence number, range of its whole block) for each live message of these priorities from `number` on,
-        in enqueue order.
+        """Yield each live message of these priorities, from sequence number `number` on, in enqueue order.
 
-        The sequence numbers of blocks never overlap, so each block is read only when the iteration reaches it.
+        Each item is (sequence number, `MessageRange` of the whole block that stores the message). The sequence numbers
+        of blocks never overlap, so each block is read only when the iteration reaches it.
         """
         before: list[bytes] = []
         key_iterators: list[Iterator[bytes]] = []
@@ -385,7 +389,8 @@ class BlockStore:
         return decode_bits(self._txn.get(key) or b"") if dirty is None else dirty[0]
 
     def move_to_side_table(self, queue: int, priority: int, first: int) -> None:
-        """Move a block from BLOCK to SIDE_BLOCK, so that the queue's head skips it.
+        """Move a block from the table BLOCK, which leases read in order, to the table SIDE_BLOCK, which they do not
+        scan.
 
         References to the block stay valid.
         """
@@ -464,8 +469,11 @@ class BlockStore:
             self._cache_bytes -= len(block.value)
 
     def check_all_bitmaps(self) -> None:
-        """Make the next `Expire` steps check every block for compaction: blocks that became sparse before machine
-        version 2 have no timer.
+        """Make the next `Expire` commands check every block that has removed messages, and compact it if it is mostly
+        empty.
+
+        Normally a timer triggers a block's compaction, but blocks that became sparse before machine version 2 have
+        none.
         """
         self.flush()
         self._compaction_timers.add(self._cluster.lease_ms, keys.REMOVED)
@@ -492,7 +500,8 @@ class BlockStore:
         """
         bitmap = self._txn.get(key) or b""
         gone = decode_bits(bitmap)
-        count_min = len(bitmap) * 8 - 7  # the last byte of the bitmap covers at least one message
+        # A lower bound for the block's message count: the bitmap has 8 messages per byte, and 1 or more in its last.
+        count_min = len(bitmap) * 8 - 7
         if not gone or gone.bit_count() * 4 <= count_min * 3:
             return 1
         for table in (keys.BLOCK, keys.SIDE_BLOCK):

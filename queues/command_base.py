@@ -37,8 +37,8 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
     #: Name of the feature that needs version `since`, in the plural, for the error message. If empty, the command's
     #: `fallback` is proposed instead until the cluster is upgraded.
     feature_name: ClassVar[str] = ""
-    #: The older command with which this command shares request ids: the first attempt of a retry may have been made
-    #: before an upgrade.
+    #: The older command type that this one replaces. Both cache their replies under the same key, so that a retry is
+    #: recognized even if its first attempt was made with the older command, before an upgrade.
     retry_of: ClassVar[type[QueueCommand] | None] = None
 
     def needs_disk_space(self) -> bool:
@@ -69,7 +69,9 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
         if name is None:
             queue = state.queues.get(key)
             return None if queue is None else (queue.ids_number, request.id)
-        # One settle request of a client can become several commands, one for each partition, so each gets its own id.
+        # On a partitioned queue, one ack or nack request can become several commands, one for each partition. Prefix
+        # the request id with the partition's queue number, so that these commands do not count as retries of each
+        # other.
         number = getattr(self, "queue_number", None)
         return name.number, request.id if number is None else f"{number}\0{request.id}"
 
@@ -112,10 +114,10 @@ class Refused(Reply, tag=0):
 
 
 class QueueReady(msgspec.Struct, gc=False):
-    """The effect that wakes long polls: the queue has more ready messages than before, or has messages that only a
-    `LeaseGroups` command can lease.
+    """A notification that wakes the long polls of a queue, returned as an effect of a command.
 
-    Only the leader acts on effects, and an effect may be lost or repeated.
+    It means that the queue has more ready messages than before, or has messages that only a `LeaseGroups` command can
+    lease. Only the leader acts on effects, and an effect may be lost or repeated.
     """
 
     queue: str
@@ -160,8 +162,9 @@ def handles(*kinds: type[Any], weight: Weight | int = 32, accepts_partitioned: b
 
 def _with_version_check(kind: type[Any], handler: Handler) -> Handler:
     """Wrap a handler so that it refuses the command until the cluster's machine version supports it."""
-    # The refusal for an unknown queue takes precedence, unless the command may create the queue. The lookup also
-    # flushes the queue's buffered messages. Released versions do the same, so this keeps the tables identical.
+    # When refusing, report `unknown_queue` rather than the version if the queue is missing, unless the command may
+    # create the queue. Looking the queue up also writes its buffered messages to the tables. Released versions do that
+    # lookup too, so it must stay for the tables of all nodes to be identical.
     fields = kind.__struct_fields__
     needs_queue = "queue" in fields and not {"create", "auto_create"}.intersection(fields)
 

@@ -56,7 +56,8 @@ class Counters:
         if cluster.queues and not cluster.sums:
             cluster.sums = _compute_sums(txn)
         cluster.sums += [0] * (_TOTALS_OFFSET + len(TOTALS) - len(cluster.sums))
-        #: For each cached queue record: the counter values that the cluster-wide sums currently include.
+        #: Queue key -> the queue's counter values as they were last added to the cluster-wide sums. The next update
+        #: adds only the difference.
         self._in_sums: dict[str, tuple[int, ...]] = {}
         #: The history, the oldest bucket first: (bucket number, queue key -> the queue's totals before its first change
         #: in that bucket).
@@ -144,8 +145,8 @@ def _compute_sums(txn: Tables) -> list[int]:
 _CHANGED_MAX = 10_000
 
 
-#: Source of change numbers. They are unique in the process, so a number from an earlier State is never mistaken for one
-#: of a new State.
+#: Generates the numbers with which `ChangeTracker` orders the changes of queues. The counter is global, so a number
+#: that a reader got before the state machine was recreated is never mistaken for a newer one.
 _numbers = count(1)
 
 
@@ -164,9 +165,9 @@ class ChangeTracker:
             self._evicted_up_to = self._last.pop(next(iter(self._last)))
 
     def since(self, number: int) -> tuple[int, list[str] | None]:
-        """Return the latest change number, and the keys of the queues that changed after `number`.
+        """Return (latest change number, keys of the queues that changed after the change `number`).
 
-        The keys are None if some of these changes may have been evicted.
+        The list of keys is None if `number` is so old that some of the later changes may have been forgotten.
         """
         newest = next(reversed(self._last.values()), self._evicted_up_to)
         if number < self._evicted_up_to:

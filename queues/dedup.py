@@ -19,8 +19,8 @@ from raftq.replication.state_machine import Meta
 
 #: Any command that has a `request` field.
 IdempotentCommand = Any
-#: Two-character prefix of dedup ids -> the feature that manages such ids, instead of the queue's dedup window. Clients
-#: cannot send these prefixes, and older machine versions ignore them.
+#: Reserved two-character prefix of a dedup id -> the feature that decides for how long such ids count as duplicates,
+#: instead of the queue's dedup window. Clients cannot send these prefixes, and older machine versions ignore them.
 ID_OWNERS: Final[dict[str, type[DedupIdOwner]]] = {}
 _ID_OWNERS_VERSION: Final = 10
 
@@ -30,7 +30,8 @@ class DedupRecord(msgspec.Struct, array_like=True, gc=False):
     number: int
     #: Wall time at which the dedup id expires.
     expires_ms: int
-    #: The queue's number when the message was enqueued; a purge changes it. 0 means the queue's current number.
+    #: The queue's internal number when the message was enqueued. It is stored because a purge gives the queue a new
+    #: number. 0 means the queue's current number.
     queue_number: int = 0
 
 
@@ -49,9 +50,10 @@ _decode_number = msgspec.msgpack.Decoder(int).decode
 
 
 def effective_ids(state: State, queue: QueueRecord, dedup_ids: list[str | None] | None) -> list[str | None] | None:
-    """Return the dedup ids that take effect in the queue, or None.
+    """Return the given dedup ids, with None in place of each id that has no effect in this queue.
 
-    If the queue has no dedup window, only ids managed by a feature take effect.
+    If the queue has no dedup window, only ids managed by a feature take effect. The result may be None instead of a
+    list if no id takes effect.
     """
     if dedup_ids is None or queue.settings.dedup_window_ms > 0:
         return dedup_ids

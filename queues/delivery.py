@@ -33,8 +33,8 @@ class Delivery(msgspec.Struct, gc=False, frozen=True, omit_defaults=True):
     nack_reason: str | None = None
     #: The progress that an earlier attempt reported last, as JSON text, or b"".
     progress: bytes = b""
-    #: Key of the batch that the message is a part of. "" if it is in no batch but has follow-up messages, and None if
-    #: it has neither.
+    #: Key of the batch (a group of jobs that complete together) to which the message belongs. "" if the message is in
+    #: no batch, but other messages are to be enqueued when it completes. None if neither applies.
     batch: str | None = None
-    #: True if the job's result is not needed: its batch retains no results, and no follow-up takes the result.
+    #: True if nothing will read the job's result: its batch retains no results, and no follow-up job receives it.
     drops_result: bool = False

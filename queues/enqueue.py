@@ -45,14 +45,16 @@ class Enqueue(QueueCommand, tag=1):
 
 class Enqueued(Reply, tag=1):
     queue_number: int
-    #: (priority, first sequence number, count) of each part, if no message is a duplicate. None if `positions` is set.
+    #: (priority, first sequence number, count) of each run of consecutive new messages, none of them a duplicate. None
+    #: if `positions` lists the messages one by one instead.
     spans: list[tuple[int, int, int]] | None
-    #: (priority, sequence number, is duplicate) of each message in request order, if the request had several parts or a
-    #: dedup id.
+    #: (priority, sequence number, is duplicate) of each message, in request order. Used instead of `spans` if the
+    #: request has a dedup id, or was split into several `EnqueuePart`s.
     positions: list[StoredPosition] | None = None
     #: True if the request is a retry: nothing was enqueued, and this is the cached reply to the first attempt.
     repeated: bool = False
-    #: The queue number of each entry of `positions`, if they differ: across partitions, or before and after a purge.
+    #: The queue number of each message in `positions`, or None if all are `queue_number`. The numbers differ across
+    #: partitions, and for a duplicate of a message from before a purge, because a purge renumbers the queue.
     queue_numbers: list[int] | None = None
 
     @property
@@ -103,7 +105,7 @@ def weight_of_parts(state: State, key: str, parts: list[EnqueuePart]) -> int:
 
 
 def count_packed(part: EnqueuePart) -> int:
-    """Return the number of messages in the part, which is stored in the first four bytes of its blob."""
+    """Return the number of messages packed in `part.blob`, whose first four bytes store that count."""
     return int.from_bytes(part.blob[:4], "little")
 
 
@@ -128,7 +130,7 @@ def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refu
 
 
 def count_per_part(parts: list[EnqueuePart]) -> list[int]:
-    """Return the number of messages in each part, 0 for a malformed part."""
+    """Return the number of messages in each `EnqueuePart`, or 0 for one that is malformed."""
     return list(map(_count, parts))
 
 
@@ -190,14 +192,15 @@ def store(state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart]
         positions, queue_numbers = _put_parts(state, meta, queue, parts, counts)
         stored = Enqueued(queue.number, None, positions, queue_numbers=queue_numbers)
     if state.hooks.pending_flush:
-        # A command may call `store` several times. Flush after each call: while a changed group limit is being applied,
-        # the content of the tables depends on when features flush.
+        # Let the features write their buffered changes now, and not only at the end of the command, which may call
+        # `store` several times. The timing matters: while a changed group limit is being applied, a later flush would
+        # produce different tables.
         state.hooks.flush()
     return stored
 
 
 def _put_all(state: State, meta: Meta, queue: QueueRecord, part: EnqueuePart, count: int) -> int:
-    """Store all messages of a part, and return the sequence number of the first."""
+    """Store all messages of an `EnqueuePart`, without deduplication, and return the sequence number of the first."""
     hooks, first = state.hooks, queue.next_number
     features = hooks.by_queue[queue.number] if part.replace_keys is None else hooks.features
     marks_by_feature = features and {
@@ -264,9 +267,10 @@ def _put(
 def _put_parts(
     state: State, meta: Meta, queue: QueueRecord, parts: list[EnqueuePart], counts: list[int]
 ) -> tuple[list[StoredPosition], list[int] | None]:
-    """Store the parts. Return the positions of the messages in request order, and their queue numbers if these differ.
+    """Store the messages of all `EnqueuePart`s, and return (position of each message, queue number of each message).
 
-    Queue numbers differ if a duplicate refers to a message that was enqueued before a purge.
+    Both lists are in request order. The second is None if all numbers are the queue's current number. A purge renumbers
+    the queue, so a duplicate of a message from before a purge has another number.
     """
     positions: list[StoredPosition] = []
     queue_numbers: list[int] = []
@@ -283,8 +287,9 @@ def _put_parts(
 
 
 def in_request_order(parts: list[EnqueuePart], items: list[Item]) -> list[Item]:
-    """Reorder `items`, which has one item for each message, from the order of the parts to the order of the client's
-    request.
+    """Reorder `items`, one for each message, into the order in which the client sent the messages.
+
+    The request was split into `parts` by priority and delay, and `items` is in the order of these parts.
     """
     positions = [position for part in parts for position in part.request_indexes or ()]
     if len(positions) != len(items):
@@ -319,7 +324,7 @@ def _put_deduplicated(
 
 
 def subset(part: EnqueuePart, indexes: list[int], count: int) -> EnqueuePart:
-    """Return a part with only the messages at `indexes`. `count` is the number of messages in the original part."""
+    """Return an `EnqueuePart` with only the messages at `indexes`. `count` is the number of messages in `part`."""
     if len(indexes) == count:
         return part
     messages = message_format.unpack(part.blob)

@@ -14,7 +14,7 @@ class EnqueuePart(msgspec.Struct, array_like=True, forbid_unknown_fields=True, g
     delay_ms: int | None
     #: The packed messages (see `message_format`): at most 64 KiB, or a single larger message.
     blob: bytes
-    #: Index of each message in the client's request. Set only if the request was split into several parts.
+    #: Index of each message in the client's request. Set only if the request was split into several `EnqueuePart`s.
     request_indexes: list[int] | None = None
     #: The dedup id of each message, or None for a message without one. The whole field is None if no message has an id.
     dedup_ids: list[str | None] | None = None

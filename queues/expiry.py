@@ -32,20 +32,20 @@ from raftq.queues.state import State
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Meta
 
-#: Reading this many bytes uses 1 unit of a step's budget: the first value is for records in general, the second for
-#: expired leases.
+#: One `Expire` command has a limited work budget. Reading this many bytes costs 1 unit of it: the first value applies
+#: to records in general, the second to the records of expired leases.
 READ_BYTES_PER_UNIT = 2048
 LEASE_BYTES_PER_UNIT = 1024
-#: Dead-letter reason of messages past retention. Such messages are read even without a dead-letter queue, to find their
-#: age.
+#: Dead-letter reason of messages past retention. Finding their age requires reading them, so they count against the
+#: byte budget even if there is no dead-letter queue to copy them to.
 RETENTION = "retention"
-#: Units of the step's budget for a message whose TTL ran out during its delay: each such message is dead-lettered
-#: separately.
+#: Cost, in units of an `Expire` command's work budget, of a message whose TTL ran out while it was delayed. It is high
+#: because such messages are dead-lettered one at a time.
 OVERDUE_COST = 16
 
 
 class Expire(QueueCommand, tag=7):
-    """Process one bounded step of due timers.
+    """Process the timers that are due, up to a limit. The work of one such command is called a step.
 
     The leader proposes this command when `Machine.next_due` reports due work.
     """
@@ -55,7 +55,7 @@ class Expire(QueueCommand, tag=7):
 
 
 class Expired(Reply, tag=4):
-    """The reply to `Expire`: what one step did. `more` is true if due work is left for the next step."""
+    """The reply to `Expire`: what the command did. `more` is true if due work is left for the next `Expire`."""
 
     #: Number of messages whose lease expired. They are ready again, or dead-lettered.
     leases: int
@@ -78,7 +78,8 @@ class ExpiryStep:
         #: Remaining budget in bytes for messages that are dead-lettered or past retention.
         self.bytes_budget = retries.MOVED_BYTES_MAX
         self.result = Expired(0, 0, 0, more=False)
-        #: The queues changed by this step, in order, each with its number of leasable messages before the step.
+        #: Queue number -> (queue, its number of leasable messages before this `Expire` command), for each queue that
+        #: the command has changed, in order. Long polls are woken if the number has grown.
         self._leasable_before: dict[int, tuple[QueueRecord, int]] = {}
 
     @property
@@ -92,7 +93,9 @@ class ExpiryStep:
         self._leasable_before.setdefault(queue.number, (queue, queue.leasable))
 
     def always_notify(self, queue: QueueRecord) -> None:
-        """Wake the queue's long polls at the end of the step, even if it has no more ready messages than before."""
+        """Wake the queue's long polls when this `Expire` command ends, even if no more messages are
+        ready than before.
+        """
         self._leasable_before[queue.number] = queue, 0
 
     def effects(self) -> list[Effect]:
@@ -124,7 +127,8 @@ class ExpiryStep:
 QueueTimerHandler = Callable[[ExpiryStep, QueueRecord, bytes], None]
 #: Handles the due timer of a record whose key contains no queue number.
 GlobalTimerHandler = Callable[[ExpiryStep, bytes], None]
-#: Given a record's value, returns the time of its timer, or None, and the timer index that contains the timer.
+#: A function that finds the timer of a record from the record's value. It returns (due time, or None if the record has
+#: no timer; the `TimerIndex` that contains the timer).
 TimerLookup = Callable[[State, bytes], tuple[int | None, TimerIndex]]
 
 #: Table -> handler for its due timers. A due record of a table without a handler is simply deleted.
@@ -166,7 +170,10 @@ def expire(state: State, meta: Meta, command: Expire) -> tuple[Expired, list[Eff
 
 
 def next_due(state: State) -> tuple[int | None, int | None]:
-    """Return (lease time, wall time) at which the next timers are due. 0 means now."""
+    """Return when the next timers are due: (time on the monotonic lease clock, wall time).
+
+    0 means now, and None means that no timer is set on that clock.
+    """
     lease_ms, compaction_ms = state.deadlines.earliest(), state.compaction_timers.earliest()
     if compaction_ms is not None and (lease_ms is None or compaction_ms < lease_ms):
         lease_ms = compaction_ms
@@ -195,8 +202,9 @@ def _expire_leases(step: ExpiryStep) -> None:
 
 
 def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: LeaseRecord) -> None:
-    """Requeue the expired messages of a lease, each with one more failure, in slot order and within the
-    step's budget.
+    """Requeue the messages of a lease whose deadline has passed, and count a failure for each.
+
+    They are processed in their order in the lease, until the work budget of the `Expire` command is used up.
     """
     state, meta = step.state, step.meta
     groups = records.deadlines(lease)
@@ -218,8 +226,8 @@ def _expire_lease(step: ExpiryStep, queue: QueueRecord, key: bytes, lease: Lease
         return
     future_deadlines = [(ms, bits) for ms, bits in groups if ms > meta.lease_ms]
     if future_deadlines:
-        # Add the expired slots to the bitmap of the next deadline, like settled slots: every slot must belong to a
-        # deadline.
+        # The stored lease must list each of its messages (slots) under exactly one deadline, even those that it no
+        # longer holds. The passed deadlines are dropped, so list their slots under the next deadline.
         future_deadlines[0] = (future_deadlines[0][0], future_deadlines[0][1] | expired_slots)
         leases.put_deadlines(state, key, lease, future_deadlines)
     else:
@@ -292,7 +300,8 @@ def _end_delay(step: ExpiryStep, queue: QueueRecord, key: bytes) -> None:
 def _discard_old(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
     """Dead-letter or discard the queue's messages that are past retention.
 
-    A search always uses at least 1 unit of the budget: the message that set the timer may be leased or removed by now.
+    The search may find nothing, because the message that set the timer may be leased or removed by now. It then still
+    uses 1 unit of the work budget.
     """
     state, retention_ms = step.state, queue.settings.retention_ms
     assert retention_ms is not None, queue
@@ -315,7 +324,9 @@ QUEUE_TIMER_HANDLERS[keys.QUEUE] = _discard_old
 def _clean_up_deleted_queues(step: ExpiryStep) -> None:
     """Delete the leftover records of deleted queues, and then each queue's marker in the table DELETED."""
     state = step.state
-    state.active_leases.flush()  # flush now, or the end of the entry would write to a table that was just emptied
+    # Write the buffered index of active leases first. Written at the end of the log entry, it could recreate records of
+    # a deleted queue that the cleanup below has just removed.
+    state.active_leases.flush()
     while step.budget > 0 and (deleted := state.queues.pending_cleanup.get()) is not None:
         for key, value in _leftover_records(state, deleted):
             timer_lookup = TIMER_LOOKUPS.get(key[:1])

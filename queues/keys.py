@@ -45,7 +45,10 @@ def table(prefix: bytes, *, cleanup_order: int | None = None, survives_purge: bo
 
 
 def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
-    """Return the tables whose keys begin with a queue number, in cleanup order."""
+    """Return the tables whose keys begin with a queue number, in the order in which a deleted queue is cleaned up.
+
+    Without `with_ids`, leave out the tables that survive a purge, such as dedup ids and cached replies.
+    """
     found = [
         (spec.cleanup_order, prefix)
         for prefix, spec in _TABLES.items()
@@ -58,15 +61,16 @@ def per_queue_tables(*, with_ids: bool = True) -> list[bytes]:
 CLUSTER = table(b"a")
 #: Table: queue key (namespace/name) -> queue number.
 NAME = table(b"n")
-#: Table: queue number -> QueueRecord, with the queue's settings, heads and counters.
+#: Table: queue number -> QueueRecord, with the queue's settings, read cursors and counters.
 QUEUE = table(b"q")
-#: Table: queue number -> cleanup mode, for a deleted or purged queue whose leftover records are being removed.
+#: Table: queue number -> `records.KEEP_IDS` to keep dedup ids and cached replies, or empty to remove everything. It
+#: lists the deleted or purged queues whose leftover records are still being removed.
 DELETED = table(b"z")
-#: Table: (queue, priority, first sequence number) -> block of messages. These blocks are the main list, which leases
-#: read in order from the queue's head.
+#: Table: (queue, priority, first sequence number) -> block, a record of many messages. Leases read these blocks in
+#: order, from the read cursor (`records.Head`) of each priority.
 BLOCK = table(b"b", cleanup_order=1)
-#: Table: (queue, priority, first sequence number) -> block of messages that the queue's head skips, such as delayed
-#: messages.
+#: Table: (queue, priority, first sequence number) -> block of messages that leases must not reach by reading the table
+#: BLOCK in order, such as delayed messages.
 SIDE_BLOCK = table(b"c", cleanup_order=2)
 #: Table: (queue, priority, first sequence number) -> bitmap of the block's removed messages.
 REMOVED = table(b"g", cleanup_order=3)
@@ -78,8 +82,8 @@ RETURNED = table(b"r", cleanup_order=4)
 DELAYED = table(b"u", cleanup_order=5)
 #: Table: (queue, priority, sequence number) -> the reason given with the message's last nack.
 REASON = table(b"R", cleanup_order=19)
-#: Timer table: (wall time, record key) -> empty. At that time, a message outcome or a shared record of cached replies
-#: is deleted.
+#: Timer table: (wall time, record key) -> empty. At that time the record is deleted. It is either the retained outcome
+#: of a message, or a record that holds the cached replies of several requests.
 CLEANUP_TIMER = table(b"K")
 #: Table: (queue, lease id) -> LeaseRecord or WorkerLeaseRecord.
 LEASE = table(b"l", cleanup_order=6)
@@ -89,20 +93,24 @@ ACTIVE_LEASE = table(b"L", cleanup_order=7)
 DEDUP = table(b"i", cleanup_order=8, survives_purge=True)
 #: Table: queue -> sequence number. The dedup ids of messages with lower numbers were invalidated by a purge.
 DEDUP_FLOOR = table(b"I", cleanup_order=9, survives_purge=True)
-#: The reply cache: (queue, command tag, request id) -> CachedReply, or (QUEUE_MAX, log index, counter) ->
-#: SharedReplies.
+#: Table of the replies that are cached for retried requests. It has two kinds of records:
+#: - (queue, command tag, request id) -> CachedReply, for one request.
+#: - (QUEUE_MAX, log index, counter) -> SharedReplies, for several requests of one log entry.
 REQUEST = table(b"x", cleanup_order=10, survives_purge=True)
-#: Timer table: (lease time, record key) -> empty. At that time, a lease expires or leaves the window of a rate limit.
+#: Timer table: (time on the monotonic lease clock, record key) -> empty. At that time, a lease expires, or stops
+#: counting against a rate limit.
 DEADLINE = table(b"d")
 #: Timer table: (wall time, record key) -> empty. At that time, for example, a delay, dedup id or cached reply expires,
 #: a token is removed, a redrive continues, a queue (key in QUEUE) is searched for messages past retention, or a changed
 #: group limit (key in GROUP) is applied to more groups.
 WALL_TIMER = table(b"w")
-#: Timer table: (lease time, key in REMOVED) -> empty. At that time, a sparse block is compacted. A key that is not a
-#: complete REMOVED key is a cursor from which all bitmaps are checked.
+#: Timer table: (time on the monotonic lease clock, key in REMOVED) -> empty. At that time, the block is rewritten
+#: without its removed messages. If the second component is not a complete REMOVED key, it is the cursor of a scan that
+#: checks all blocks from there on.
 COMPACTION_TIMER = table(b"s")
 
-#: The latest time that a timer key can hold. It has 63 bits, so that the next value still fits into 64 bits.
+#: The latest due time of a timer. It has only 63 bits, so that MS_MAX + 1, the exclusive end of a scan, still fits into
+#: the 64 bits of a key.
 MS_MAX = (1 << 63) - 1
 
 _QUEUE_PREFIX = struct.Struct(">cI")
@@ -171,9 +179,9 @@ def request(queue: int, command: int, request_id: str) -> bytes:
 
 
 def shared_replies(index: int, number: int) -> bytes:
-    """Return the key of a record of cached replies that requests of the log entry `index` share.
+    """Return the key of a record that holds the cached replies to several requests of the log entry `index`.
 
-    `number` counts such records within the entry.
+    An entry can have several such records, and `number` tells them apart.
     """
     return _REQUESTS.pack(REQUEST, QUEUE_MAX, index, number)
 

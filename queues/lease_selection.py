@@ -11,11 +11,11 @@ SKIPS_MAX = 1_000
 
 
 class LeaseSelection:
-    """Collects the messages that a command takes out of a queue, up to a count and a size in bytes. The first message
-    always fits.
+    """Collects the messages that a command takes out of a queue, up to a count and a size in bytes.
 
-    With `whole_groups`, the first message of a group is followed by the group's other messages. Retention sets
-    `enqueued_ms_max` to take all messages that had started to age by then, whether or not they can be leased.
+    The first message is taken even if it exceeds the size. With `whole_groups`, the first message of a group is
+    followed by the group's other messages. The search for messages past retention sets `enqueued_ms_max`. It then takes
+    all messages that were enqueued, or whose initial delay ended, by that time, whether or not they can be leased.
     """
 
     __slots__ = (
@@ -33,7 +33,7 @@ class LeaseSelection:
         self, count_max: int, bytes_max: int, whole_groups: bool = False, enqueued_ms_max: int | None = None
     ) -> None:
         self.ranges: list[MessageRange] = []
-        #: The block of each range in `ranges`, or None if the block was not read.
+        #: For each item of `ranges`: the storage record that contains its messages, or None if it was not read.
         self.blocks: list[Block | None] = []
         self.count_left = count_max
         self.bytes_left = bytes_max
@@ -58,8 +58,10 @@ class LeaseSelection:
         return fitting
 
     def add(self, message_range: MessageRange, available: int, block: Block | None = None) -> None:
-        """Add a range of messages. `available` is how many were on offer: if the range has fewer, the selection is
-        full.
+        """Add consecutive messages to the selection.
+
+        `available` is how many consecutive messages the caller could have added. If it adds fewer, the rest did not
+        fit, so the selection is marked as full.
         """
         self.ranges.append(message_range)
         self.blocks.append(block)
@@ -68,7 +70,10 @@ class LeaseSelection:
         self.full = message_range.count < available or self.count_left == 0
 
     def extend(self, count: int, size: int, available: int) -> None:
-        """Grow the last range by the `count` messages that follow it."""
+        """Grow the last added range by the `count` messages that follow it, of `size` bytes.
+
+        `available` is as in `add`.
+        """
         last = self.ranges[-1]
         last.count += count
         last.bytes += size

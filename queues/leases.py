@@ -86,7 +86,10 @@ class LeaseBy(Lease, tag=35):
 
 
 class Slots(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Receipts of one lease. Each slot is the index of a message in the lease, and is named at most once."""
+    """Names messages of one lease by their slots.
+
+    A slot is the index of a message in the lease, and appears only once.
+    """
 
     lease_id: int
     slots: list[int]
@@ -159,7 +162,7 @@ class Leased(Reply, tag=2):
     queue_number: int
     lease_id: int
     ranges: list[LeasedRange]
-    #: Wall time at which the lease expires. This is an estimate, because leases expire by the monotonic lease time.
+    #: Estimated wall time at which the lease expires. The actual deadline is measured on a monotonic clock.
     deadline_ms: int
     repeated: bool = False
 
@@ -170,7 +173,8 @@ class Leased(Reply, tag=2):
 class Settled(Reply, tag=3):
     """The reply to ack, nack, release, reject and extend.
 
-    For each `Slots` of the command, `results` has one byte per slot: DONE or GONE.
+    `results` has one item for each lease in the command, with one byte for each message named: DONE, or GONE if the
+    lease no longer held the message.
     """
 
     results: list[bytes]
@@ -201,7 +205,10 @@ def _weight_per_message(state: State, key: str) -> float:
 
 
 def leasable(state: State, queue: QueueRecord, whole_groups: bool = False) -> int:
-    """Return how many messages a lease could start with now. `whole_groups` is that of the lease command."""
+    """Return how many messages of the queue can be leased now, given its pause and the limits of its features.
+
+    `whole_groups` is true for a lease that, after the first message of a group, also takes the group's other messages.
+    """
     if queue.settings.paused:
         return 0
     count = queue.leasable
@@ -274,7 +281,8 @@ def _store_lease(
 def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSelection, count: int) -> None:
     """Ack the selected messages at once, without storing a lease.
 
-    Their blocks and nack reasons are kept in memory until the deliveries of this command are read.
+    The ack deletes the messages and their nack reasons from the tables before they are sent to the worker. So they are
+    kept in `state.last_lease` until `Machine.deliveries` has read them.
     """
     ranges = selection.ranges
     blocks: list[Block | None] = [state.blocks.block_of(queue.number, message_range) for message_range in ranges]
@@ -291,7 +299,10 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
 
 
 def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
-    """Convert stored ranges to the ranges of a reply, and merge adjacent ranges across block boundaries."""
+    """Convert `MessageRange`s to the `LeasedRange`s of a reply.
+
+    Consecutive messages with equal priority and counts are merged, even if they are stored in different records.
+    """
     merged: list[LeasedRange] = []
     for message_range in ranges:
         last = merged[-1] if merged else None
@@ -318,8 +329,8 @@ def merge_ranges(ranges: list[MessageRange]) -> list[LeasedRange]:
 
 # Ack, nack, release and reject
 
-#: The command-specific part of settling. Called with (queue, messages whose lease ended, lease id, bitmap of their
-#: slots).
+#: A callback that does what is specific to ack, nack, release or reject. Called with (queue, messages whose lease
+#: ended, lease id, bitmap of these messages' indexes in the lease).
 SettleAction = Callable[[QueueRecord, list[MessageRange], int, int], None]
 
 
@@ -446,9 +457,9 @@ def _dead_letter(state: State, meta: Meta, command: Settle, dead: list[MessageRa
 
 
 def _refuse_if_too_large(state: State, command: Nack | Reject) -> Refused | None:
-    """Return a refusal if the command would dead-letter too many bytes.
+    """Return a refusal if the command would dead-letter more than `retries.MOVED_BYTES_MAX` bytes.
 
-    The leases are read only if the queue is large enough for that.
+    If the whole queue is smaller than that limit, the command's leases need not be read.
     """
     queue = state.queues.get_flushed(command.queue)
     if queue is None or queue.bytes <= retries.MOVED_BYTES_MAX:
@@ -492,10 +503,10 @@ def _settle(
 def _settle_slots(
     state: State, queue: QueueRecord, queue_number: int, receipts: Slots, action: SettleAction, acks: bool
 ) -> bytes:
-    """Settle slots of one lease, and return one result byte per slot. A slot that is named twice gets the same result
-    twice.
+    """Settle the messages that `receipts` names in one lease, and return one byte for each: DONE or GONE.
 
-    `acks` says that the command is an ack, which is idempotent: a slot that was acked before gets DONE again.
+    A message that is named twice gets the same result twice. `acks` says that the command is an ack, which is
+    idempotent: a message that this lease has acked before gets DONE again.
     """
     lease = find(state, queue, queue_number, receipts.lease_id)
     if lease is None:
@@ -524,7 +535,7 @@ def find(state: State, queue: QueueRecord, queue_number: int, lease_id: int) -> 
 
 
 def bits_of(slots: list[int], count: int) -> int:
-    """Return `slots` as a bitmap, ignoring slots outside a lease of `count` messages."""
+    """Convert a list of message indexes in a lease to a bitmap. Indexes outside `range(count)` are ignored."""
     if slots == _SLOTS[:count]:
         return (1 << count) - 1
     bits = 0
@@ -541,8 +552,11 @@ def _results(slots: list[int], count: int, known: int, done: int) -> bytes:
 
 
 def ranges_of_slots(state: State, queue_number: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
-    """Return the messages in these slots, which the lease must hold. Consecutive slots are returned as one range."""
-    if lease.count > 1 and len(lease.ranges) == lease.count:  # fast path: each slot has its own range
+    """Return the messages that the bitmap `slots` selects, in which bit i stands for the i-th message of the lease.
+
+    The lease must still hold these messages. Consecutive messages are returned as one `MessageRange`.
+    """
+    if lease.count > 1 and len(lease.ranges) == lease.count:  # fast path: `lease.ranges[i]` is exactly message i
         return [
             message_range
             for start, count in records.bit_runs(slots)
@@ -564,7 +578,10 @@ def ranges_of_slots(state: State, queue_number: int, lease: LeaseRecord, slots: 
 
 
 def end_slots(state: State, queue: QueueRecord, lease_id: int, lease: LeaseRecord, slots: int) -> list[MessageRange]:
-    """End the lease of these slots, and return their messages. The caller must then free or requeue the messages."""
+    """End the lease of the messages in the bitmap `slots` (bit i is the lease's i-th message), and return them.
+
+    The caller must then free or requeue the messages.
+    """
     all_slots = (1 << lease.count) - 1
     ranges = lease.ranges if slots == all_slots else ranges_of_slots(state, queue.number, lease, slots)
     for feature in state.hooks.by_queue[queue.number]:
@@ -615,8 +632,8 @@ def _extend_slots(
     settled = decode_bits(lease.settled)
     held = slots & ~settled
     if held:
-        # Settled slots need no deadline. They move to the new deadline too, so that no deadline is left with only
-        # settled slots.
+        # The stored lease lists each of its messages (slots) under one deadline, even those already settled. Move the
+        # settled ones to the new deadline too, so that no old deadline remains only for them.
         groups = [(ms, bits & ~(held | settled)) for ms, bits in records.deadlines(lease) if ms != deadline_ms]
         moved = (1 << lease.count) - 1
         for _, bits in groups:
@@ -628,7 +645,10 @@ def _extend_slots(
 
 
 def put_deadlines(state: State, key: bytes, lease: LeaseRecord, groups: list[tuple[int, int]]) -> None:
-    """Store the lease with these (deadline, bitmap of slots) pairs, and move its timer to the earliest deadline."""
+    """Store the lease with new deadlines, and move its timer to the earliest.
+
+    Each item of `groups` is (deadline, bitmap of the lease's messages that expire then).
+    """
     deadlines = sorted((ms, encode_bits(bits)) for ms, bits in groups if bits)
     if len(deadlines) == 1:
         deadlines = [(deadlines[0][0], b"")]

@@ -89,7 +89,8 @@ class Machine:
         if self._hooks.pending_flush:
             self._hooks.flush()
         if request is not None and reply.has_effect():
-            # try again, because the command may have just created the queue
+            # There was no cache key if the queue did not exist. Compute it again: the command may have created the
+            # queue.
             key = key or dedup.request_key(state, command)
             if key is not None:
                 state.reply_cache.put(key, request.keep_ms, reply)
@@ -140,7 +141,8 @@ class Machine:
         return completed
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return when `Expire` next has work: the earliest timer in lease time, and the earliest timer in wall time.
+        """Return when `Expire` next has work: (earliest timer on the monotonic lease clock, earliest timer in wall
+        time).
 
         0 means now, and None means never.
         """
@@ -155,9 +157,9 @@ class Machine:
         return self._schedules.due(wall_ms, limit)
 
     def deliveries(self, leased: Leased) -> list[Delivery | None]:
-        """Return the messages of a lease, by slot. Call this directly after the lease was applied.
+        """Return the messages of a lease, in their order in the lease. Call this directly after the lease was applied.
 
-        None stands for a slot that the lease no longer holds, which happens only in the reply to a retried request.
+        An item is None if the lease no longer holds that message, which happens only in the reply to a retried request.
         """
         found = self._read_deliveries(leased)
         for feature in self._hooks.by_queue[leased.queue_number]:

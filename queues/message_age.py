@@ -3,14 +3,14 @@
 A message starts to age when the delay that it was enqueued with ends, or at its enqueue if it had no delay. The delay
 after a nack or a release does not change this start time.
 
-Without delays, the first ready message of a priority is its oldest. A delayed message returns to its original position,
-so it can be ahead of older messages. While a queue has such messages, its ready messages that were returned or are
-owned by a feature are therefore indexed by start time. The other ready messages (the main list) were never delayed or
-delivered, so they are in order of age and need no index.
+Without delays, the first ready message of a priority is its oldest. But when a delay ends, the message returns to its
+original position, so it can be ahead of older messages. While a queue has such messages, an index by start time
+therefore covers the messages that are ready again after a lease or a delay, and those that a feature manages. The other
+ready messages were never delayed or delivered. They are in the table BLOCK in order of age, and need no index.
 
 Owns the tables DELAY_END and AGE. Invariants: each record in DELAY_END has a live message. AGE contains only ready
-messages. The oldest ready message of a priority is its first ready message, the first message of the main list, or the
-first message in AGE.
+messages. The oldest ready message of a priority is its first ready message, its first never-delivered message in BLOCK,
+or its first message in AGE.
 """
 
 from __future__ import annotations
@@ -36,9 +36,10 @@ AGES_VERSION = 11
 
 
 class DelayEnd(msgspec.Struct, array_like=True, gc=False):
-    """Records when the initial delay of consecutive messages of one block ended.
+    """Records when the initial delay of consecutive messages ended.
 
-    Message ranges are split but never merged, so a range always lies within one record.
+    A `MessageRange` of these messages may be split later, but is never merged with another. So one such record always
+    covers all messages of a range.
     """
 
     #: Wall time at which the delay ended.
@@ -116,8 +117,10 @@ class AgeIndex:
     # The index of ready messages by age
 
     def add(self, queue: QueueRecord, message_range: MessageRange) -> None:
-        """Add ready messages that were returned or are owned by a feature to the age index, if a delayed message is or
-        may get ahead of them.
+        """Add ready messages to the index by age, if their queue has delayed or formerly delayed messages.
+
+        Only then can a younger message get ahead of them in delivery order. This is called for messages that are ready
+        again after a lease or a delay, and for those that a feature manages.
         """
         if self._cluster.version < AGES_VERSION:
             return

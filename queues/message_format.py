@@ -85,11 +85,12 @@ class Extension(msgspec.Struct, array_like=True, gc=False, frozen=True):
     sender: str | None = None
 
     def last_reason(self, failures: int, reason: str | None) -> str | None:
-        """Return why the message failed last.
+        """Return why the message failed last, or None.
 
-        `failures` and `reason` are the values in the message's current queue. A dead letter keeps the reason from its
-        previous queue until a nack gives a new reason, so that it can be leased for inspection. A redriven message
-        loses the old reason at its next failure.
+        `failures` and `reason` are the failure count and the last nack reason in the message's current queue. If there
+        is no such reason, the one from its previous queue may still apply. A dead letter keeps that reason until a nack
+        gives a new one, so that leasing it for inspection does not erase it. A redriven message loses it at its next
+        failure.
         """
         keeps = self.dead is not None or not failures
         return self.nack_reason if reason is None and keeps else reason
@@ -125,8 +126,8 @@ def pack_message(
 
 
 _NO_EXTENSION = Extension()
-#: For recognizing a message with only a JSON body and a sender: its header, the offset of its extension fields, and the
-#: bytes of these fields before the sender's name.
+#: Constants with which `plain_prefix` recognizes a message that has only a JSON body and a sender name: the header of
+#: such a message, the byte offset of its extension fields, and the encoded fields that precede the name.
 _SENDER_HEADER = bytes((EXTENDED | JSON, 0, 0, 0))
 _SENDER_FIELDS_OFFSET = len(_SENDER_HEADER) + _U16.size
 _SENDER_FIELDS = _encode([None, 0, None, None, ""])[:-1]
@@ -134,8 +135,10 @@ _SENDER_FIELDS = _encode([None, 0, None, None, ""])[:-1]
 
 @lru_cache(1024)
 def _sender_extension(sender: str) -> tuple[bytes, bytes]:
-    """Return the encoded extension that names this sender, and all bytes that precede the body in a plain JSON message
-    with that extension.
+    """Return (encoded `Extension` that names this sender, prefix for a JSON body).
+
+    The prefix followed by a JSON body is a complete packed message with that extension, and with no group or
+    attributes.
     """
     extension = _encode([None, 0, None, None, sender])
     return extension, _join_fields(JSON, b"", b"", extension, b"")
@@ -203,7 +206,7 @@ def extension_of(data: bytes) -> Extension:
 
 
 def for_move(data: bytes, dead: DeadLetter | None, redriven: int, nack_reason: str | None) -> bytes:
-    """Repack a message that moves to another queue. Only these three fields of its extension change."""
+    """Repack a message that moves to another queue. In its `Extension`, only the three given fields change."""
     kind, group, attributes, extension, body = _split_fields(data)
     replace_key, *others = _decode_fields(extension)[2:] if extension else [None]
     fields: list[object] = [dead, redriven, replace_key]

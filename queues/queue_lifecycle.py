@@ -85,9 +85,11 @@ def define(
 
 
 def change_settings(state: State, meta: Meta, queue: QueueRecord, settings: QueueSettings, queue_count: int) -> int:
-    """Give an existing queue these valid settings.
+    """Give an existing queue new settings, which the caller has validated.
 
-    Return the number of its leasable messages for which long polls need no wake-up, as `ready_effects` takes it.
+    Return the `before` argument for `ready_effects`, which wakes long polls if more messages than that can be leased
+    now. It is the number of leasable messages before the change, or 0 if the queue was paused or a feature wants a
+    wake-up.
     """
     before, ready = queue.settings, queue.leasable
     queue.settings = settings

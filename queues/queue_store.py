@@ -36,9 +36,10 @@ class QueueStore:
         self.pending_cleanup = FirstKeyCache(txn, keys.DELETED, keys.queue_prefix(keys.DELETED, keys.QUEUE_MAX))
 
     def get(self, key: str) -> QueueRecord | None:
-        """Return the queue without flushing it.
+        """Return the queue, or None, without writing its buffered messages to the tables.
 
-        This is meant for enqueues: recent small enqueues may still be buffered in `BlockStore`.
+        This is meant for enqueues. Other commands use `get_flushed`, because recent small enqueues may still be
+        buffered in `BlockStore`.
         """
         return self._by_key.get(key) or self._load(key)
 
@@ -114,9 +115,10 @@ class QueueStore:
             self.schedule_cleanup(queue.ids_number, records.EMPTY)
 
     def renumber(self, queue: QueueRecord) -> None:
-        """Give the queue a new number, as a purge does.
+        """Give the queue a new internal number, for a purge: the messages stored under the old number are no longer its
+        own.
 
-        Only its dedup ids and cached replies stay under the old number.
+        Only its dedup ids and cached replies stay in use, under its original number.
         """
         self._drop(queue, records.KEEP_IDS if queue.ids_number == queue.number else records.EMPTY)
         self._cluster.last_queue += 1
@@ -126,7 +128,7 @@ class QueueStore:
         self.mark_changed(queue)
 
     def _drop(self, queue: QueueRecord, cleanup_mode: bytes) -> None:
-        """Delete the queue's record, and schedule the cleanup of its number.
+        """Delete the queue's record, and schedule the removal of all other records stored under its number.
 
         `cleanup_mode` is `KEEP_IDS` to keep dedup ids and cached replies.
         """

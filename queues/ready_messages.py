@@ -1,15 +1,15 @@
 """The ready messages of each queue, and the order in which they are delivered.
 
 A ready message is in one of three sources:
-
-- The main list: the blocks in the table BLOCK, from the head of their priority on. These messages were never delivered.
+- The main list: the never-delivered messages in the table BLOCK. For each priority, a read cursor (its head) points to
+  the first of them.
 - The table RETURNED, for messages that are ready again after a lease or a delay.
 - A feature that has taken ownership of the message, such as group limits.
 
 A message keeps its position (priority, sequence number) forever, so a returned message is delivered before all later
 messages. Only `_next` knows how the sources are merged.
 
-Owns the table RETURNED, and the heads in the queue records.
+Owns the table RETURNED, and the read cursors in the queue records.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class ReadyMessages:
 
     def add(self, queue: QueueRecord, message_range: MessageRange) -> None:
         """Make messages ready at their original position, for example after a lease or a delay."""
-        # If the priority has no head yet, all its earlier messages were delayed. The new head then starts before any
-        # future message.
+        # Each priority needs a read cursor (`Head`) into the table BLOCK. If this priority has none yet, all its
+        # earlier messages were delayed, so BLOCK has none of them. Start the cursor at the next message to be enqueued.
         head = _head(queue, message_range.priority) or _new_head(queue, message_range.priority, queue.next_number)
         queue.ready += message_range.count
         self._ages.add(queue, message_range)
@@ -69,10 +69,12 @@ class ReadyMessages:
     def _next(
         self, queue: QueueRecord, head: Head, selection: LeaseSelection, features: Sequence[Feature]
     ) -> tuple[bytes, Feature | None] | None:
-        """Return the key of the next message of a priority, and the feature that owns the message, if any. For a
-        message of the core, the key is in RETURNED, or is just `keys.BLOCK` for the message at the head.
+        """Return (key of the next message to deliver at this priority, feature that manages it or None), or None if
+        there is no such message.
 
-        Ranges and blocks never overlap, so it is enough to compare their first sequence numbers.
+        If no feature manages the message, the key is in the table RETURNED, or is the bare prefix `keys.BLOCK`, which
+        stands for the first never-delivered message. Each source stores runs of messages that never overlap, so it is
+        enough to compare their first sequence numbers.
         """
         key, owner = self._first_returned.of(queue.number, head.priority).get() if head.returned else None, None
         for feature in features:
@@ -96,8 +98,8 @@ class ReadyMessages:
         for feature in features:
             feature.before_take(queue, selection)
         for head in queue.heads:
-            # Collects the ranges to remove from the age index. Messages that are read from BLOCK in order are never
-            # indexed, so a plain lease does not touch the index.
+            # Collects the taken messages that must be removed from the index by age. Never-delivered messages from the
+            # table BLOCK are not in that index, so a lease of only such messages does not touch it.
             indexed: list[MessageRange] = []
             while not selection.full and (found := self._next(queue, head, selection, features)) is not None:
                 key, owner = found
@@ -127,8 +129,10 @@ class ReadyMessages:
         self._ages.remove(queue.number, selection.ranges)
 
     def _take_overtaken(self, queue: QueueRecord, head: Head, selection: LeaseSelection, start_ms_max: int) -> None:
-        """For retention: take the old messages that are queued behind a younger, formerly delayed message, the oldest
-        first.
+        """Take the messages that are past retention but hidden behind a younger message, the oldest first.
+
+        A message whose initial delay has ended is ahead of older messages in delivery order, and the search in delivery
+        order stops at it.
         """
         while not selection.full:
             oldest = self._ages.oldest(queue.number, head.priority)
@@ -152,7 +156,7 @@ class ReadyMessages:
                 selection.add(message_range, message_range.count)
 
     def oldest_start_ms(self, queue: QueueRecord) -> int | None:
-        """Return when the oldest ready message started to age."""
+        """Return the wall time at which the oldest ready message was enqueued or its initial delay ended, or None."""
         selection, features = LeaseSelection(1, 0, enqueued_ms_max=0), self._hooks.by_queue[queue.number]
         starts = []
         for head in queue.heads:
@@ -165,14 +169,16 @@ class ReadyMessages:
         return min(starts, default=None)
 
     def _start_ms(self, queue: QueueRecord, head: Head, key: bytes) -> int:
-        """Return when the message at `key`, as returned by `_next`, started to age."""
+        """Return when the message at `key`, as returned by `_next`, was enqueued or its initial delay ended."""
         if key == keys.BLOCK:
             return self._block_at_head(queue, head).enqueued_at_ms
         return self._ages.start_ms(queue.number, self._range_at(key))
 
     def outside_main_list(self, queue: QueueRecord, head: Head) -> list[Iterator[MessageRange]]:
-        """Return the ready messages of a priority that are returned or owned by features, as one ordered iterator for
-        each source.
+        """Return the ready messages of a priority that are not found by reading the table BLOCK in order.
+
+        There is one ordered iterator for each feature of the queue, and one for the messages that are ready again after
+        a lease or a delay.
         """
         sources = [feature.ready_ranges(queue, head.priority, 0) for feature in self._hooks.by_queue[queue.number]]
         if head.returned:
@@ -183,7 +189,7 @@ class ReadyMessages:
     def _range_at(self, key: bytes) -> MessageRange:
         return records.decode_range(self._txn.get(key) or b"")
 
-    # For each source of ready messages: take as much of its first range as fits into the selection
+    # Taking the first consecutive messages of one source (the table BLOCK or RETURNED), as far as they fit
 
     def _take_from_main_list(self, queue: QueueRecord, head: Head, selection: LeaseSelection) -> None:
         block, first, number = self._block_at_head(queue, head), head.block, head.number
@@ -201,7 +207,11 @@ class ReadyMessages:
         )
 
     def _block_at_head(self, queue: QueueRecord, head: Head) -> Block:
-        """Return the block at the queue's head. If the head is between blocks, first advance it to the next block."""
+        """Return the block (a record of many messages) that contains the first never-delivered message of a priority.
+
+        `head` is the priority's read cursor. If it points into a gap between blocks, it is first advanced to the next
+        block.
+        """
         block = self._blocks.find(keys.position_key(keys.BLOCK, queue.number, head.priority, head.block))
         if block is None:
             # All priorities share one counter of sequence numbers, so there are gaps between the blocks of one
@@ -275,10 +285,11 @@ class ReadyMessages:
     def _remove_from_main_list(
         self, queue: QueueRecord, head: Head, number: int, count_max: int
     ) -> MessageRange | None:
-        """Take never-delivered messages out of a block in the table BLOCK.
+        """Take specific never-delivered messages out of the table BLOCK, or return None if they are not there.
 
-        The block's other undelivered messages move to RETURNED, and a block that the head has not reached yet moves to
-        SIDE_BLOCK.
+        The read cursor `head` cannot skip single messages of a block (a record of many messages). So the block's other
+        undelivered messages are tracked in the table RETURNED from now on. The cursor moves past the block or, if it
+        has not reached the block yet, the block moves to the table SIDE_BLOCK.
         """
         key = floor_key(self._txn, keys.BLOCK, queue.number, head.priority, number)
         block = None if key is None else self._blocks.full_range(key)

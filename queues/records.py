@@ -78,7 +78,7 @@ class Cluster(msgspec.Struct, array_like=True, gc=False):
     wall_ms: int = 0
     #: The machine version, which selects the rules that apply. See `commands.VERSION_MAX`.
     version: int = 1
-    #: Number of `Incarnate` commands applied.
+    #: Number of `Incarnate` commands applied. There is one after each restore from backup or forced recovery.
     incarnation: int = 0
     #: The values of `counters.COUNTS` and `counters.TOTALS`, summed over all queues.
     sums: list[int] = []
@@ -94,11 +94,12 @@ class Head(msgspec.Struct, array_like=True, gc=False):
 
     priority: int
     number: int
-    #: First sequence number of the block that contains `number`. Equal to `number` if the head is not within a block.
+    #: First sequence number of the block (a record of many messages) that contains the message `number`. Equal to
+    #: `number` if the cursor is not inside a block.
     block: int
-    #: Number of never-delivered messages in the table BLOCK, from the head on.
+    #: Number of never-delivered messages of this priority in the table BLOCK, from `number` on.
     unread: int = 0
-    #: Number of ready messages of this priority in the table RETURNED.
+    #: Number of messages of this priority that are ready again after a lease or a delay (table RETURNED).
     returned: int = 0
 
 
@@ -130,7 +131,8 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
     rejected: int = 0
     #: Wall time of the next search for messages past retention. The queue has a timer in WALL_TIMER at this time.
     retention_due_ms: int | None = None
-    #: The queue's original number, which a purge does not change. Dedup ids and cached replies are stored under it.
+    #: The internal number that the queue got at its creation. A purge changes `number`, but not this one. Dedup ids and
+    #: cached replies are stored under it, so that they survive a purge.
     ids_number: int = 0
     #: Number of messages that were purged, deleted or replaced.
     removed: int = 0
@@ -140,8 +142,8 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
     with_replace_key: int = 0
     #: Number of ready messages that cannot be leased now, because their group has reached its limit.
     blocked: int = 0
-    #: Wall time of the next step that applies a changed `max_leased_per_group`, or None. The groups from
-    #: `regroup_cursor` on still have to be updated.
+    #: A changed `max_leased_per_group` is applied to a few groups at a time. These fields hold the wall time at which
+    #: that work continues (None if there is none), and the key of the first group that is not updated yet.
     regroup_due_ms: int | None = None
     regroup_cursor: Key = b""
 
@@ -156,11 +158,11 @@ class QueueRecord(msgspec.Struct, array_like=True, gc=False):
 
 
 class MessageRange(msgspec.Struct, array_like=True, gc=False):
-    """Live messages `first` to `first + count - 1` within ONE block, which are in the same state and have equal
-    delivery and failure counts.
+    """Live messages with the sequence numbers `first` to `first + count - 1`, all stored in ONE record (a block).
 
-    A range stores the key and message count of its block, and its own size. So a whole block can be leased again, acked
-    or nacked without reading it.
+    They are in the same state, and have equal delivery and failure counts. The range also stores the key and message
+    count of its block, and its own size in bytes. So a whole block can be leased again, acked or nacked without reading
+    it.
     """
 
     priority: int
@@ -184,28 +186,28 @@ class DelayedRange(msgspec.Struct, array_like=True, gc=False):
 
 
 class LeaseRecord(msgspec.Struct, array_like=True, gc=False):
-    """A stored lease of `count` messages.
+    """A stored lease of `count` messages. The index of a message in the lease is its slot.
 
-    Its bitmaps are little-endian, with bit i for slot i, and without trailing zero bytes.
+    The bitmaps are little-endian, with bit i for slot i, and without trailing zero bytes.
     """
 
     count: int
-    #: The leased messages in slot order. Empty once every slot is settled.
+    #: The leased messages in delivery order. Empty once the lease holds none of them any more.
     ranges: list[MessageRange]
-    #: (deadline in lease time, bitmap of its slots), the earliest first. Only the earliest has a timer in DEADLINE.
-    #: Every slot belongs to exactly one deadline. Usually there is a single deadline for all slots, with an empty
-    #: bitmap. Extending only some slots creates more.
+    #: (deadline on the monotonic lease clock, bitmap of the messages that expire then), the earliest first. Only the
+    #: earliest has a timer in DEADLINE. Each message belongs to exactly one deadline. Usually there is a single
+    #: deadline, whose empty bitmap stands for all messages. Extending only some messages creates more.
     deadlines: list[tuple[int, bytes]]
-    #: Bitmap of the slots that the lease no longer holds.
+    #: Bitmap of the messages that the lease no longer holds. Bit i stands for its i-th message.
     settled: bytes = b""
-    #: Bitmap of the settled slots that were acked.
+    #: Bitmap of the messages that were acked: a subset of `settled`.
     acked: bytes = b""
 
 
 class WorkerLeaseRecord(LeaseRecord, array_like=True, gc=False):
     """A stored lease that also records its worker."""
 
-    #: Name of the worker, or of the client if it named no worker. Empty once every slot is settled.
+    #: Name of the worker, or of the client if it named no worker. Empty once the lease holds no message any more.
     worker: str = ""
     #: Wall time at which the lease began.
     since_ms: int = 0
@@ -234,9 +236,10 @@ KEEP_IDS = b"\1"
 
 
 def encode_cluster(cluster: Cluster) -> bytes:
-    """Encode the cluster record, without the fields added after the first release while they are unused.
+    """Encode the cluster record. Fields that the first release lacks are omitted for as long as they are unused.
 
-    During an upgrade, nodes with older code must have identical tables. The omitted sums can be recomputed.
+    During an upgrade, this node must write the same bytes as nodes with older code. `sums` is omitted with them, and is
+    recomputed from the queues at startup.
     """
     if cluster.version == 1 and not cluster.incarnation and not cluster.topics and not cluster.schedules:
         return encode(msgspec.structs.astuple(cluster)[:6])
@@ -271,9 +274,9 @@ def bit_runs(bits: int) -> Iterator[tuple[int, int]]:
 
 
 def deadlines(lease: LeaseRecord) -> list[tuple[int, int]]:
-    """Return the lease's (deadline, bitmap of slots) pairs, the earliest first.
+    """Return (deadline, bitmap of the messages that expire then) for each deadline of the lease, the earliest first.
 
-    Every slot belongs to exactly one deadline.
+    Bit i stands for the lease's i-th message. Each message belongs to exactly one deadline.
     """
     if len(lease.deadlines) == 1:
         return [(lease.deadlines[0][0], (1 << lease.count) - 1)]
@@ -281,8 +284,9 @@ def deadlines(lease: LeaseRecord) -> list[tuple[int, int]]:
 
 
 def unsettled_slots(lease: LeaseRecord, slots: int = -1) -> Iterator[tuple[int, MessageRange, int]]:
-    """Yield (slot, its range, sequence number of its message) for each slot in the bitmap `slots` that the lease still
-    holds.
+    """Yield (index in the lease, its `MessageRange`, sequence number) for each message that the lease still holds.
+
+    `slots` is a bitmap of the indexes to consider. The default, -1, has all bits set.
     """
     remaining = (1 << lease.count) - 1 & slots & ~decode_bits(lease.settled)
     first = 0

@@ -125,7 +125,7 @@ class QueueMachine(Machine, StateMachine[View]):
 
 
 #: Minimum interval between two `Expire` commands, because each needs a log entry. It does not apply if the previous
-#: step left due work.
+#: `Expire` reached its limit and left due timers unprocessed.
 EXPIRE_INTERVAL_MS: Final = 20
 
 
@@ -133,8 +133,8 @@ class DueCommands:
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
         self._schedules = TickProposer()
-        #: The clocks when the last `Expire` was proposed. Work that was due then and is still due did not fit into one
-        #: step.
+        #: The cluster time at which the last `Expire` was proposed. If a timer was due then and is still due, that
+        #: command reached its limit before it got to the timer.
         self._last_expire = Clocks(-EXPIRE_INTERVAL_MS, 0)
 
     def due(self, clocks: Clocks, has_room: bool) -> DueWork:
@@ -199,8 +199,8 @@ class LeaseBackpressure:
         if lease.request is None and not lookahead.ready_for(lease):
             raise NothingReady
         size = lookahead.size(self._messages[lease.queue], lease.max, lease.max_bytes)
-        # Assume at least the average message size: the lookahead does not yet include messages that unapplied commands
-        # will requeue.
+        # Assume at least the queue's average message size. The estimate above sees only messages that are ready now,
+        # and commands that are not applied yet may requeue others.
         size = min(max(size, lease.max * lookahead.average), lease.max_bytes)
         self._pending.append(_PendingLease(entry.entry_index, lease.queue, lease.max, size))
         self._messages[lease.queue] += lease.max

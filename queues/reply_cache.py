@@ -1,11 +1,11 @@
 """The reply cache: stores the first reply to each request id, which makes retried requests idempotent.
 
 Owns the table REQUEST. A reply that is cached for a long time has a record of its own, under the number of its queue.
-The other replies of one log entry share a record: request ids are random, so with one record each, every request would
-dirty a different page on disk. An in-memory index maps each request to its shared record, and is rebuilt from the
-tables at startup.
+The other replies of one log entry are stored together in one record (`SharedReplies`). Request ids are random, so with
+one record each, every request would dirty a different page on disk. An in-memory index maps each request to the record
+that holds its reply, and is rebuilt from the tables at startup.
 
-Invariant: an expired reply has no effect, whether or not an `Expire` step has removed its record yet.
+Invariant: an expired reply has no effect, whether or not an `Expire` command has removed its record yet.
 """
 
 from __future__ import annotations
@@ -19,15 +19,16 @@ from raftq.queues.records import Cluster
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
-#: Replies that are cached for at most this long share records. Each takes about 200 bytes of memory.
+#: A reply that is cached for at most this long is stored in one record with other replies of its log entry. Each such
+#: reply takes about 200 bytes in the in-memory index.
 SHARED_MS_MAX: Final = 600_000
-#: The first machine version in which replies share records.
+#: The first machine version that stores the replies to several requests in one record.
 SHARED_VERSION: Final = 10
-#: Maximum number of replies in a shared record. A retry reads the whole record, and after the loss of a leader many
-#: retries arrive at once.
+#: Maximum number of replies that are stored together in one record. Each retry decodes the whole record to find its
+#: reply, and after the loss of a leader many retries arrive at once, so the record must stay small.
 _SHARED_MAX: Final = 32
-#: Cleanup times of shared records are rounded up to this interval, so that the records are removed together once a
-#: second.
+#: A record of several cached replies (`SharedReplies`) is deleted at its expiry time, rounded up to this interval. So
+#: these records are deleted in bulk, once a second.
 _CLEANUP_INTERVAL_MS: Final = 1000
 _SHARED: Final = keys.shared_replies(0, 0), keys.shared_replies(keys.NUMBER_MAX, keys.NUMBER_MAX)
 #: The in-memory index groups requests into buckets of 2**16 ms by expiry time, and drops whole buckets.
@@ -58,7 +59,7 @@ def is_shared(key: bytes) -> bool:
 
 
 def cleanup_ms(expires_ms: int) -> int:
-    """Return when a shared record with this expiry time is removed."""
+    """Return when to delete a record of cached replies: its expiry time, rounded up to `_CLEANUP_INTERVAL_MS`."""
     return -(-expires_ms // _CLEANUP_INTERVAL_MS) * _CLEANUP_INTERVAL_MS
 
 
@@ -67,13 +68,16 @@ class ReplyCache:
 
     def __init__(self, txn: Tables, cluster: Cluster, wall_timers: TimerIndex, cleanup_timers: TimerIndex) -> None:
         self._txn, self._cluster, self._wall_timers, self._cleanup_timers = txn, cluster, wall_timers, cleanup_timers
-        #: In-memory index: bucket of the expiry time -> request key -> key of the shared record that has its reply.
+        #: In-memory index of the replies that are stored several to a record: expiry time >> `_BUCKET_BITS` -> request
+        #: key -> key of the record that holds the reply.
         self._buckets: dict[int, dict[bytes, bytes]] = {}
-        #: Shared records created by the current log entry. They are written at the end of the entry.
+        #: Key -> record of several cached replies, for the records that the current log entry has created. They are
+        #: written to the tables at the end of the entry.
         self.open: dict[bytes, SharedReplies] = {}
-        #: Expiry time -> key of the buffered shared record that takes the next reply.
+        #: Expiry time -> key of the record in `open` to which the next reply with that expiry time is added.
         self._next: dict[int, bytes] = {}
-        #: Whether any reply may be stored in a record of its own. None: unknown, so check the table.
+        #: False if no reply is stored in a record of its own, so that lookups can skip the table. True if there may be
+        #: such a record, and None if the table must be checked to find out.
         self._has_unshared: bool | None = None
         for record_key, value in txn.scan(*_SHARED):
             shared = decode_shared(value)
@@ -111,7 +115,7 @@ class ReplyCache:
         self._bucket(expires_ms)[key] = record_key
 
     def flush(self) -> None:
-        """Write the shared records of the current log entry."""
+        """Write the cached replies that the current log entry has buffered in `open`, and set timers to delete them."""
         for record_key, shared in self.open.items():
             self._txn.put(record_key, records.encode(shared))
             self._cleanup_timers.add(cleanup_ms(shared.expires_ms), record_key)
@@ -119,13 +123,18 @@ class ReplyCache:
         self._next.clear()
 
     def on_records_removed(self) -> None:
-        """Called after `Expire` may have removed records: check again whether any unshared record is left."""
+        """Called after `Expire` may have removed records.
+
+        Makes the next lookup check again whether any reply is still stored in a record of its own.
+        """
         if self._has_unshared:
             self._has_unshared = None
 
     def _read_shared(self, record_key: bytes) -> SharedReplies | None:
-        """Return the shared record at this key, or None if it has expired: the same request may have been cached again
-        since.
+        """Return the record at this key, which holds the cached replies to several requests, or None if it is gone or
+        expired.
+
+        An expired record must be ignored, because one of its requests may have a newer reply in another record.
         """
         shared = self.open.get(record_key)
         if shared is None and (value := self._txn.get(record_key)) is not None:

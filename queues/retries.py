@@ -23,8 +23,8 @@ from raftq.queues.records import Backoff, MessageRange, QueueRecord, QueueSettin
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Maximum total size of the messages that one command, or one `Expire` step, dead-letters. Only the last lease or range
-#: of a step may exceed it.
+#: Maximum total size of the messages that one command dead-letters. An `Expire` command checks this limit only between
+#: leases and between runs of consecutive messages, so the last of these may exceed it.
 MOVED_BYTES_MAX = 16 * 1024 * 1024
 #: A backoff delay stops growing after this many failures, even if it has not reached its maximum.
 BACKOFF_STEPS_MAX = 1_000
@@ -40,13 +40,14 @@ class MovedMessage(NamedTuple):
     callbacks: list[MoveCallback]
 
 
-#: Predicate: whether the next failure of a range's messages reaches the queue's failure limit.
+#: A predicate that returns whether one more failure brings these messages to the queue's failure limit.
 LastFailureTest = Callable[[MessageRange], bool]
 
 
 def last_failure_test(queue: QueueRecord) -> LastFailureTest | None:
-    """Return a predicate that says whether a range's next failure dead-letters it, or None if the queue has no failure
-    limit.
+    """Return a predicate that says whether one more failure dead-letters the given messages.
+
+    Return None if the queue has no failure limit.
     """
     maximum = queue.settings.failures_max()
     return None if maximum is None else lambda message_range: message_range.failures + 1 >= maximum

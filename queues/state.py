@@ -26,10 +26,10 @@ class LastLease(msgspec.Struct, gc=False, frozen=True):
 
     lease_id: int
     ranges: list[MessageRange]
-    #: The block of each range, or None if the lease did not have to read it.
+    #: For each item of `ranges`: the storage record with its messages, or None if the lease did not have to read it.
     blocks: list[Block | None]
-    #: Set only if the lease acked its messages at once, which deleted their nack reasons from the tables: for each
-    #: range, sequence number -> reason.
+    #: For each item of `ranges`: sequence number -> reason of the message's last nack. Set only for an auto-ack lease,
+    #: which deletes these reasons from the tables before the messages are sent to the worker.
     auto_ack_reasons: list[dict[int, str]] | None = None
 
 
@@ -40,7 +40,7 @@ NO_LEASE: Final = LastLease(0, [], [])
 class PartitionedName(NamedTuple):
     """The name of a partitioned queue, which stands for several queues. See `features.partitions`."""
 
-    #: A number allocated like a queue number.
+    #: Internal number of the partitioned queue as a whole, taken from the same counter as the numbers of queues.
     number: int
     #: Queue keys of the partitions.
     queues: list[str]
@@ -92,8 +92,8 @@ class State:
         self.partitioned: dict[str, PartitionedName] = {}
         #: The most recent lease of the current or latest log entry, from which `Machine.deliveries` reads its messages.
         self.last_lease = NO_LEASE
-        #: The lease records that the current transaction settles, by key, so that each is decoded and written only
-        #: once.
+        #: The lease records that the current `Transact` command settles, by key. They are cached so that each is
+        #: decoded and written only once.
         self.open_leases: dict[bytes, LeaseRecord] = {}
         self._components: dict[type[Any], Any] = {}
         self.hooks.features = tuple([self.component(kind) for kind in features])

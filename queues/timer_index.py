@@ -59,8 +59,8 @@ class FirstKeyCache:
         self._txn = txn
         self.low = low
         self._high = high
-        #: True if `low` is known to be the first key, or the end of an empty range. If false, `low` is only a lower
-        #: bound.
+        #: True if `low` is exactly the first key in the table's key range or, if there is no key, equals `_high`. If
+        #: false, `low` is only a lower bound, and `get` must scan from there.
         self._exact = False
 
     def on_add(self, key: bytes) -> None:

@@ -19,8 +19,8 @@ from raftq.queues.records import Cluster, DelayedRange, MessageRange, QueueRecor
 from raftq.queues.timer_index import TimerIndex
 from raftq.replication.state_machine import Tables
 
-#: Work budget for indexing ready messages at the switch to `message_age.AGES_VERSION`. Each queue, each range, and each
-#: 16 KiB of a block costs 1.
+#: Work budget of `index_ready`, which adds the existing ready messages to the index by age when the cluster switches to
+#: `message_age.AGES_VERSION`. Each queue, each run of consecutive messages, and each 16 KiB read costs 1.
 INDEXED_MAX = 1_000
 
 
@@ -38,12 +38,13 @@ class WaitingMessages:
         self.ready = ReadyMessages(txn, blocks, hooks, self.ages)
 
     def bring_retention_forward(self, queue: QueueRecord, start_ms: int) -> None:
-        """Move the queue's retention timer earlier if needed, because a message that started to age at `start_ms`
-        becomes ready.
+        """Move the queue's retention timer earlier if needed, for a message that becomes ready and whose age counts
+        from `start_ms`.
 
-        Every caller that makes a message ready calls this if the queue has retention. For a message that is already
-        past retention, the timer is set 1 ms ahead: if one step both requeued and discarded messages, their order would
-        depend on how they are split into ranges.
+        Every caller that makes a message ready calls this if the queue has retention. If the message is already past
+        retention, the timer is set 1 ms ahead, so that a later `Expire` command discards it. If one command both
+        requeued and discarded messages, the order of the discards would depend on how the messages are split into
+        `MessageRange`s.
         """
         due_ms = keys.after(start_ms, queue.settings.retention_ms or 0)
         due_ms = max(due_ms, keys.after(self._cluster.wall_ms, 1))
@@ -72,9 +73,8 @@ class WaitingMessages:
         self.ready.add(queue, message_range)
 
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
-        """Return the sequence numbers of the range's first messages whose TTL has passed, or None.
-
-        See `Feature.find_expired`.
+        """Return the sequence numbers of the first consecutive messages in `message_range` whose TTL has passed, or
+        None.
         """
         for feature in self._hooks.by_queue[queue.number]:
             if (numbers := feature.find_expired(queue, message_range)) is not None:
@@ -135,11 +135,11 @@ class WaitingMessages:
         self.make_ready(queue, message_range)
 
     def index_ready(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
-        """Add messages that became ready under an older machine version to the age index, in queues with delayed
-        messages.
+        """Add the messages that became ready under an older machine version to the index by age.
 
-        The work is bounded. A message that is left out only appears younger while a formerly delayed message is ready
-        ahead of it.
+        Only queues with delayed messages need this. The work stops at `INDEXED_MAX`, so some messages may stay
+        unindexed. The only consequence is that their age is overlooked while a younger, formerly delayed message is
+        ready ahead of them.
         """
         left, low = INDEXED_MAX, keys.DELAYED
         while left > 0 and (key := next(iter(self._txn.keys(low, keys.DELAYED + b"\xff" * 5)), None)) is not None:
@@ -158,11 +158,11 @@ class WaitingMessages:
                 left -= 1 if block_key == before else 1 + self._blocks.stats(block_key).bytes // 16_384
 
     def remove(self, queue: QueueRecord, priority: int, number: int, count_max: int = 1) -> MessageRange | None:
-        """Take out up to `count_max` consecutive ready or delayed messages from sequence number `number` on, all from
-        the same range. Return None if the message `number` is not waiting.
+        """Take out up to `count_max` consecutive ready or delayed messages, from sequence number `number` on.
 
-        The caller must free the messages at once, because their block may remain in the table BLOCK, where leases read
-        it, without them.
+        They all come from one `MessageRange`. Return None if the message `number` is neither ready nor delayed. The
+        caller must `free` the messages at once. Otherwise their record could stay in the table BLOCK, where leases
+        would read it.
         """
         ready = self.ready.remove(queue, priority, number, count_max)
         return ready or self.remove_delayed(queue, priority, number, count_max)

@@ -36,7 +36,10 @@ class Administration:
         schedule: Callable[[], None],
         on_call: Callable[[str, bytes], Awaitable[bytes]],
     ) -> None:
-        """`on_call` handles the RPCs that other nodes send with `Replica.call_peer`. `schedule` runs a cycle soon."""
+        """`on_call` handles the RPCs that other nodes send with `Replica.call_peer`.
+
+        `schedule` wakes the replication loop.
+        """
         self._applier, self._raft, self._members, self._leadership = applier, raft, members, leadership
         self._schedule, self._on_call = schedule, on_call
         self.rpc = Rpc(members.peers, self._handle_call)
@@ -79,8 +82,10 @@ class Administration:
         return await self.rpc.call(node, name, data, within)
 
     async def _step_down_if_self(self, node: str) -> None:
-        """If `node` is this leader, transfer leadership and raise NotLeader: a leader does not remove its own data
-        folder from the cluster.
+        """If `node` is this leader, transfer leadership and raise NotLeader, so that the request goes to the new
+        leader.
+
+        A leader never removes or replaces itself.
         """
         self._applier.check_leading()
         if node == self._raft.id and len(self._raft.voters) > 1:

@@ -52,7 +52,7 @@ class Applier(Generic[View]):
         schedule: Callable[[], None],
         fail: Callable[[BaseException], None],
     ) -> None:
-        """`schedule` runs a cycle soon. `fail` shuts the node down with a fatal error."""
+        """`schedule` wakes the replication loop. `fail` shuts the node down with a fatal error."""
         self._config, self._environment, self._new_machine = config, environment, new_machine
         self._raft, self._members, self._clock, self._disks = raft, members, clock, disks
         self._dependencies, self._monotonic = dependencies, dependencies.monotonic
@@ -89,7 +89,7 @@ class Applier(Generic[View]):
             on_written=self._on_checkpoint_done,
             on_failure=self._fail,
         )
-        #: Cluster time and term of the last applied entry.
+        #: The timestamps and the term of the last applied entry.
         self._clocks = metadata_keys.decode_clocks(environment.value("clocks"))
         self._applied_term = from_u64(environment.value("applied_term") or u64(0))
         self.digests.reset()
@@ -116,10 +116,10 @@ class Applier(Generic[View]):
             self.checkpoints.begin(raft.applied_index, values)
 
     def _on_checkpoint_done(self, seconds: float) -> None:
-        """Compact the log after a checkpoint, up to the index that the checkpoint includes and all members have
-        replicated.
+        """Compact the log after a checkpoint, which took `seconds`.
 
-        Compaction does not wait for a member that lags too far: that member gets a snapshot.
+        An entry can be dropped once the checkpoint includes it and all members have replicated it. Compaction does not
+        wait for a member that lags too far: that member gets a snapshot.
         """
         raft = self._raft
         self.stages.checkpointed.observe(seconds)
@@ -143,7 +143,10 @@ class Applier(Generic[View]):
         return ahead_ms if ahead_ms > OFFSET_MS_MAX else 0
 
     def _last_clocks(self) -> Clocks:
-        """Return the cluster time of the last log entry that carries one. No-op and configuration entries do not."""
+        """Return the leader's timestamps from the last log entry that has them.
+
+        No-op and configuration entries do not.
+        """
         journal = self._raft.journal
         for index in range(journal.last_index, max(journal.first_index, self._raft.applied_index), -1):
             command = journal.entries(index, 1, 1)[0][0]
@@ -228,7 +231,7 @@ class Applier(Generic[View]):
     def append_pending(self, round_before: int) -> None:
         """Leader: append one entry with the waiting commands, start confirming reads, and announce the commit index.
 
-        `round_before` is the number of the last heartbeat round before this cycle.
+        `round_before` is the number of the last heartbeat round before this iteration of the replication loop.
         """
         raft = self._raft
         if self.forward_handler.deferred:
@@ -238,15 +241,15 @@ class Applier(Generic[View]):
         if self.proposals.is_entry_due and (clocks := self._entry_clocks()) is not None:
             self._append_entry(clocks)
         if self.reads.waiting and raft.own_term_committed:
-            # A heartbeat round that started in this cycle can confirm the new reads, because none of its messages was
-            # sent yet.
+            # New reads must be confirmed by heartbeats that are sent after they arrived. A heartbeat round that started
+            # in this loop iteration qualifies, because its messages are not sent yet. Otherwise start a round now.
             if raft.round == round_before:
                 raft.broadcast()
             self.reads.assign_round(raft.commit_index, raft.round)
         self.forward_handler.announce_commit(appended=raft.round != round_before)
 
     def _entry_clocks(self) -> Clocks | None:
-        """Return the cluster time for a new entry, or None while this node may not append one."""
+        """Return the timestamps for a new log entry, or None while this node may not append one."""
         return self._clock.now() if self._raft.accepts_proposals else None
 
     def _append_entry(self, clocks: Clocks) -> None:
@@ -357,10 +360,10 @@ class Applier(Generic[View]):
         self.proposals.on_applied(index, term)
 
     def _waiters(self, index: int, term: int) -> Mapping[int, Waiter | int]:
-        """Return position in the entry -> who waits for the reply to that command.
+        """Return who waits for the replies to the commands of this entry, by each command's position in the entry.
 
-        A waiter is a client of this node, or a client of a follower that lacks the entry. If this node forwarded the
-        command to the leader, the waiter is the number of the forwarded command.
+        A value is a `LocalProposal` for a client of this node, a `ForwardedProposal` for a client of a follower that
+        lacks the entry, or the number of a command that this node forwarded to the leader.
         """
         waiters = self.proposals.waiters(index, term)
         if waiters is None:

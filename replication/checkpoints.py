@@ -40,8 +40,8 @@ class Checkpoints:
         self._monotonic = dependencies.monotonic
         self._writer = dependencies.table_writer(environment)
         self._on_written, self._on_failure = on_written, on_failure
-        #: Index of the last entry whose changes are in LMDB, and of the last entry in the running checkpoint (None if
-        #: none runs).
+        #: `index` is the last log entry whose changes are in LMDB. `_running_index` is the last entry in the checkpoint
+        #: that is being written, or None if there is none.
         self.index = environment.applied()
         self._running_index: int | None = None
         self._started_at = float("-inf")

@@ -31,7 +31,7 @@ class SetVersion(msgspec.Struct, array_like=True, forbid_unknown_fields=True, ta
 
 
 class Incarnate(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=12, gc=False):
-    """Starts a new incarnation (epoch) of the cluster, after a restore from backup or a forced recovery.
+    """Starts a new epoch of the cluster, after a restore from backup or a forced recovery.
 
     All leased messages become ready. Earlier lease receipts and fencing tokens, including those of the replaced
     cluster, are never issued again.

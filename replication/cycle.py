@@ -63,11 +63,12 @@ class Cycle(Generic[View]):
     #: True if this leader told a follower to campaign during the running log write. Raft can step down only after the
     #: write.
     _has_handed_over = False
-    #: True if a cycle is scheduled: it runs soon, or after the running log write.
+    #: True if an iteration of the replication loop is scheduled: it runs soon, or after the running log write.
     _scheduled = False
     _closed = False
     _maintenance_at = 0.0
-    #: Set once a second, so that changes of the peer roster are saved with the next log record.
+    #: Set once a second, so that minor changes of what this node remembers about its peers (`peer_roster`) are saved
+    #: with the next log record.
     _save_roster = False
     _installing: asyncio.Task[None] | None = None
     #: Why this node's data folder is fenced (permanently excluded from the cluster), while that still has to be written
@@ -169,8 +170,8 @@ class Cycle(Generic[View]):
         self.transfer, self.add, self.remove = administration.transfer, administration.add, administration.remove
         self.digest, self.call_peer = administration.digest, administration.call_peer
         self.stages = applier.stages
-        #: Messages from peers, buffered for the next cycle, because Raft may not be stepped while the log is being
-        #: written.
+        #: Messages from peers, buffered for the next iteration of the replication loop, because Raft may not process
+        #: messages while the log is being written.
         self._inbox: list[tuple[str, PeerMessage]] = []
 
     def _new_journal(self) -> Journal:
@@ -226,9 +227,13 @@ class Cycle(Generic[View]):
         self._members.sync_configuration()
 
     def _on_idle(self) -> None:
-        """Called when a cycle has no log record to write. Does the work that may not run during a log write."""
+        """Called when a loop iteration has no log record to write.
+
+        Does the work that may not run during a log write.
+        """
         remaining = self._raft.election_in
-        # Campaign on time: rounding up to the next tick would make followers campaign simultaneously.
+        # Wake up exactly at the election deadline. Waiting for the next periodic tick would round the randomized
+        # timeouts, and make followers campaign simultaneously.
         if remaining < self.config.tick:
             self._loop.call_later(max(remaining, 0), self._schedule)
         self._applier.checkpoint()
@@ -238,7 +243,7 @@ class Cycle(Generic[View]):
             self._installing = self._loop.create_task(self._install(*snapshot))
 
     async def _install(self, head: SnapshotHead, folder: Path) -> None:
-        """Replace the tables and the log with a received snapshot. As during a log write, no cycle runs meanwhile."""
+        """Replace the tables and the log with a received snapshot. The replication loop is paused meanwhile."""
         raft, applier = self._raft, self._applier
         try:
             await self._snapshots.stop_sending()
@@ -269,8 +274,8 @@ class Cycle(Generic[View]):
     def _on_message(self, node: str, message: PeerMessage) -> None:
         """Dispatch a message from a peer.
 
-        Messages that step Raft are queued for the next cycle, because a log write may be running. The others are
-        handled at once.
+        Messages for the Raft algorithm are queued for the next iteration of the replication loop, because a log write
+        may be running. The others are handled at once.
         """
         applier = self._applier
         match message["type"]:
@@ -279,7 +284,8 @@ class Cycle(Generic[View]):
             case "append_answer":
                 self._inbox.append((node, message))
                 if not applier.reads.in_flight and self._raft.can_wait(node, message):
-                    return  # not urgent: the next cycle handles the response, at the latest with the next heartbeat
+                    # Not urgent, so do not wake the replication loop. It runs at the latest for the next heartbeat.
+                    return
             case "commands":
                 applier.forward_handler.on_commands(node, message, applier.machine)
                 return
@@ -312,7 +318,9 @@ class Cycle(Generic[View]):
             case "disconnected":
                 applier.forward_handler.on_disconnected(node)
                 if node == self._raft.leader:
-                    applier.forwarder.fail_all()  # fail now: by the next cycle the leader may have reconnected
+                    # Fail the forwarded commands now: when the queued message is handled, the leader may have
+                    # reconnected.
+                    applier.forwarder.fail_all()
                 self._inbox.append((node, message))
             case _:
                 self._inbox.append((node, message))
@@ -352,7 +360,8 @@ class Cycle(Generic[View]):
             self._check_deposed()
         if raft.is_leader:
             raft.maybe_commit()
-            # Record what each follower has acknowledged before any client learns that an entry is committed.
+            # Record what each follower has acknowledged before any client learns that an entry is committed. A follower
+            # that later returns with a shorter log can then be recognized as having lost data.
             for node in raft.others:
                 self._roster.record_match(node, min(raft.match_index(node) or 0, raft.commit_index))
 
@@ -473,8 +482,9 @@ class Cycle(Generic[View]):
         self._maintenance_at = now + (self.config.tick if self._snapshots.active else self.config.members_pause)
 
     def _check_health(self) -> None:
-        """Runs once a second: broadcast the peer roster, and check the disk space, the clock and the
-        size of the log.
+        """Check the disk space, the clock and the size of the log. Runs once a second.
+
+        A leader also sends the followers what it remembers about each node's data folder (`peer_roster`).
         """
         raft, applier = self._raft, self._applier
         self._save_roster = True
@@ -503,7 +513,7 @@ class Cycle(Generic[View]):
     # Scheduling and shutdown
 
     def _schedule(self) -> None:
-        """Run a cycle soon, or after the running log write."""
+        """Run an iteration of the replication loop soon, or after the running log write."""
         if not self._scheduled and not self._closed:
             self._scheduled = True
             if self._write_started_at is None:
@@ -524,10 +534,11 @@ class Cycle(Generic[View]):
     # Extra fields that are piggybacked on AppendEntries and its responses
 
     def _append_extra(self) -> PeerMessage:
-        """Return the extra fields of an AppendEntries message.
+        """Return the extra fields of an AppendEntries: the leader's timestamps, its last index on disk, and silent
+        members.
 
-        The times are 0 in a new leader's first messages, which are built before `_handle_role_change` has started its
-        cluster clock.
+        The timestamps are 0 in a new leader's first messages, which are built before `_handle_role_change` has started
+        its `ClusterClock`.
         """
         raft = self._raft
         lease_ms, wall_ms = self._clock.for_followers() if self._applier.leading_term == raft.term else (0, 0)

@@ -21,12 +21,13 @@ from raftq.storage.log import SEGMENT_BYTES
 _TABLES_AMPLIFICATION: Final = 2
 #: Worst-case bytes of disk per byte of a command that still has to be written to both the log and the tables.
 _TOTAL_AMPLIFICATION: Final = _TABLES_AMPLIFICATION + 1
-#: Pending commands seldom exceed this size. A disk with room for this much is not checked for each command.
+#: The commands that wait for a commit seldom exceed this total size. So as long as a disk has room for this many bytes,
+#: commands are accepted without checking each against the free space.
 _WAITING_BYTES: Final = 128 * 1024 * 1024
 #: Interval between checks of the free disk space. One check takes about 10 µs.
 _POLL_SECONDS: Final = 0.05
-#: Log size limit while a disk is almost full. Members that lack more than half of such a log get a snapshot, so the log
-#: has at most three segments.
+#: Log size limit while a disk is almost full. Above it, compaction no longer waits for members that lack more than half
+#: of the log, and they get a snapshot. So the log has at most three segment files.
 _SHORT_LOG_BYTES: Final = 2 * SEGMENT_BYTES
 
 
@@ -39,8 +40,8 @@ class Disk(NamedTuple):
     """The space on one node's disk, in bytes."""
 
     free: int
-    #: Bytes in free LMDB pages, minus the bytes that the log entries after the last checkpoint will take. A negative
-    #: value is charged to `free`.
+    #: Bytes in free LMDB pages, minus the bytes that the log entries after the last checkpoint will take in LMDB. If
+    #: this is negative, the LMDB file will have to grow by that much, at the expense of `free`.
     pages: int
     reserve: int
 
@@ -95,10 +96,10 @@ class DiskSpace:
         self._update_near_reserve(self._node, free if self._is_near_reserve(free) else None)
 
     def _is_near_reserve(self, free: int) -> bool:
-        """Return whether `free` bytes are close enough to the reserve for a warning.
+        """Return whether `free` bytes of disk are close enough to the configured reserve for a warning.
 
-        The second condition exempts small disks, which may never have four times the reserve free. The Prometheus alert
-        RaftqDiskAlmostFull uses the same rule.
+        That is below four times the reserve. A small disk may never have that much free, so half of its space above the
+        reserve must also be in use. The Prometheus alert RaftqDiskAlmostFull uses the same rule.
         """
         reserve = self._reserve_bytes
         return free < 4 * reserve and 2 * free <= reserve + self._environment.disk_bytes()

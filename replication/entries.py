@@ -1,7 +1,8 @@
 """The binary format of a log entry for the state machine: two timestamps, and a list of encoded commands.
 
-Layout: `u64 lease_ms, u64 wall_ms, u32 count, count times u32 bytes, the commands`, little-endian. A new leader
-continues from the timestamps of the last entry in its log, so they never decrease.
+Layout: `u64 lease_ms, u64 wall_ms, u32 count, count times u32 bytes, the commands`, little-endian. `lease_ms` is the
+monotonic clock that measures lease durations, and `wall_ms` is calendar time. A new leader continues from the
+timestamps of the last entry in its log, so they never decrease.
 """
 
 from __future__ import annotations

@@ -73,7 +73,11 @@ class LeaderTasks:
 
 
 def _to_monotonic(now: float, due_ms: int | None, now_ms: int, ahead_ms: int = 0) -> float:
-    """Convert the cluster time `due_ms` to this node's monotonic time. If `due_ms` is None, return NEVER."""
+    """Return this node's monotonic time at which a timer at the cluster time `due_ms` fires, or NEVER for None.
+
+    `now` and `now_ms` are the current time on the two clocks. While cluster time is `ahead_ms` ahead of the nodes'
+    clocks, it runs at half speed. So the wait doubles, but grows by at most `ahead_ms`.
+    """
     if due_ms is None:
         return NEVER
     left_ms = due_ms - now_ms

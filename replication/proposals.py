@@ -49,10 +49,10 @@ class ForwardedProposal(NamedTuple):
 #: Where a command came from, and who waits for its reply.
 Waiter = LocalProposal | ForwardedProposal
 
-#: Round-robin quantum: a busy client fills at most 1/TURNS of an entry before the next client gets its turn.
+#: Clients take turns filling a log entry. One turn ends once the client has added 1/TURNS of the entry's limit.
 TURNS = 8
-#: A large command that has waited this long is appended next, and blocks the others until then. This prevents
-#: starvation.
+#: Large commands are normally passed over while too many bytes are uncommitted. Once one has waited this long, no other
+#: command may pass it, so that it does not starve.
 LARGE_WAIT_SECONDS_MAX = 0.1
 
 
@@ -92,18 +92,21 @@ class _EntryBuilder:
         self._config, self._next = config, entry
         self.commands: list[bytes] = []
         self.waiters: list[Waiter] = []
-        #: Commands that their append guard has refused, each with its error.
+        #: Commands that the state machine's last check before the append (`AppendGuard`) has refused, each with its
+        #: error.
         self.failed: list[tuple[_Proposal, ReplicaError]] = []
         self.bytes = self.weight = 0
         self.first_proposed_at = float("inf")
         #: True if the next command did not fit into the entry.
         self.full = False
-        #: True if the append guard made the next command of the last served queue wait for a later entry.
+        #: True if the last `take` stopped because the state machine's check (`AppendGuard`) told the client's next
+        #: command to wait for a later entry.
         self.deferred = False
 
     def take(self, queue: _ClientQueue, *, alone: bool) -> None:
-        """Move commands from a client's `queue` into this entry: one round-robin quantum, or as many as fit if the
-        queue is `alone`.
+        """Move commands from one client's `queue` into this entry.
+
+        The client gets one turn, about 1/TURNS of the entry. If it is the only client (`alone`), it may fill the entry.
         """
         self.deferred = False
         bytes_max, weight_max = self._config.entry_bytes, self._config.entry_weight
@@ -244,7 +247,7 @@ class Proposals:
                 deferred[client] = self._queues.pop(client)
             elif not builder.full:
                 self._queues[client] = self._queues.pop(client)
-        if deferred:  # the deferred clients go first next time
+        if deferred:  # Clients whose next command had to wait for a later entry go first next time.
             self._queues = deferred | self._queues
         for proposal, error in builder.failed:
             self._queued -= 1
@@ -262,10 +265,10 @@ class Proposals:
         return builder.commands
 
     def _next_client(self) -> str | None:
-        """Return the client whose turn it is, or None.
+        """Return the client whose commands go into the log entry next, or None if no client's may.
 
-        Large commands are skipped while too many bytes are uncommitted, so that a small command waits behind at most
-        one of them.
+        A client whose next command is large is skipped while too many bytes are uncommitted. So a small command waits
+        behind at most one large command.
         """
         for client, queue in self._queues.items():
             first = queue.proposals[0]
@@ -279,9 +282,9 @@ class Proposals:
         return None
 
     def waiters(self, index: int, term: int) -> list[Waiter] | None:
-        """Return the waiter of each command in the entry, or None if this node did not propose the entry.
+        """Return who waits for the reply to each command in the entry, or None if this node did not propose the entry.
 
-        Another leader's entry may have the same index, but never the same term.
+        The term is part of the key because another leader's entry may have the same index, but never the same term.
         """
         return self._waiters_by_entry.get((index, term))
 

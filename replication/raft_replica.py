@@ -159,8 +159,8 @@ class RaftReplica(Cycle[View]):
         if self._members.failure_detector.due(now) and not self._is_write_stalled(now):
             self._members.failure_detector.update(now)
         if self._write_started_at is not None:
-            # If this process was stalled, do not judge the log write yet: its completion may be waiting in the event
-            # loop.
+            # If this tick is late, the whole process was stalled. The log write may then only seem slow, with its
+            # completion still queued in the event loop, so do not step down because of it yet.
             self._tick_during_write(
                 now, now - self._write_started_at, may_step_down=elapsed <= self.config.timing.heartbeat
             )
@@ -174,9 +174,9 @@ class RaftReplica(Cycle[View]):
             self._echo(self._raft.round)
 
     def _is_due(self, now: float) -> bool:
-        """Return whether a timer needs a cycle although no message has arrived.
+        """Return whether a timer is due, so that the replication loop must run although no message has arrived.
 
-        Checkpoints are covered by the maintenance timer.
+        Checkpoints need no check of their own, because the maintenance timer runs the loop regularly.
         """
         raft = self._raft
         return (
@@ -199,14 +199,16 @@ class RaftReplica(Cycle[View]):
                     self._peers.send([successor], {"type": "timeout_now", "term": self._raft.term})
                     self._has_handed_over = True
         if self._is_write_stalled(now):
-            # This node cannot apply entries now, but another node can serve the reads.
+            # The stalled log write keeps this node from applying entries. Refuse the waiting reads, so that their
+            # clients can try another node.
             self._applier.forwarder.refuse_reads()
         elif elapsed > self.config.timing.heartbeat / 2:
             self._ping()
 
     def _is_write_stalled(self, now: float) -> bool:
-        """Return whether the running log write has taken so long that this node has stopped taking part, and so hears
-        less from its peers.
+        """Return whether the running log write has taken longer than `slow_commit`.
+
+        This node then stops sending keepalives, and so hears less from its peers.
         """
         return self._write_started_at is not None and now - self._write_started_at > self.config.slow_commit
 

@@ -49,8 +49,8 @@ class NothingReady(ReplicaError):
     """Not applied: the command would have had no effect, such as a lease without a request id that finds no message."""
 
 
-#: Maximum size of an encoded command, which must fit into a frame between nodes. A request of 32 MiB can be larger once
-#: it is encoded.
+#: Maximum size of an encoded command, which must fit into a frame between nodes. It is above 32 MiB, because a client
+#: request of that size can grow when it is encoded as a command.
 COMMAND_BYTES_MAX = 40 << 20
 
 
@@ -232,7 +232,7 @@ class Replica(Protocol[View]):
     def notify(self, node: str | None, message: dict[str, Any]) -> None:
         """Send a one-way message (see `wire.MESSAGES`) to the API layer of `node`, or of the leader if `node` is None.
 
-        The message may be lost. The receiving API layer is then told of a role change.
+        Delivery is not guaranteed. If a message is lost, the receiving API layer is notified as for a change of role.
         """
         ...
 

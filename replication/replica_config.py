@@ -52,7 +52,8 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     forwards: int = 4_000
     #: Maximum total size of the entries that are not committed yet.
     uncommitted_bytes: int = 32 * 1024 * 1024
-    #: Limit on uncommitted bytes that applies to commands larger than `entry_bytes`. A single command may exceed it.
+    #: A command larger than `entry_bytes` is appended only if the uncommitted entries, including it, stay within this
+    #: size, or if no other entry is uncommitted.
     large_bytes: int = 8 * 1024 * 1024
     #: Size of the in-memory cache of the newest log entries.
     tail_bytes: int = TAIL_BYTES
@@ -60,7 +61,7 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     #: Interval between checkpoints. A checkpoint starts earlier when the buffered changes exceed `checkpoint_bytes`.
     checkpoint_pause: float = 0.5
     checkpoint_bytes: int = 8 * 1024 * 1024
-    #: Interval between the automatic steps of a membership change.
+    #: Interval between the leader's checks for an automatic membership change, such as promoting a learner.
     members_pause: float = 0.1
     #: A leader steps down if one write to its log takes longer than this.
     slow_commit: float = 2.0

@@ -42,7 +42,7 @@ class Stages:
         self.committed = Histogram()
         #: Per checkpoint: time to write and sync the changed tables to this node's disk.
         self.checkpointed = Histogram()
-        #: Per cycle that applied entries: time to apply all of them.
+        #: Per iteration of the replication loop that applied entries: time to apply all of them.
         self.applied = Histogram()
         #: Per tick: how late it ran because the event loop was busy.
         self.lag = Histogram()

@@ -51,7 +51,8 @@ class Meta(msgspec.Struct, gc=False):
     index: int
     position: int
     term: int
-    #: Lease time: the total time that the leaders have measured on their monotonic clocks. It never decreases.
+    #: The clock that measures lease durations: the total time that the leaders have measured on their monotonic clocks.
+    #: It never decreases.
     lease_ms: int
     #: Wall time since the Unix epoch: the median clock of a majority of nodes. It never decreases.
     wall_ms: int
@@ -93,9 +94,10 @@ AppendGuard = Callable[[NextEntry], bool]
 
 
 class DueWork(NamedTuple):
-    """The timer-driven commands that are due now, and when to poll again, in lease time and in wall time.
+    """The timer-driven commands that are due now, and when the next timers are due.
 
-    None means that no timer is set on that clock.
+    `lease_ms` is a time on the monotonic clock that measures lease durations, and `wall_ms` is wall time. None means
+    that no timer is set on that clock.
     """
 
     commands: Sequence[Any] = ()

@@ -14,7 +14,7 @@ from raftq.queues.state import State
 
 
 def deliveries_still_leased(state: State, leased: Leased) -> list[Delivery | None]:
-    """Return the messages of an earlier lease by slot, with None for each slot that the lease no longer holds."""
+    """Return the messages of an earlier lease in their original order, with None for each that it no longer holds."""
     found: list[Delivery | None] = [None] * sum(leased_range.count for leased_range in leased.ranges)
     value = state.txn.get(keys.lease(leased.queue_number, leased.lease_id))
     # Check the queue too: after a purge, the lease record may still exist until the cleanup removes it.
@@ -40,7 +40,10 @@ def deliveries_of_range(message_range: MessageRange, block: Block, reasons: Mapp
 def read_delivery(
     state: State, queue: int, message_range: MessageRange, number: int, block: Block | None = None
 ) -> Delivery:
-    """Read the message with this sequence number from a range. Pass `block` if it is already loaded."""
+    """Read the message with sequence number `number`, one of those in `message_range`.
+
+    `block` is the record that stores the message, if the caller has already loaded it.
+    """
     block = block or state.blocks.block_of(queue, message_range)
     [data] = block.messages(number - message_range.block, 1)
     reason = state.waiting.reasons.find(queue, message_range.priority, number) if message_range.failures else None

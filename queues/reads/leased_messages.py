@@ -20,7 +20,7 @@ LEASES_BYTES_MAX = 128 * 1024
 
 
 class LeasedMessage(NamedTuple):
-    """A leased message, with the id of its lease and its slot in that lease."""
+    """A leased message, with the id of its lease and its index (slot) among that lease's messages."""
 
     lease_id: int
     slot: int
@@ -113,7 +113,8 @@ class LeaseReads(BaseReads):
     ) -> tuple[PeekedMessage | None, int | None]:
         """Find a message that is neither ready nor delayed, and so must be leased or gone.
 
-        Returns the same pair as `search`.
+        Only a limited number of leases with ids below `below` are scanned. Return (message or None, value of `below`
+        with which to continue the scan or None if it is complete).
         """
         message_range = self._state.blocks.find_live(queue.number, priority, number)
         if message_range is None:
@@ -155,7 +156,7 @@ class LeaseReads(BaseReads):
 
 
 def _find_slot(lease: LeaseRecord, priority: int, number: int) -> tuple[int, MessageRange] | None:
-    """Return the slot in which the lease holds this message, and the range that contains it, or None."""
+    """Return (index of the message in the lease, `MessageRange` that contains it), or None if the lease lacks it."""
     first = 0
     for message_range in lease.ranges:
         if (

@@ -98,16 +98,19 @@ class PeekReads(WaitingReads, LeaseReads):
         return "leased" if found is None else found.source.state
 
     def record_bytes(self, position: MessagePosition) -> int:
-        """Return the size of the block that contains the message, or 0 if the message does not exist."""
+        """Return the size of the record that stores this message and its neighbors, or 0 if the message
+        does not exist.
+        """
         message_range = None if self.key_of(position[0]) is None else self._state.blocks.find_live(*position)
         return 0 if message_range is None else message_range.bytes
 
     def _any_page(
         self, queue: QueueRecord, limit: int, cursor: str | None, bytes_max: int
     ) -> tuple[list[PeekedMessage], str]:
-        """Return a page of messages in any state.
+        """Return a page of messages in any state, and the cursor of the next page.
 
-        The cursor consists of the queue's number, which a purge changes, and the sequence number of the next message.
+        A cursor is "<queue number>-<sequence number of the next message>". A purge changes the queue number, so a
+        cursor from before a purge starts again at the first message.
         """
         found: list[PeekedMessage] = []
         size = 0

@@ -16,7 +16,8 @@ from raftq.queues.counters import COUNTS, TOTALS, counter_values
 from raftq.queues.reads.base import BaseReads
 from raftq.queues.records import Head, QueueRecord, QueueSettings
 
-#: A page of queues ends early once it has read this many bytes of blocks to find the age of their oldest messages.
+#: Finding the age of a queue's oldest message requires reading stored messages. A page of queues ends early once it has
+#: read this many bytes for that.
 _AGES_BYTES_MAX = 8 * 1024 * 1024
 _COUNTER_NAMES = COUNTS + TOTALS
 
@@ -124,9 +125,10 @@ class QueueStatsReads(BaseReads):
         return None if queue is None else QueueCounters(key, counter_values(queue), None, queue.created_index)
 
     def changes(self, since: int = 0) -> tuple[int, list[str] | None]:
-        """Return the latest change number, and the keys of the queues that changed after the change number `since`.
+        """Return (latest change number, keys of the queues that changed after the change number `since`).
 
-        The keys are None if they are no longer known: the caller must then read all queues.
+        Change numbers grow with each change of a queue, so a caller passes the number from its previous call. The list
+        of keys is None if `since` is too old: the caller must then read all queues.
         """
         return self._state.queues.changes.since(since)
 
@@ -210,10 +212,11 @@ class QueueStatsReads(BaseReads):
         )
 
     def _oldest_ready_ms(self, queue: QueueRecord) -> int | None:
-        """Return when the oldest ready message started to age, see `message_age`.
+        """Return the wall time at which the oldest ready message was enqueued or its initial delay ended, or None.
 
-        That message is either in the age index, or has the lowest sequence number among the first undelayed messages of
-        each source of ready messages. No other block is read.
+        The candidates are the oldest message in the age index (see `message_age`) and the messages from
+        `_first_undelayed`. Of the latter, the one with the lowest sequence number is the oldest, so only its enqueue
+        time is read.
         """
         if not queue.ready:
             return None
@@ -224,8 +227,10 @@ class QueueStatsReads(BaseReads):
         return min(starts)
 
     def _first_undelayed(self, queue: QueueRecord, head: Head) -> Iterator[tuple[int, bytes]]:
-        """Yield (sequence number, block key) of the first message of each source of ready messages, unless that message
-        had an initial delay.
+        """Yield (sequence number, key of its storage record) for the first ready message in each place that holds some.
+
+        These places are the never-delivered messages, the table RETURNED, and each feature that manages ready messages.
+        A first message that had an initial delay is left out.
         """
         waiting = self._state.waiting
         for message_range in [next(source, None) for source in waiting.ready.outside_main_list(queue, head)]:

@@ -26,7 +26,7 @@ _POINT_LOOKUPS_MAX = 32
 
 
 class WaitingRange:
-    """A range of ready or delayed messages, whose block is loaded only when the first message is read."""
+    """Consecutive ready or delayed messages. The record that stores them is loaded only when one of them is read."""
 
     __slots__ = ("_block", "_due_ms", "_queue", "_tables", "message_range", "state")
 
@@ -172,8 +172,9 @@ class WaitingReads(BaseReads):
             yield from self._messages(queue, due.message_range, low_number, "delayed", due.due_ms)
 
     def _scan_start(self, low: bytes, number: int) -> bytes:
-        """Return the key at which to start a scan, so that it includes the range or block that contains the message
-        `number`.
+        """Return the key at which a scan must start to find the message with sequence number `number`.
+
+        A record covers many messages and is keyed by its first, so the scan starts at the last key before `number`.
         """
         position = low[:-8] + number.to_bytes(8, "big")
         return next(iter(self._state.txn.keys(low, position, reverse=True)), position)

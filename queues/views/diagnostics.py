@@ -106,7 +106,7 @@ def diagnose(
 def _exhausted_rate_limit(state: State, queue: QueueRecord) -> ExhaustedRateLimit | None:
     """Return the rate limit that blocks the queue now, if any.
 
-    If all ready messages are blocked by their groups, only the group of the first message is checked.
+    A per-group limit is considered only if no ready message can be leased, and only for the first message's group.
     """
     limits, rates = state.component(QueueOptions).rate_limits[queue.key], state.component(RateLimits)
     if limits.per_queue is not None and not rates.allowed(queue, 1):

@@ -52,7 +52,8 @@ SPAN_MS_MIN: Final = 10_000
 QUEUE_IDLE_MS: Final = 3_600_000
 #: While other workers ack, a worker's streak is discarded after this long without a failure.
 WORKER_IDLE_MS: Final = 300_000
-#: A streak that begins with a release or a redelivery this soon after the tracker's start may have begun earlier.
+#: The tracker does not know the failures from before its start. So within this time after the start, a new streak (a
+#: run of failed jobs) is marked as partial if its first job was a release or a redelivery.
 _WARM_UP_MS: Final = 600_000
 _REASON_CHARACTERS_MAX: Final = 200
 _LEASES_CACHED_MAX: Final = 1_000
@@ -67,7 +68,8 @@ class Streak(msgspec.Struct):
     last_ms: int
     #: True if the streak may have begun before this node started.
     is_partial: bool
-    #: `QueueStreaks.acked` and `QueueStreaks.failed_between_acks` when the streak began.
+    #: The queue's counts of acked and of failed jobs (`QueueStreaks.acked` and `.failed_between_acks`) when this run of
+    #: failures began.
     acked_before: int
     failed_before: int
     #: Number of the queue's jobs that were acked between the streak's first and last job.
@@ -82,8 +84,8 @@ class Streak(msgspec.Struct):
     expired: int = 0
     #: Reason of the latest failure that had one.
     reason: str = ""
-    #: A sample of the messages that had never failed before this streak: (queue number, sequence number) -> whether
-    #: the message has failed since, and was not only released.
+    #: A sample of the messages that had no failure before this run of failed jobs: (queue number, sequence number) ->
+    #: True if the message has failed since, False if it was only released.
     new_messages: dict[tuple[int, int], bool] = {}
     #: Ids of the first leases that expired. An ack for one of them shows that its worker is only slow.
     expired_leases: list[int] = []
@@ -96,7 +98,7 @@ class Streak(msgspec.Struct):
             self.expired += count if outcome == "expired" else 0
             if message_range.failures:
                 continue
-            # Releases leave room in the sample for later failures.
+            # Released messages may fill only half of the sample, to leave room for messages that really fail.
             limit = _SAMPLES_MAX // 2 if outcome == "released" else _SAMPLES_MAX
             for number in range(message_range.first, message_range.first + min(count, limit)):
                 if (queue_number, number) in self.new_messages or len(self.new_messages) < limit:
@@ -113,13 +115,16 @@ class QueueStreaks(msgspec.Struct):
     streak: Streak | None = None
     #: Worker name -> its jobs since its last ack. The worker that failed most recently is last.
     workers: dict[str, Streak] = {}
-    #: Since this record was created: the number of acked jobs, and of failed jobs of workers that acked one afterwards.
+    #: Two counts since this record was created: the acked jobs, and the failed jobs whose worker later acked a job.
     acked: int = 0
     failed_between_acks: int = 0
 
 
 class FailureStreaks(Feature):
-    """Not one of `machine.FEATURES`: `QueueMachine` subscribes it to the hooks that are called for every queue."""
+    """Tracks the runs of consecutive failed jobs (streaks) of each queue and worker.
+
+    It is not listed in `machine.FEATURES`. Instead, `QueueMachine` subscribes it to the hooks that run for every queue.
+    """
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -156,7 +161,10 @@ class FailureStreaks(Feature):
             self._on_bug(error)
 
     def _before_ack(self, meta: Meta, queue: QueueStreaks, ack: Ack) -> None:
-        """End the streaks of the queue and of the worker. An ack that comes too late also shows that a job works."""
+        """End the runs of failed jobs of the queue and of the acking worker.
+
+        An ack counts even if its lease has expired, because it still shows that the job succeeded.
+        """
         name = self._state.partitioned.get(queue.key)
         if ack.queue != queue.key and (name is None or ack.queue not in name.queues):
             return  # the receipts were sent to another queue, to which the client's permission may be limited
@@ -171,7 +179,8 @@ class FailureStreaks(Feature):
             if not worker:
                 worker = next((key for key, item in queue.workers.items() if lease_id in item.expired_leases), "")
             if worker in queue.workers and ends_outage:
-                self._remove(queue)  # the failures of the other workers were not their fault either
+                # The whole queue was failing and has recovered, so forget the failures of the other workers too.
+                self._remove(queue)
                 return
             if worker in queue.workers:
                 queue.failed_between_acks += self._remove_worker(queue, worker).jobs
@@ -280,7 +289,7 @@ class FailureStreaks(Feature):
 
 
 class FailureReads(Reads):
-    """The queries of the rules for failing jobs."""
+    """The queries with which `raftq why` finds queues and workers whose jobs keep failing."""
 
     __slots__ = ()
 

@@ -45,7 +45,7 @@ class Lookahead:
         self.partitions = None if self._name is None else len(self._name.queues)
         options = state.component(QueueOptions)
         self._key, self.has_rate = key, key in options.rate_limits
-        #: Number of messages that a lease without `groups` could start with.
+        #: Number of messages that can be leased now, if the lease does not select `groups`.
         self.leasable = sum([leasable(state, queue) for queue in queues])
         #: The queue's `max_leased`, or None.
         self.max_leased = None
@@ -59,11 +59,12 @@ class Lookahead:
             self._bytes = largest.bytes
             self.average = largest.bytes // max(largest.ready + largest.leased + largest.delayed, 1)
         self._range_sizes = self._ready_sizes()
-        #: Prefix sums: the number and the total size of all messages up to the end of each range read so far.
+        #: Running totals of the ready messages read so far, in delivery order: the first `_counts[i]` messages have
+        #: `_sizes[i]` bytes together.
         self._counts, self._sizes = [0], [0]
 
     def ready_for(self, lease: Lease) -> int:
-        """Return how many messages this lease command could start with now."""
+        """Return how many messages are available to this lease command now, given the groups that it selects."""
         whole_groups = isinstance(lease, LeaseGroups)
         if lease.groups is None and not whole_groups:
             return self.leasable

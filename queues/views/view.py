@@ -77,7 +77,7 @@ class View(
 
     def __init__(self, state: State) -> None:
         super().__init__(state)
-        #: Cached lookaheads by queue key, valid until the next log entry.
+        #: Queue key -> cached estimate of what the queue's next leases will return. Valid until the next log entry.
         self._lookaheads: dict[str, Lookahead] = {}
         self.refresh()
 
@@ -86,7 +86,7 @@ class View(
         cluster = self._state.cluster
         #: The cluster's current machine version.
         self.version = cluster.version
-        #: Index, lease time and wall time of the last log entry that contained a command.
+        #: Index and timestamps (monotonic lease clock, wall clock) of the last log entry that contained a command.
         self.index, self.lease_ms, self.wall_ms = cluster.index, cluster.lease_ms, cluster.wall_ms
         self._lookaheads.clear()
 
@@ -100,8 +100,8 @@ class View(
     def ready(self, key: str, groups: list[str] | None = None, *, whole_groups: bool = False) -> int:
         """Return how many messages could be leased now, optionally only from these groups.
 
-        With `whole_groups`, count for a `LeaseGroups` command, which can start with more messages. The result is 0 for
-        a paused or unknown queue. Messages whose group has reached its limit do not count.
+        The result is 0 for a paused or unknown queue. Messages whose group has reached its limit do not count. With
+        `whole_groups`, count for a `LeaseGroups` command, which may lease some messages that a normal lease cannot.
         """
         count = sum(
             [

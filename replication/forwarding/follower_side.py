@@ -71,10 +71,12 @@ class Forwarder:
         self._next_number = 1 + int(rand() * (1 << 52))
         #: Command number -> forwarded command that has no outcome yet, oldest first.
         self._pending: dict[int, _PendingCommand] = {}
-        #: The last known leader with its term, and the time since which this node has not heard from that leader.
+        #: `_last_leader` is (id, term) of the last known leader. `_silent_since` is when this node lost contact with
+        #: that leader, or None if it has not.
         self._last_leader: tuple[str | None, int] = (None, 0)
         self._silent_since: float | None = None
-        #: Commands buffered for the next frame. They have the highest numbers assigned so far.
+        #: Commands to send to the leader in the next frame: (encoded command, weight, client, token id, token digest).
+        #: Their command numbers are not stored: they are the last ones before `_next_number`.
         self._unsent: list[tuple[bytes, int, str, str, bytes]] = []
         self._batcher = ProposalBatcher(clock, lambda: len(self._unsent), self._flush)
         #: Seconds from proposing the last forwarded command until its entry was applied here.
@@ -86,10 +88,8 @@ class Forwarder:
         self._unsent_reads: list[asyncio.Future[Any]] = []
         #: The reads that the ReadIndex request in flight serves, that request's number, and when it was sent.
         self._requested_reads: list[asyncio.Future[Any]] = []
-        self._read_request_number, self._read_requested_at = (
-            self._next_number,
-            0.0,
-        )  # random start, to differ from requests before a restart
+        # The request number starts at a random value, so that a response from before a restart does not match it.
+        self._read_request_number, self._read_requested_at = self._next_number, 0.0
         #: (read index from the leader, reads to serve once that index is applied)
         self._confirmed_reads: list[tuple[int, list[asyncio.Future[Any]]]] = []
 
@@ -123,7 +123,7 @@ class Forwarder:
         return future
 
     def _schedule_flush(self) -> None:
-        """Schedule a frame to the leader, to be sent when no more commands or reads arrive.
+        """Schedule sending the buffered commands and reads to the leader, after a brief wait for more of them.
 
         Raises NotLeader and Overloaded.
         """
@@ -166,7 +166,10 @@ class Forwarder:
         numbers.update(zip(message["positions"], message["numbers"], strict=False))
 
     def pop_positions(self, index: int, term: int) -> dict[int, int]:
-        """Return position -> command number for this node's forwarded commands in the entry that is being applied."""
+        """Remove and return this node's forwarded commands in the log entry (index, term), which is being applied.
+
+        The result maps the position of each command in the entry to the number under which it was forwarded.
+        """
         placed_term, numbers = self._positions.pop(index, (0, {}))
         if not numbers or placed_term != term:
             return {}

@@ -28,7 +28,7 @@ class _LastFrame(NamedTuple):
 
     process: tuple[str, int] | None
     term: int
-    #: The number after that of the frame's last command, which the next frame should start with.
+    #: The command number with which the follower's next frame should start: one more than the last in this frame.
     next_number: int
 
 
@@ -48,8 +48,8 @@ class ForwardHandler:
         self._check_leading, self._wall_ms = check_leading, wall_ms
         self.outcomes = OutcomeSender(raft, peers, raft.clock)
         self.refuse = self.outcomes.refuse
-        #: Follower id -> its last frame. Survives reconnects, so that each command number of a follower's process is
-        #: accepted at most once.
+        #: Follower id -> the last frame of commands that it forwarded. This is kept across reconnects, so that each
+        #: numbered command of a follower's process is accepted at most once.
         self._last_frames: dict[str, _LastFrame] = {}
         #: Frames from followers whose applied index is higher than this node's. They wait until this node has caught
         #: up.
@@ -66,9 +66,11 @@ class ForwardHandler:
         if before is not None and before.process == process:
             if first < before.next_number:
                 return  # a duplicate or reordered frame
-            if before.term == term:  # after a change of term, the missing commands may have gone to another leader
+            # A gap in the command numbers means that a frame was lost, so refuse its commands. Do this only within one
+            # term: after a change of term, the missing commands may have gone to another leader.
+            if before.term == term:
                 for number in range(before.next_number, first):
-                    self.refuse(node, number, NotLeader(None))  # its frame was lost, and is ignored if it arrives late
+                    self.refuse(node, number, NotLeader(None))  # a frame that arrives late is ignored above
         self._last_frames[node] = _LastFrame(process, term, first + len(message["commands"]))
         self.deferred.append((node, message))
         self.admit(machine)
@@ -103,7 +105,8 @@ class ForwardHandler:
             raise TooLarge.of(encoded)
         try:
             command = machine.decode(encoded)
-        except UnknownCommand as error:  # in the log, an unknown command would make every node exit
+        except UnknownCommand as error:
+            # Refuse the command here: once in the log, an unknown command would make every node exit.
             raise ChangeRefused(str(error)) from error
         disk_error = (
             self._disks.refusal(len(encoded), self._proposals.waiting_bytes) if self._disks.almost_full else None
@@ -157,7 +160,7 @@ class ForwardHandler:
     def announce_commit(self, *, appended: bool) -> None:
         """Send the new commit index to the followers whose clients wait for it.
 
-        Skipped if `appended`, because an AppendEntries of this cycle already carries it.
+        `appended` says that an AppendEntries is about to be sent. It carries the commit index, so nothing is sent here.
         """
         commit, before = self._raft.commit_index, self._announced_commit
         if commit == before:

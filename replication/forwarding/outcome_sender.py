@@ -75,9 +75,10 @@ class OutcomeSender:
                     self._peers.send([node], {"type": "outcomes", "refused": part, "replies": []}, lane="work")
 
     def _omit_reply(self, node: str, number: int, index: int) -> bool:
-        """Leave it to the follower to compute the reply from the entry at `index`.
+        """Record that the reply to a forwarded command is not sent, because the follower can compute it from the log
+        entry.
 
-        Return False if that entry was not sent to the follower.
+        Return False, and record nothing, if the entry at `index` was not sent to the follower.
         """
         if is_sent := self._raft.is_sent(node, index):
             self._omitted[node].append(_OmittedReply(index, number, self._clock() + ENTRY_TIMEOUT_SECONDS))
@@ -98,9 +99,12 @@ class OutcomeSender:
         self.send()
 
     def forget(self, node: str) -> None:
-        """Drop the omitted replies of a disconnected follower, which fails its pending commands itself."""
+        """Stop tracking the unsent replies to a disconnected follower.
+
+        That follower fails its pending commands itself.
+        """
         self._omitted.pop(node, None)
 
     def forget_all(self) -> None:
-        """Drop all omitted replies. Called when this node loses leadership."""
+        """Stop tracking all replies that were not sent to followers. Called when this node loses leadership."""
         self._omitted.clear()

@@ -28,8 +28,9 @@ class BootstrapGuard:
         self._config, self._raft, self._connected_hello = config, raft, connected_hello
         self._absent_until = raft.clock() + config.bootstrap_wait
         self._data_seen_until = float("-inf")
-        #: Peers whose cluster does not include this node's data folder. A peer stays in the set while it is down,
-        #: because an operator stops such a peer to recover the cluster from its data.
+        #: Peers that have refused this node for good, because their cluster does not include its data folder. While
+        #: there is one, this node does not start a new cluster. A peer stays in the set while it is down, because an
+        #: operator stops such a peer to recover the cluster from its data.
         self._refused_by: set[str] = set()
 
     def is_allowed(self) -> bool:
@@ -45,8 +46,8 @@ class BootstrapGuard:
     def on_hello(self, hello: Hello) -> None:
         """Note the handshake of a peer of this cluster.
 
-        If the peer has log entries, hold off bootstrapping for a while. A peer that refuses this node keeps redialing,
-        which renews the hold.
+        If the peer has log entries, the cluster exists already, so do not bootstrap a new one for `bootstrap_wait`
+        seconds. A peer that refuses this node keeps redialing, and each handshake restarts that period.
         """
         if hello.last_index > FIRST_INDEX:
             self._data_seen_until = self._raft.clock() + self._config.bootstrap_wait

@@ -76,8 +76,10 @@ class FailureDetector:
         self.append_fields = {"silent": silent} if silent else {}
 
     def _exemption_end(self, node: str) -> float:
-        """Return the time up to which silence of `node` does not count, regardless of what this node has received from
-        it.
+        """Return the time from which the silence of `node` is counted, unless bytes have arrived from it later.
+
+        The time is taken from the leader's report, if that lists the node. Otherwise it advances for as long as the
+        node is connected and has no reason to send to this one.
         """
         raft = self._raft
         if node in self._leader_report and raft.leader not in (None, raft.id, node):

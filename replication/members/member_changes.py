@@ -25,7 +25,7 @@ Change = Callable[[Configuration, list[str]], Configuration]
 
 class MemberChanges:
     def __init__(self, raft: Raft, members: Members, pause: float) -> None:
-        """`pause` is the number of seconds between checks for an automatic follow-up step."""
+        """`pause` is the number of seconds between checks for an automatic change, such as promoting a learner."""
         self._raft, self._members, self._pause = raft, members, pause
         self._next_step_at = 0.0
         #: Requested membership changes that are not in the log yet, with their callers' futures.
@@ -34,14 +34,14 @@ class MemberChanges:
         self._waiting: list[tuple[int, asyncio.Future[int]]] = []
 
     def request(self, change: Change, future: asyncio.Future[int]) -> None:
-        """Queue `change` for the next cycle.
+        """Queue `change` for the next iteration of the replication loop.
 
         `future` resolves to the log index of the committed change, or fails with the reason why it was refused.
         """
         self.requested.append((change, future))
 
     def advance(self, now: float) -> None:
-        """Leader: append the requested membership changes, and periodically the next automatic step."""
+        """Leader: append the requested membership changes, and periodically an automatic one, such as a promotion."""
         raft = self._raft
         has_changed = self._append_requested()
         if now >= self._next_step_at:

@@ -29,8 +29,8 @@ class _Lag(NamedTuple):
     #: `_KEEP_UP_SECONDS`.
     goal: int
     since: float
-    #: When the follower last kept up, the fewest entries that it has been behind since then, and when it reached that
-    #: minimum.
+    #: `kept_up_at` is when the follower last reached `goal` in time. `min_behind` is the fewest entries that it has
+    #: been behind since then, and `progressed_at` is when it reached that minimum.
     kept_up_at: float
     min_behind: int
     progressed_at: float

@@ -51,7 +51,7 @@ class Members:
         raft.may_bootstrap = self._bootstrap_guard.is_allowed
         #: True once a peer has connected to the address that this node advertises.
         self._is_own_address_confirmed = False
-        #: Node id -> boot number of the process that announced its graceful shutdown.
+        #: Node id -> start counter (`Hello.boot`) of the node's process that announced its graceful shutdown.
         self._stopping: dict[str, int] = {}
         self.failure_detector = FailureDetector(raft, connected=lambda node: self.peers.reachable(node))
         self.peers = dependencies.peers(

@@ -45,7 +45,7 @@ def check_hello(
 ) -> Refusal | None:
     """Return the refusal for the peer that sent `hello`, or None to admit it.
 
-    `known` is what this node's roster remembers about the peer.
+    `known` is what this node remembers about the peer from earlier: its data folder, start counter and log position.
     """
     if hello.cluster_id != cluster_id:
         return Refusal(f"this node belongs to cluster {cluster_id}, not {hello.cluster_id}")
@@ -69,7 +69,8 @@ def _is_guest(hello: Hello, member: Member | None, active: ActiveConfiguration) 
 
 def _refuse_non_member(hello: Hello, active: ActiveConfiguration) -> Refusal:
     name, members = f"node {hello.node_id}", ", ".join(active.configuration.members)
-    was_member = hello.member or hello.config_index > 0  # the peer's log may contain its own removal, not yet committed
+    # A peer that calls itself a non-member may still have been one: its log may contain its own uncommitted removal.
+    was_member = hello.member or hello.config_index > 0
     if was_member and active.committed and 0 < active.config_index >= hello.config_index:
         reason = (
             f"{name} was removed from this cluster ({members}), or the two started with different `members`. "
@@ -86,7 +87,8 @@ def _check_folder_identity(
     """Refuse a peer whose data folder uuid differs from the member's, and a new learner whose log is not from this
     cluster.
     """
-    # A learner without a recorded uuid has a new data folder. The roster entry for its name describes the old folder.
+    # Find the data folder uuid to expect. If the configuration records none, a voter must have the uuid seen earlier. A
+    # learner may have any: it starts with a new folder, and `known` describes the old one.
     uuid = member.uuid or (known.uuid if known and member.voter else hello.node_uuid)
     if hello.node_uuid != uuid or hello.node_uuid == member.void:
         return Refusal(
@@ -104,8 +106,9 @@ def _check_folder_identity(
 def _has_foreign_log(hello: Hello, index: int) -> bool:
     """Return whether a new learner's data folder has a log that it did not get from this cluster.
 
-    `index` is the log index of the active configuration. A node that waits to be added has no configuration at first.
-    Then it receives earlier configurations, which may contain its name but not its uuid.
+    `index` is the log index of this node's active configuration. A real newcomer starts with no configuration, and then
+    receives older ones, which may list its name but not its uuid. So the log is foreign if the peer is a member in its
+    initial configuration, or is listed with its uuid in a configuration at or before `index`.
     """
     return hello.member and (hello.config_index == 0 or (hello.named and hello.config_index <= index))
 
@@ -122,8 +125,8 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
             final=True,
             config_index=PERMANENT,
         )
-    # Only on the main connection: a handshake on the bulk connection may be older than acknowledgements that arrived
-    # since.
+    # Check the log length only on the Raft ("main") connection. A handshake on another connection may have been
+    # overtaken by later acknowledgements, so its log would wrongly seem too short.
     if hello.last_index < known.match and hello.lane == "main":
         return Refusal(
             f"the log of node {hello.node_id} ends at {hello.last_index}, but it had acknowledged {known.match}. "
@@ -136,13 +139,14 @@ def _check_rollback(hello: Hello, known: RosterEntry | None) -> Refusal | None:
 
 
 def _describe_rollback(hello: Hello, known: RosterEntry) -> str | None:
-    """Return a text with the evidence that the peer has run later than the boot in its handshake, or None if there is
-    none.
+    """Return a text with the evidence that the peer runs on an old copy of its data folder, or None if there is none.
+
+    The evidence is a start counter or a term that went back, or a start counter that was used twice.
     """
     if hello.boot < known.boot:
         return f"seen {known.boot}"
-    # Compare terms only across boots. Within one boot, a message on another connection may have overtaken this
-    # handshake.
+    # Compare terms only if the peer has restarted. Otherwise a message with a newer term, on another connection, may
+    # simply have overtaken this handshake.
     if hello.boot > known.boot and hello.term < known.term:
         return f"in term {hello.term}, and was in term {known.term}"
     is_other_start = hello.boot == known.boot and hello.boot_id != known.boot_id and hello.boot_id and known.boot_id

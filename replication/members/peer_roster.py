@@ -19,7 +19,7 @@ class RosterEntry(msgspec.Struct, array_like=True):
     boot: int
     #: Highest committed index that the node has acknowledged.
     match: int = 0
-    #: Unique id of the boot with the number `boot`. Empty if only the number is known.
+    #: Unique id of the node's process start that had the start counter `boot`. Empty if only the counter is known.
     boot_id: str = ""
     #: Highest term in which the node has sent a response. It has not voted in a later term.
     term: int = 0

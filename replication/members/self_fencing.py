@@ -50,14 +50,17 @@ class SelfFencing:
         self._refused_by.discard(node)
 
     def on_refused(self, node: str, refusal: Refusal) -> None:
-        """Handle a peer's refusal of this node. Fence this node if the refusal is final and credible.
+        """Handle a peer's refusal to connect. If it is final and credible, exclude this node from the cluster
+        permanently.
 
         The refusal is ignored if a later configuration includes this node's data folder, or if this node waits to be
         added: the peer may not know that yet. A refusal because the data folder is an old copy always counts.
         """
         memberships = self._raft.memberships
         if 0 < refusal.acknowledged <= self._raft.journal.durable_index:
-            return  # false alarm: the peer compared an old handshake with what this node acknowledged later
+            # False alarm: this node does have the entries that the peer says it lost. The peer compared an old
+            # handshake with what this node acknowledged later.
+            return
         if not refusal.final or (self.is_named(memberships.current) and memberships.index > refusal.config_index):
             return
         self._refused_by.add(node)

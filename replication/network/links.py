@@ -32,14 +32,15 @@ QUEUED_BYTES_MAX: Final = 64 << 20
 #: Send buffer limit of each side lane (the connections for snapshots and for forwarded commands). Beyond it, messages
 #: larger than `SMALL_BYTES` are dropped.
 SIDE_QUEUED_BYTES_MAX: Final[dict[Lane, int]] = {"bulk": 4 << 20, "work": 32 << 20}
-#: Frames up to this size are never dropped from the connections for snapshots and forwarded commands, because the peer
-#: could not learn their content in another way.
+#: Frames up to this size are queued even if the send buffer for snapshots or forwarded commands is full. Only larger
+#: frames may be dropped, because the peer has no other way to learn the content of the small ones.
 SMALL_BYTES: Final = 64 << 10
 #: Idle timeout of a snapshot ("bulk") connection. It is closed after one to two times this period without progress.
 BULK_IDLE_SECONDS: Final = 5.0
 #: Timeout for the TCP connect, and again for the handshake.
 HANDSHAKE_SECONDS: Final = 3.0
-#: When a peer connects to this node, a dial to it is not restarted if the dial began or is due within this time.
+#: When a peer connects to this node, this node normally dials it back at once. It does not if its last dial began less
+#: than this long ago, or its next is due within this time.
 SOON_SECONDS: Final = 0.05
 #: TCP_USER_TIMEOUT: a connection is closed if the peer's kernel acknowledges nothing for this long (power cut, pulled
 #: cable).
@@ -100,7 +101,7 @@ class Links(ABC):
 
     @abstractmethod
     def admitted(self, hello: Hello) -> Peer:
-        """Return the `Peer` for an admitted node that sent `hello`. For a non-member, create a guest peer."""
+        """Return the `Peer` for an admitted node that sent `hello`. For a non-member, create a temporary `Peer`."""
 
     @abstractmethod
     def dial(self, peer: Peer) -> None:
@@ -145,7 +146,7 @@ class Links(ABC):
     def report_side_loss(self, peer: Peer, lane: Lane) -> None:
         """Handle the loss of a connection for snapshots or forwarded commands while the Raft connection is still up.
 
-        Only the "work" lane's loss is reported.
+        Only the loss of the connection for forwarded commands ("work") is reported.
         """
         if lane == "work" and peer.connected:
             self._on_work_lost(peer.node)
@@ -191,7 +192,7 @@ class Peer:
         self.dialing: asyncio.Task[None] | None = None
         #: When the current dial started, or when the next one will start.
         self.dials_at = 0.0
-        #: An outgoing main connection whose handshake is not complete yet.
+        #: The outgoing connection for Raft messages, while its handshake is not complete yet.
         self.opening: DialedLink | None = None
         self.dialed: DialedLink | None = None
         self.accepted: AcceptedLink | None = None
@@ -211,7 +212,7 @@ class Peer:
         ]
 
     def on_hello(self, hello: Hello) -> None:
-        """Record the peer's `hello` after a successful handshake on a main connection."""
+        """Record the peer's `hello` after a successful handshake on a connection for Raft messages."""
         self.hello = hello
         self.connected = True
         if addresses.is_dialable(hello.peer_address):
@@ -473,9 +474,9 @@ class DialedLink(Link):
 
 
 class SideLink(DialedLink):
-    """An outgoing connection of a side lane (snapshots or forwarded commands).
+    """An extra outgoing connection to a peer, for snapshots ("bulk") or for forwarded commands ("work").
 
-    It buffers messages during its handshake. On the "bulk" lane it closes when idle.
+    It buffers messages during its handshake. A snapshot connection closes when idle.
     """
 
     task: asyncio.Task[None]
@@ -491,10 +492,12 @@ class SideLink(DialedLink):
         self._idle_timer: asyncio.TimerHandle | None = None
 
     def on_tcp_connected(self) -> None:
-        """Do nothing: `Peer.opening` tracks only main connections."""
+        """Do nothing: `Peer.opening` tracks only the connection for Raft messages."""
 
     def _refusal(self, hello: Hello) -> Refusal | None:
-        """Check only that this is the process that the main connection has already admitted, and its certificate."""
+        """Return a refusal unless the peer is the process already admitted on the Raft connection, with a valid
+        certificate.
+        """
         if self._peer.is_same_process(hello):
             return self._channel.refusal(hello.node_id)
         return Refusal(f"its {self.lane} connection leads to another process than the main one")
@@ -609,7 +612,9 @@ class AcceptedLink(Link):
         self._transport.close()
 
     def _admit(self, hello: Hello) -> None:
-        """Admit this connection as the peer's only incoming connection of its lane, and abort the older ones."""
+        """Admit this connection as the peer's only incoming one for its kind of traffic, and abort those that it
+        replaces.
+        """
         self.mark_admitted()
         self._links.auth_failures.pop(self.host(), None)
         del self._links.unidentified[self]
@@ -628,7 +633,8 @@ class AcceptedLink(Link):
         self._channel.write(wire.frame(self._links.hello()))
         if self._is_main:
             self._on_main_hello(peer, hello)
-        # Messages in flight on the replaced connection are lost. Report that here: its `on_closed` no longer will.
+        # Messages in flight on the replaced connection are lost. Report that here, because `on_closed` ignores a
+        # connection that has been replaced.
         if older[0] is not None:
             self._links.report_side_loss(peer, "work" if self._is_main else hello.lane)
 

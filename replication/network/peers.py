@@ -24,8 +24,8 @@ REDIAL_SECONDS_MAX: Final = 0.5
 #: Delay before redialing after a refused handshake.
 REFUSED_SECONDS: Final = 2.0
 GUESTS_MAX: Final = 16
-#: Listen backlog. It does not exceed the limit on unidentified connections, so that each accepted connection is read
-#: before it can be evicted.
+#: Size of the TCP accept queue. It does not exceed the limit on connections that have sent no `Hello` yet. Otherwise
+#: one burst of accepts could evict a connection before its `Hello` is read.
 BACKLOG: Final = links.UNIDENTIFIED_MAX
 
 _log = structlog.get_logger(__name__)
@@ -70,8 +70,8 @@ class Peers(Links):
     def set_members(self, members: dict[str, str]) -> None:
         """Set the addresses of the other members. New members are dialed immediately.
 
-        Members that are left out are disconnected, and so are guests that are no longer admitted. `on_disconnected` is
-        called for them before this method returns.
+        Members that are left out are disconnected, and so are connected non-members that would no longer be admitted.
+        `on_disconnected` is called for them before this method returns.
         """
         if self.closing:
             return
@@ -213,7 +213,8 @@ class Peers(Links):
     # Dialing
 
     def _link(self, node: str, lane: Lane = "main") -> DialedLink | None:
-        """Return the outgoing connection to `node` on this lane.
+        """Return the outgoing connection to `node` for one kind of traffic (`lane`), or None if the node is not
+        connected.
 
         A connection for snapshots or forwarded commands is dialed on demand, and may still be in its handshake.
         """
@@ -254,7 +255,7 @@ class Peers(Links):
     async def _dial_side(self, peer: Peer, link: SideLink) -> None:
         """Run a connection for snapshots or forwarded commands until it closes.
 
-        If its handshake failed, drop the lane's messages for a while before redialing.
+        If its handshake failed, it is not redialed for a while, and messages for it are dropped meanwhile.
         """
         await self._connect(link)
         if peer.sides.get(link.lane) is link:

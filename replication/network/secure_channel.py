@@ -65,8 +65,8 @@ class Channel:
         self._nothing_received = True
         #: True once the handshakes are done and frames can be sent.
         self.ready = False
-        #: True if the other end presented valid credentials. With a secret but no TLS, a dialer may have replayed a
-        #: recorded handshake.
+        #: True if the other end presented valid credentials. With a secret but no TLS this is no proof yet, because a
+        #: dialer may have replayed a recorded first message.
         self.authenticated = False
 
     def begin(self) -> None:

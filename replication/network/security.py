@@ -38,7 +38,8 @@ _NONCE_BYTES: Final = 32
 #: number is the protocol version.
 _MAGIC: Final = b"\xc1raftq 1"
 _PROOF_BYTES: Final = len(_MAGIC) + _NONCE_BYTES + 32
-#: The MAC of a longer frame covers the frame's SHA-256 hash, which is computed once for all connections.
+#: For a frame longer than this, the MAC is computed over the frame's SHA-256 hash. A frame that goes to several peers
+#: is then hashed only once, although each connection has its own MAC key.
 _LONG_BYTES: Final = 1024
 _MAC_HEADER: Final = struct.Struct(">QI")
 

@@ -24,8 +24,8 @@ FRAME_BYTES_MAX: Final = 64 << 20
 FRAME_BYTES: Final = 1 << 20
 #: Maximum size of a frame before the peer is admitted. It is enough for a `Hello`.
 HELLO_BYTES_MAX: Final = 16 << 10
-#: Maximum number of frames in one read before the peer is admitted. In the handshake, a peer must wait for each
-#: response.
+#: Maximum number of frames in one read before the peer is admitted. A correct peer never sends more, because it must
+#: wait for each response during the handshake.
 HELLO_FRAMES_MAX: Final = 2
 PREFIX_BYTES: Final = 4
 
@@ -74,7 +74,7 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     config_index: Number = 0
     #: Whether the sender's newest configuration has a member with the sender's name.
     member: bool = True
-    #: Whether that configuration also records the uuid of the sender's data folder for that member.
+    #: Whether the sender's newest configuration also lists the uuid of the sender's data folder, not only its name.
     named: bool = False
     #: Newest state machine version that the sender supports.
     machine_version: Number = 1
@@ -170,10 +170,10 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     # RPC request and response, see `forwarding.rpc`.
     "call": {"number": Number, "name": str, "data": bytes, "token": str, "digest": bytes},
     "result": {"number": Number, "error": tuple[str, str] | None, "data": bytes},
-    # Queue -> (long polls that wait on the sender, long polls that were woken and have not responded yet). Used by the
-    # API's long polling.
+    # For long polling: queue key -> (number of long polls that wait on the sending node, number that were woken there
+    # and have not responded yet).
     "waiting": {"queues": dict[str, tuple[Number, Number]]},
-    # Queue -> how many of the long polls that wait for it on the receiver to wake.
+    # Queue key -> number of long polls for that queue that the receiving node should wake.
     "wake": {"queues": dict[str, Number]},
     "snapshot_offer": {"term": Number, "index": Number, "snapshot_term": Number, "bytes": Number, "id": str},
     "snapshot_ask": {"term": Number, "id": str, "offset": Number},

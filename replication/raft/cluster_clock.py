@@ -1,9 +1,9 @@
 """Cluster time: the two timestamps that the leader writes into each log entry.
 
-Lease time is the sum of the time that the leaders measured on their monotonic clocks while they led. So a jump of a
-wall clock neither shortens nor lengthens a lease, and time without a leader does not count. Wall time is the median of
-a majority's wall clocks, and never goes back. After clocks that were ahead are corrected, wall time runs at half speed
-until the clocks have caught up with it.
+The first, lease time, is the clock that measures lease durations. It is the sum of the time that the leaders measured
+on their monotonic clocks while they led. So a jump of a wall clock neither shortens nor lengthens a lease, and time
+without a leader does not count. The second, wall time, is the median of a majority's wall clocks, and never goes back.
+After clocks that were ahead are corrected, wall time runs at half speed until the clocks have caught up with it.
 
 Invariant: neither time decreases from entry to entry, even across leaders, and wall time advances at least half as fast
 as lease time. A new leader continues from the timestamps of the last entry in its log, or from a later lease time that
@@ -19,7 +19,8 @@ from raftq.replication.entries import Clocks
 #: Maximum clock skew. A node whose clock differs more from the cluster's median does not lead.
 OFFSET_MS_MAX = 1000
 
-#: A follower's clock reading with a longer round trip, in seconds, gives only bounds for its clock, not an estimate.
+#: Longest round trip, in seconds, from which the leader estimates a follower's clock. A slower response gives only
+#: bounds, because the follower may have read its clock at any time during the round trip.
 _ROUND_TRIP_MAX = 0.1
 #: After a round trip longer than this, in seconds, the leader sends no wall time for `_DELAYED_SECONDS`. Messages may
 #: be queued on a congested link, and a follower would mistake the delay for skew of its own clock.
@@ -29,8 +30,8 @@ _DELAYED_SECONDS = 1.0
 _SAMPLE_AGE_MAX = 5.0
 #: Minimum seconds between a follower's comparisons with the leader's clock, since the leader sends many messages.
 _COMPARE_INTERVAL = 0.02
-#: A follower trusts a measured clock skew only after hearing leaders for this long, because delayed messages arrive in
-#: one burst.
+#: A follower trusts its measured clock skew only after it has heard from leaders for this many seconds. Delayed
+#: messages arrive in one short burst, and their old timestamps would look like skew.
 _CONFIRM_SECONDS = 1.0
 
 
@@ -40,32 +41,35 @@ class ClusterClock:
         self._monotonic, self._wall = monotonic, wall
         #: Leader: the timestamps of the last log entry.
         self._last = Clocks(0, 0)
-        #: Leader: the lease time and the monotonic time when this node was elected.
+        #: Leader: the readings of the lease clock (the cluster-wide clock that measures lease durations) and of this
+        #: node's monotonic clock at its election. From then on, both advance together.
         self._led_from_ms, self._since = 0, 0.0
         #: Number of clocks that make a majority. None while this node is not the leader.
         self._quorum: int | None = None
-        #: The last lease time received from a leader, and when this node last compared its clock with the cluster's.
+        #: `_leader_lease_ms` is the latest reading of the lease clock (which measures lease durations) received from a
+        #: leader. `_compared_at` is when this node last compared its wall clock with the cluster's.
         self._leader_lease_ms = 0
         self._compared_at = 0.0
         #: (start, end) of the latest period in which this node heard from leaders without a long gap.
         self._leader_contact = (0.0, float("-inf"))
-        #: Time window -> the leader's wall time minus this node's monotonic clock, in milliseconds. A window is half of
-        #: `_SAMPLE_AGE_MAX`, and keeps the sample nearest to this node's wall clock. Only the last two windows count.
+        #: Follower: recent samples of the leader's wall clock, each stored as that clock minus this node's monotonic
+        #: clock, in milliseconds. The key numbers periods of `_SAMPLE_AGE_MAX / 2` seconds. Each period keeps the
+        #: sample nearest to this node's wall clock, and only the last two periods count.
         self._leader_samples: dict[int, float] = {}
-        #: Follower -> its wall clock minus this node's monotonic clock, in milliseconds. A jump of this node's wall
-        #: clock does not affect the value.
+        #: Leader: follower id -> the follower's wall clock minus this node's monotonic clock, in milliseconds. Using
+        #: the monotonic clock keeps the value valid if this node's wall clock jumps.
         self._follower_offsets: dict[str, float] = {}
         #: Leader: when a round trip last took longer than `_DELAY_MAX`.
         self._delayed_at = float("-inf")
-        #: Milliseconds by which this node's clock is ahead of the cluster's. None until it is known.
+        #: Milliseconds by which this node's wall clock is ahead of the median of the nodes' clocks. None until known.
         self.offset_ms: float | None = None
 
     def on_elected(self, last: Clocks, quorum: int) -> None:
-        """Start keeping time as the leader. `last` has the timestamps of the last log entry. `now` returns None until
-        `quorum` clocks are known.
+        """Start keeping time as the leader. `last` has the timestamps of the last log entry.
 
-        Lease time continues from the last value received from the previous leader. Otherwise leases would never expire
-        if leaders changed quickly.
+        The method `now` returns None until the wall clocks of `quorum` nodes are known. The clock that measures lease
+        durations continues from the last value received from the previous leader, if that is later than `last`.
+        Otherwise leases would never expire if leaders changed quickly.
         """
         self._last = last
         self._led_from_ms, self._since = max(last.lease_ms, self._leader_lease_ms), self._monotonic()
@@ -92,11 +96,11 @@ class ClusterClock:
         self._follower_offsets[node] = min(max(known, wall_ms - received_at * 1000), wall_ms - sent_at * 1000)
 
     def on_leader_time(self, wall_ms: int, lease_ms: int) -> None:
-        """Follower: record the cluster's wall clock (0 if the leader does not know it yet) and lease time from a
-        leader's message.
+        """Follower: record the two timestamps in a leader's message, and update the skew of this node's wall clock.
 
-        The message may have been delayed, so among the samples of the last seconds the one nearest to this node's clock
-        counts.
+        `wall_ms` is the cluster's wall clock, or 0 if the leader does not know it yet. `lease_ms` is the clock that
+        measures lease durations. A delayed message would look like skew, so the smallest skew among the samples of the
+        last seconds counts.
         """
         self._quorum = None
         self._leader_lease_ms = max(self._leader_lease_ms, lease_ms)
@@ -120,26 +124,28 @@ class ClusterClock:
         return clocks and Clocks(clocks.lease_ms, max(_half_speed(self._last, clocks.lease_ms), clocks.wall_ms))
 
     def for_followers(self) -> Clocks:
-        """Leader: return the times to send to followers.
+        """Leader: return the two timestamps to send to followers.
 
-        Wall time is the median clock, or 0 while messages are too delayed for a comparison. Both are 0 until the clocks
-        of a majority are known.
+        `wall_ms` is the median of the nodes' wall clocks. It is 0 while messages are so delayed that a follower would
+        mistake the delay for skew. Both timestamps are 0 until the clocks of a majority are known.
         """
         clocks = self._compare() or Clocks(0, 0)
         is_delayed = self._monotonic() - self._delayed_at < _DELAYED_SECONDS
         return Clocks(clocks.lease_ms, 0) if is_delayed else clocks
 
     def _compare(self) -> Clocks | None:
-        """Leader: return the lease time and the median of the wall clocks, and update this node's offset.
+        """Leader: return the current time on the clock that measures lease durations, and the median of the wall
+        clocks.
 
-        Return None without a majority of clocks.
+        Also update `offset_ms`, by how much this node's wall clock is ahead of that median. Return None until the wall
+        clocks of a majority are known.
         """
         if not self._knows_quorum():
             return None
         monotonic = self._monotonic()
         own = self._wall() * 1000 - monotonic * 1000
-        # Of an even number of clocks take the lower median: a late clock only delays timers, but an early one expires
-        # things too soon.
+        # Of an even number of clocks take the lower median: a clock that is behind only delays timers, but one that is
+        # ahead fires them too soon.
         offsets = sorted([own, *self._follower_offsets.values()])
         median = offsets[(len(offsets) - 1) // 2]
         self.offset_ms = own - median
@@ -151,7 +157,10 @@ class ClusterClock:
         self._last = clocks
 
     def _lease_ms(self) -> int:
-        """Return this node's best knowledge of the current lease time."""
+        """Return the current time on the cluster-wide clock that measures lease durations.
+
+        A follower returns the last value that it received from a leader.
+        """
         if self._quorum is None:
             return self._leader_lease_ms
         return self._led_from_ms + int((self._monotonic() - self._since) * 1000)
@@ -213,9 +222,10 @@ class ClusterClock:
 
 
 def _half_speed(last: Clocks, lease_ms: int) -> int:
-    """Return the wall time at `lease_ms` if it has run at half speed since an entry with the timestamps `last`.
+    """Return the earliest wall time that an entry may get when the clock for lease durations reads `lease_ms`.
 
-    Each lease time is halved before the subtraction, so that rounding loses nothing when an entry is appended every
+    Since the entry with the timestamps `last`, wall time must have advanced at least half as much as that clock. Each
+    reading is halved before the subtraction. Halving the difference would round it to 0 when an entry is appended every
     millisecond.
     """
     return last.wall_ms + lease_ms // 2 - last.lease_ms // 2

@@ -82,7 +82,8 @@ class Elections(State):
             and not self.is_leader
             and self._up_to_date(message)
             and self._is_eligible(message["last_index"])
-            # A node that waits to be added has no members yet. It must not vote: it may have forgotten a vote.
+            # A node that waits to be added to the cluster has an empty configuration. It must not vote: if it lost its
+            # earlier data, it may have forgotten a vote in this term.
             and bool(self.configuration.members)
         )
         if granted:

@@ -25,12 +25,13 @@ class Follower(State):
         messages have verified.
         """
         if message["term"] < self.term:
-            # Respond with round 0: the stale leader may be re-elected in this node's term, and must not take the
-            # response as confirming one of its new heartbeat rounds.
+            # Reject a stale leader, with heartbeat round 0 instead of the round in its message. The response carries
+            # this node's term. If the sender is re-elected in that term, it must not count the response as confirming a
+            # new round.
             self._send_append_response(node, {**message, "round": 0}, ok=False, match=0, hint=self.journal.last_index)
             return
-        # A single-node cluster cannot have another leader: if a second member had ever been added, this node would have
-        # committed that entry.
+        # This node is the only member of its cluster, so the sender must lead a different cluster. It cannot be a
+        # member added later, because adding it would have required this node to commit that change.
         if not self.others and self.id in self.voters and self.memberships.index <= self.commit_index:
             raise Diverged(
                 f"{node} leads another cluster of the same name, and this node is a cluster of its own: it began with "

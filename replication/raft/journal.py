@@ -1,7 +1,7 @@
 """Raft's persistent state (log, term and vote), as a layer over the log on disk.
 
 The journal caches a bounded tail of the log in memory, including the unstable entries that are not on disk yet. It
-never writes: `take_unstable` returns the changes of a cycle as one record, and the caller calls `mark_stable` when that
+never writes: `take_unstable` returns all unwritten changes as one record, and the caller calls `mark_stable` when that
 record is on disk.
 
 Invariants: the tail is never empty, ends with the last entry, and holds every entry that is not on disk or was not

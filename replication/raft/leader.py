@@ -30,8 +30,8 @@ class Leader(State):
         self._elected_at = now = self.clock()
         self._progress = {node: Progress(now, self.journal.last_index + 1) for node in self.others}
         self._rounds.clear()
-        # Heartbeat round numbers continue across terms, because late responses from followers of older versions may
-        # name a round of an earlier term.
+        # Do not restart the numbering of heartbeat rounds in a new term. A follower of an older version may still
+        # respond to a round of an earlier term, and that must not count as confirming a new round.
         self.round = self._last_own_round
         self._transfer = None
         self._declined.clear()
@@ -60,8 +60,8 @@ class Leader(State):
 
     def _send_append(self, node: str, shared: dict[int, PeerMessage] | None = None) -> None:
         progress = self._progress[node]
-        # The log may be compacted past the next index: the follower has more than it has reported in this term, or it
-        # lags too far.
+        # The entry at the follower's next index may be compacted already, so start no earlier than the log does. Either
+        # the follower has more entries than it has reported in this term, or it will reject this and get a snapshot.
         next_index = progress.next = max(progress.next, self.journal.first_index + 1)
         message = (shared or {}).get(next_index)
         if not self._may_send_entries(progress):
@@ -132,8 +132,10 @@ class Leader(State):
             self._on_append_rejected(node, progress, message)
 
     def can_wait(self, node: str, response: PeerMessage) -> bool:
-        """Leader: return whether handling this append response can be put off, because it cannot advance the commit
-        index, release more entries for the node, or complete a transfer. A pending read may still need it.
+        """Leader: return whether handling this AppendEntries response can be put off.
+
+        That is the case if it cannot advance the commit index, allow more entries to be sent to the node, or complete a
+        leadership transfer. The caller must check itself whether a pending read needs the response.
         """
         progress = self._progress.get(node)
         return (
@@ -265,11 +267,11 @@ class Leader(State):
             self._record_response(self._progress[node], message["round"])
 
     def _record_response(self, progress: Progress, number: int) -> float | None:
-        """Record that the follower has responded to heartbeat round `number`. Return when that round was sent, or None
-        if it is too old.
+        """Record that the follower has responded to heartbeat round `number`.
 
-        The response may have been queued during a log write of this node, so the time at which its bytes arrived
-        counts.
+        Return when that round was sent, or None if it is too old to be remembered. The time of the response is taken to
+        be when bytes last arrived from the follower, and not now, because the response may have been queued during a
+        log write of this node.
         """
         progress.responded_at = max(progress.responded_at, progress.contact_at)
         progress.round = max(progress.round, number)
@@ -280,7 +282,9 @@ class Leader(State):
         return self._rounds[position] if 0 <= position < len(self._rounds) else None
 
     def _quorum_active_at(self, now: float) -> float:
-        """Return the latest time since which a majority, including this node, has responded."""
+        """Return the latest time T such that a majority of the voters, including this node, has responded at or after
+        T.
+        """
         progress = self._progress
         times = [now if voter == self.id else progress[voter].responded_at for voter in self.voters]
         return sorted(times, reverse=True)[self.majority() - 1]
@@ -373,7 +377,10 @@ class Leader(State):
 
     @property
     def awaits_first_responses(self) -> bool:
-        """Whether this node was elected so recently that a member which has not responded yet may still be healthy."""
+        """Whether this leader was elected very recently, and some member has not responded to it yet.
+
+        It is then too early to conclude that this member is down.
+        """
         since = self.clock() - self.timing.check_quorum
         return self._elected_at > since and any(progress.round == 0 for progress in self._progress.values())
 

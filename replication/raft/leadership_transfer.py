@@ -21,7 +21,7 @@ class LeadershipTransfer:
         clock: Callable[[], float],
         schedule: Callable[[], None],
     ) -> None:
-        """`clock` returns monotonic seconds; `schedule` runs a cycle soon."""
+        """`clock` returns monotonic seconds. `schedule` wakes the replication loop."""
         self._raft, self._reachable, self._clock, self._schedule = raft, reachable, clock, schedule
         #: Set when the replica closes, to abort all waiting.
         self.closed = False

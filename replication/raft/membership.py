@@ -56,21 +56,21 @@ class Configuration(msgspec.Struct, frozen=True):
 
 
 class Memberships:
-    """The stack of cluster configurations: the one at the applied index (the base), and the later ones in the log.
+    """The cluster configurations that this node knows: the one at the applied index, and the later ones in the log.
 
-    The base is persisted with the tables.
+    The first is called the base, and is persisted with the state machine's tables.
     """
 
     def __init__(self, base: tuple[int, Configuration]) -> None:
         self._stack = [base]
         #: The configuration in effect, and its log index. Index 0 is the cluster's initial configuration.
         self.index, self.current = base
-        #: True if the base configuration has changed since it was last encoded for a checkpoint.
+        #: True if the configuration at the applied index has changed since it was last encoded for a checkpoint.
         self.dirty = False
 
     @property
     def before(self) -> Configuration:
-        """The configuration before the current one, or the current one if it is the base."""
+        """The configuration before the current one, or the current one if it is already applied."""
         return self._stack[-2][1] if len(self._stack) > 1 else self._stack[-1][1]
 
     def all(self) -> list[Configuration]:
@@ -94,7 +94,10 @@ class Memberships:
         self.index, self.current = self._stack[-1]
 
     def advance_base(self, applied: int) -> Configuration | None:
-        """Advance the base configuration to the applied index. Return the previous base, or None if it is unchanged."""
+        """Drop the configurations that a newer one at or before the index `applied` has replaced.
+
+        Return the configuration that was the applied one until now, or None if that has not changed.
+        """
         before = None
         while len(self._stack) > 1 and self._stack[1][0] <= applied:
             before = before or self.base

@@ -11,9 +11,9 @@ _SECONDS_MAX = 0.01
 
 
 class ProposalBatcher:
-    """Waits as long as each event loop iteration brings more commands.
+    """Delays commands for as long as each event loop iteration brings more of them, up to a deadline.
 
-    A log entry costs more than a command, so sharing one pays.
+    Each log entry has a fixed cost that is higher than that of a command, so putting many commands into one is faster.
     """
 
     def __init__(self, clock: Callable[[], float], count: Callable[[], int], on_done: Callable[[], None]) -> None:

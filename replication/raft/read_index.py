@@ -34,7 +34,11 @@ class PendingReads:
         self.waiting.append(future)
 
     def assign_round(self, commit_index: int, number: int) -> None:
-        """Assign heartbeat round `number` to all waiting reads. No message of that round may have been sent yet."""
+        """Make all waiting reads depend on heartbeat round `number`: they are confirmed once a majority has responded
+        to it.
+
+        The round must be sent after the reads arrived, so call this before any of its messages is sent.
+        """
         self.in_flight.extend((commit_index, number, future) for future in self.waiting)
         self.waiting = []
 

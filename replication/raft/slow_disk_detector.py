@@ -12,9 +12,10 @@ from collections.abc import Iterable
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 
-#: Fractions of the `slow_commit` limit. A log write that takes `_SLOW` of it counts as slow. After `_HAND_OVER`, the
-#: leader transfers leadership to a faster node. Consecutive slow writes add up, because a command can wait for the
-#: write before its entry and then for its own.
+#: Fractions of the `slow_commit` time limit. A log write that takes more than the fraction `_SLOW` counts as slow. Once
+#: writing has taken the fraction `_HAND_OVER`, the leader transfers leadership to a faster node. The durations of
+#: consecutive slow writes are added up for this, because one command can wait for two writes: the one running when it
+#: arrives, and its own.
 _SLOW, _HAND_OVER = 0.25, 0.6
 #: A follower counts as fast if this node has been the leader for this long, and has not found the follower slow in that
 #: time.
@@ -45,8 +46,7 @@ class SlowDiskDetector:
             self._since = None
 
     def too_slow(self, now: float, inbox: Iterable[tuple[str, PeerMessage]]) -> tuple[bool, str | None]:
-        """Leader, during a log write: return whether to step down, and which follower, if any, should campaign
-        immediately.
+        """Leader, during a log write: return (whether to step down, follower that should campaign at once or None).
 
         `inbox` has the messages that have arrived during the write.
         """

@@ -194,9 +194,9 @@ class State(PysyncobjBase):
                 self._progress[node] = Progress(self.clock(), self.journal.last_index + 1)
 
     def _has_new_folder(self, node: str) -> bool:
-        """Return whether `node` went from voter to learner.
+        """Return whether the latest configuration change turned `node` from a voter into a learner.
 
-        That means it has a new data folder, and its old progress no longer counts.
+        That happens only when the node rejoins with a new, empty data folder, so its old match index no longer counts.
         """
         before = self.memberships.before.members.get(node)
         return before is not None and before.voter and node not in self.voters

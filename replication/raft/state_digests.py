@@ -19,8 +19,8 @@ from raftq.storage.errors import StorageError
 
 #: Maximum number of log indexes for which digests are remembered.
 _INDEXES_MAX = 16
-#: Maximum number of open read transactions that wait to be hashed. On overflow the oldest is dropped, whose caller has
-#: waited the longest.
+#: Maximum number of open read transactions that wait to be hashed, one for each requested digest. If there are more,
+#: the oldest request is dropped.
 _WAITING_MAX = 4
 
 

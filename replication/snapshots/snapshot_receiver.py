@@ -63,9 +63,9 @@ class _Download:
         self.bytes: int = message["bytes"]
         #: Bytes written to the file so far. None until the file has been checked for an earlier partial download.
         self.written_bytes: int | None = None
-        #: Offset -> when that chunk was first requested.
+        #: Byte offset of a chunk in the snapshot file -> when that chunk was first requested.
         self.requested_at: dict[int, float] = {}
-        #: Offset -> a chunk that has arrived and is not written yet.
+        #: Byte offset in the snapshot file -> a chunk that has arrived and is not written yet.
         self.arrived: dict[int, bytes] = {}
         self.last_arrival = self.last_request = now
         self.retry_seconds = RETRY_SECONDS_MIN
@@ -99,10 +99,10 @@ class _Download:
 
 
 class SnapshotReceiver:
-    """Downloads and loads snapshots. Pass it each `snapshot_offer` of the current leader and each `snapshot_chunk`, and
-    call `tick` in each cycle.
+    """Downloads and loads snapshots.
 
-    It owns `incoming.*.part` and `environment.incoming` in the data folder, and deletes nothing else.
+    Pass it each `snapshot_offer` of the current leader and each `snapshot_chunk`, and call `tick` regularly from the
+    replication loop. It owns `incoming.*.part` and `environment.incoming` in the data folder, and deletes nothing else.
     """
 
     def __init__(
@@ -231,7 +231,8 @@ class SnapshotReceiver:
     def _has_room(self, size: int) -> bool:
         """Return whether the disk has room for a snapshot file of `size` bytes and for the tables loaded from it.
 
-        If the file system can punch holes, the tables can reuse the file's space.
+        That takes twice the size. Once is enough if the file system can punch holes, because the file's space is then
+        freed while it is being loaded.
         """
         environment = self._environment
         room = environment.free_bytes() + self._parts_bytes() - min_free_bytes(self._reserve_bytes)

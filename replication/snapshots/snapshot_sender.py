@@ -56,8 +56,8 @@ class _Snapshot(NamedTuple):
 class SnapshotSender:
     """Creates and serves snapshots.
 
-    Call `tick` in each cycle, and `on_request` for each `snapshot_ask` message. Await `interrupt` before the
-    environment is closed or replaced.
+    Call `tick` regularly from the replication loop, and `on_request` for each `snapshot_ask` message. Await `interrupt`
+    before the environment is closed or replaced.
     """
 
     def __init__(
@@ -126,7 +126,8 @@ class SnapshotSender:
                 self._start_creating()
         elif self._snapshot.head.index < log_first:
             self._discard()
-        elif not has_room(self._environment, self._reserve_bytes):  # the snapshot pins the log, which keeps growing
+        elif not has_room(self._environment, self._reserve_bytes):
+            # Drop the snapshot to save disk space: the log cannot be compacted past it, and keeps growing.
             self._pause("the disk is almost full")
             self._discard()
         elif now - self._used_at > self._retention_seconds():
