@@ -26,8 +26,8 @@ from raftq.client.log import LogForwarder
 T = TypeVar("T")
 Shutdown = Callable[[], Coroutine[Any, Any, None]]
 
-#: Poll interval of a thread that waits for its call. It wakes up to detect a blocked loop, and to notice a Ctrl-C that
-#: arrived just before the wait or was delivered to another thread.
+#: How often a calling thread wakes up while it waits for its result. Waking up lets the thread detect a blocked event
+#: loop, and notice a Ctrl-C that arrived just before the wait or was delivered to another thread.
 WAKE_SECONDS = 0.5
 
 #: All running loops. They are stopped after the program's own exit handlers, which may still use their clients.
@@ -48,7 +48,8 @@ class BackgroundLoop:
         #: Submitted calls that the loop has not started yet.
         self._calls: deque[_Call[Any]] = deque()
         self._threads: list[RealThread] = []
-        #: Held by the thread that runs the loop, so that only one of several started threads does.
+        #: Held by the thread that runs the event loop. Concurrent first calls may each start a thread, and only the
+        #: thread that gets this lock runs the loop.
         self._runner_lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._stopped: asyncio.Event
@@ -134,7 +135,11 @@ class BackgroundLoop:
             self._call_soon(self._begin_calls)
 
     def _check_responsive(self, call: _Call[Any]) -> None:
-        """Send a heartbeat through the loop. Raises OutcomeUnknown if the loop has been blocked for too long."""
+        """Check that the event loop responds, by scheduling a callback that resets the call's count of missed
+        heartbeats.
+
+        Raises OutcomeUnknown if the loop has been blocked for too long.
+        """
         call.missed_heartbeats += 1
         if call.missed_heartbeats * WAKE_SECONDS >= self._blocked_timeout_seconds:
             raise OutcomeUnknown(
@@ -206,7 +211,8 @@ class _Call(Generic[T]):
         self._error: Exception | None = None
         self._waiting = threading.Lock()
         self._waiting.acquire()
-        #: Number of consecutive times that the caller woke up without a heartbeat from the loop.
+        #: Number of times that the waiting caller has woken up since the event loop last ran `on_heartbeat`. A high
+        #: count means that the loop is blocked.
         self.missed_heartbeats = 0
 
     def begin(self) -> None:
@@ -247,9 +253,10 @@ class _Call(Generic[T]):
 
 
 class _Executor(ThreadPoolExecutor):
-    """The loop's executor, used for DNS lookups.
+    """The event loop's executor, used for DNS lookups.
 
-    During interpreter shutdown no thread can start, so it then runs the function inline, in the loop's thread.
+    No thread can start during interpreter shutdown, so the executor then runs each function directly in the loop's
+    thread.
     """
 
     def submit(self, function: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
@@ -272,7 +279,8 @@ def _run_loop(main: Coroutine[Any, Any, T]) -> T:
         return runner.run(main)
     finally:
         main.close()
-        # during interpreter shutdown, `close` cannot start the thread that joins the executor's threads
+        # `runner.close` starts a thread to join the executor's threads. During interpreter shutdown no thread can
+        # start, so it raises RuntimeError.
         with suppress(RuntimeError):
             runner.close()
 
@@ -302,7 +310,9 @@ def start_real_thread(work: Callable[[], None], name: str) -> RealThread:
 class _NativeThread:
     def __init__(self, work: Callable[[], None], start_new_thread: Callable[..., object]) -> None:
         self._work, self._hub = work, sys.modules["gevent"].get_hub
-        self._hub()  # gevent can deadlock on an import if two threads create their first hubs concurrently
+        # Create this thread's gevent hub (gevent's event loop) before the new thread creates its own. gevent can
+        # deadlock on an import if two threads create their first hubs concurrently.
+        self._hub()
         self._running = threading.Lock()
         self._running.acquire()
         start_new_thread(self._run, ())

@@ -26,7 +26,7 @@ from raftq.client.validation import check_seconds, queue_name
 T = TypeVar("T")
 E = TypeVar("E", Job, BatchState)
 
-#: Prefix of the marker attributes that raftq adds to the messages of handlers.
+#: Prefix of the attributes that raftq itself adds to a message built for a handler, such as `raftq_kind_for`.
 _MARK_PREFIX = "raftq_"
 #: Maximum duration of one long poll for the completion of a message or a batch.
 WAIT_SECONDS = 20.0
@@ -69,8 +69,8 @@ class Batch:
         except Refused as error:
             if error.fields.get("reason") != "batch_exists" or not _has_marks(self._definition["then"]):
                 raise
-        # An earlier attempt may have created the batch with raftq 0.4.0 or older, whose handlers built the same
-        # messages without marker attributes.
+        # The existing batch may be this same batch, created by an earlier attempt with raftq 0.4.0 or older. Those
+        # versions did not add `raftq_` attributes to the follow-up messages, so retry without these attributes.
         return await self._create({**self._definition, "then": _without_marks(self._definition["then"])})
 
     async def _create(self, definition: Mapping[str, Any]) -> BatchState:
@@ -80,15 +80,15 @@ class Batch:
             stored = error.fields.get("encoded_bodies")
             if not stored or not self._coding.is_used:
                 raise
-        # A codec may encrypt the same body to different bytes each time. Resend the bytes that the node has stored, so
-        # that it can compare the two definitions.
+        # The node compares this definition with the stored one, but a codec may encrypt the same body to different
+        # bytes each time. So retry with the encrypted bodies that the node has stored.
         then = self._with_stored_bodies(definition["then"], iter(stored))
         return await self._put({**definition, "then": then})
 
     async def _put(self, definition: Mapping[str, Any]) -> BatchState:
         """Send the batch definition with the current trace context.
 
-        Retry without the trace if the node is too old for it.
+        If the node is too old to know the `trace` field, retry without that field.
         """
         request = ApiRequest("PUT", self._path, idempotent=True)
         if definition["then"] and (trace := outgoing_attributes()):

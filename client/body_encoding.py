@@ -30,9 +30,9 @@ THEN_MAX = 10
 
 
 class DecodedText(str):
-    """Text that a codec has decoded, but that itself starts with the prefix of encoded values.
+    """Plaintext that a codec has decoded, but that happens to start with the prefix of encoded values.
 
-    The type marks it as plaintext.
+    This subclass keeps such text from being mistaken for a value that is still encoded.
     """
 
     __slots__ = ()
@@ -47,8 +47,8 @@ class DecodedBytes(bytes):
 def encode_hook(value: Any) -> Any:
     """msgspec's `enc_hook`: convert a value that msgspec does not support.
 
-    Raises TypeError for an unsupported type. Any error in the program's own `model_dump` becomes a ValueError, since a
-    SystemExit would stop the event loop.
+    Raises TypeError for an unsupported type. Any error in the program's own `model_dump` is converted to a ValueError,
+    because it could be a SystemExit, which would stop the event loop.
     """
     if isinstance(value, DecodedText | DecodedBytes):
         return str(value) if isinstance(value, str) else bytes(value)
@@ -79,7 +79,8 @@ def _encode_limited(value: Any, bytes_max: int) -> bytes:
     text = msgspec.json.encode(value, enc_hook=encode_hook)
     if len(text) > bytes_max:
         raise ValueError(f"it has {len(text):,} bytes as JSON, and may have {bytes_max:,}")
-    if b"null" in text:  # msgspec encodes NaN and infinity as null, so check for them with `json`
+    # msgspec silently encodes NaN and infinity as null. `json.dumps` raises ValueError for them instead.
+    if b"null" in text:
         json.dumps(msgspec.to_builtins(value, enc_hook=encode_hook, str_keys=True), allow_nan=False)
     decoded = msgspec.json.decode(text)
     if text.count(b"[") + text.count(b"{") > DEPTH_MAX and is_too_deep(decoded):
@@ -139,9 +140,9 @@ def _fits_msgpack(body: Any) -> bool:
 
 
 def as_new_message(message: NewMessage, queue: str) -> NewMessage:
-    """Convert a message from `handler.message()` into a `NewMessage` for immediate sending.
+    """Convert a `NextMessage`, which `handler.message()` returns, into a `NewMessage` that can be enqueued now.
 
-    Raises ValueError if it is only valid as a follow-up message.
+    Raises ValueError if the message is for another queue, or has options that need a preceding job.
     """
     if not isinstance(message, NextMessage):
         return message
@@ -156,7 +157,7 @@ def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
     """Prepare new messages for the API: convert `eta` into a delay, and add the current trace context to each message
     that has no trace of its own and has room for more attributes.
     """
-    # a message given as a mapping has no `eta` attribute
+    # use `getattr`, since a program may pass a message as a mapping, which has no `eta` attribute
     has_eta = any(getattr(message, "eta", None) for message in messages)
     messages = [_eta_to_delay(message) for message in messages] if has_eta else messages
     trace = outgoing_attributes()
@@ -164,9 +165,9 @@ def prepare_messages(messages: Sequence[NewMessage]) -> Sequence[NewMessage]:
 
 
 def _eta_to_delay(message: NewMessage) -> NewMessage:
-    """Replace the message's `eta` with the time that is left until then, by the local clock.
+    """Replace the message's `eta` with the delay from now until that time, by the local clock.
 
-    Raises ValueError if that is too long.
+    Raises ValueError if the delay exceeds DELAY_SECONDS_MAX.
     """
     eta = getattr(message, "eta", None)
     if eta is None:

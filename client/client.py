@@ -141,9 +141,9 @@ class AsyncClient(Operations):
         return await self.batch(batch).results()
 
     def _start_guard(self) -> LeaseGuard | None:
-        """Start the lease guard process.
+        """Start the lease guard, a helper process that extends leases while this process is blocked.
 
-        Return None if the client has a custom transport, which that process cannot use.
+        Return None if the client has a custom transport, which the helper process cannot use.
         """
         transport = self._transport
         if type(transport) is not AiohttpTransport:
@@ -304,7 +304,8 @@ class Queue:
             batch=batch,
             then=then,
         )
-        if OPENTELEMETRY in sys.modules:  # fast path: programs without OpenTelemetry skip the context manager
+        # Fast path: a program that has not imported OpenTelemetry skips the overhead of `producer_span`.
+        if OPENTELEMETRY in sys.modules:
             with producer_span(self.name):
                 enqueued = await self.client.producer.enqueue(self.name, *prepare_messages([message]))
         else:

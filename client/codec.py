@@ -27,11 +27,12 @@ T = TypeVar("T")
 MARK = CODEC_MARK
 _BYTES_MARK = MARK.encode()
 LOOKS_ENCODED = f"it begins with {MARK!r}, so workers would take it for an encrypted value: put it into a dict or list"
-#: Matches an encoded failure reason. Reasons are hex-encoded, because nodes group reasons that differ only in such
-#: numbers. A node may have prefixed the reason with its own text.
+#: Matches an encoded failure reason, which may follow text that a node has added. Reasons are encoded in hex because
+#: nodes ignore hex numbers when they group messages by failure reason, so encoded reasons do not each form a group.
 _REASON = re.compile(rf"{MARK}([0-9a-f]+)")
 _ENCODED_TEXT = re.compile(rf"{MARK}(?=.)(?:[A-Za-z0-9+/]{{4}})*+(?:[A-Za-z0-9+/]{{2}}==|[A-Za-z0-9+/]{{3}}=)?")
-#: First byte of a serialized binary body. All other values are serialized as JSON text, which never begins with it.
+#: Byte that is prepended to a binary body when it is serialized. All other values are serialized as JSON text, which
+#: never begins with this byte.
 _BINARY = b"\0"
 #: Fields of requests and responses that hold the program's data but are never encoded.
 _PLAINTEXT_FIELDS = ("attributes", "filter")
@@ -181,8 +182,9 @@ class PayloadCodec:
         return {**value, **changed} if isinstance(value, Mapping) else structs.replace(value, **changed)
 
     def _encode_result_field(self, value: Any) -> Any:
-        """Encode a result or progress field of a request, unless `encode_limited` has already encoded it for a
-        delivery.
+        """Encode the result or progress field of a request with the codec.
+
+        A value that a `Delivery` has already encoded with `encode_limited` is not encoded a second time.
         """
         if isinstance(value, msgspec.Raw):
             value = msgspec.msgpack.decode(value)
@@ -263,7 +265,9 @@ def is_encoded(value: Any) -> bool:
 
 
 def _body(body: Any, encoding: str | None) -> Any:
-    """Return the actual body of a message whose `encoding` field may say that it is JSON text or base64."""
+    """Return the body's value: parsed if `encoding` is "json", decoded if it is "base64", and unchanged
+    if it is None.
+    """
     if encoding is None:
         return body
     return json.loads(body) if encoding == "json" else b64decode(body, validate=True)

@@ -23,12 +23,12 @@ from raftq.client.validation import check_list, check_seconds, queue_name
 
 #: Maximum number of messages per lease request.
 MESSAGES_MAX = 1000
-#: Duration of a long poll: WAIT_SECONDS, but at most WAIT_FRACTION of the lease, because the client counts the lease
-#: from when it sent the request.
+#: A long poll waits for WAIT_SECONDS, but for at most WAIT_FRACTION of the lease duration. The client measures a lease
+#: from when it sent the request, so a longer wait would leave too little of the lease.
 WAIT_SECONDS = 20.0
 WAIT_FRACTION = 0.3
-#: A response that arrives after this fraction of the lease is late: its leases are extended before any task gets the
-#: messages.
+#: A lease response is late if it arrives after this fraction of the lease duration. The leases of a late response are
+#: extended before any task gets the messages.
 LATE_FRACTION = 0.5
 #: Adaptive prefetch: the consumption rate is measured over at least RATE_WINDOW_SECONDS, and the buffer holds about
 #: PREFETCH_SECONDS of messages at that rate.
@@ -108,14 +108,16 @@ class Consumer:
     def serve(self, work: WorkSpec, *, is_shared: bool = False) -> None:
         """Called by a worker to set the name and timeout of the handler that processes the messages.
 
-        is_shared: the tasks may be busy with messages from other consumers, so this consumer releases all prefetched
-        messages that would have to wait.
+        is_shared: the worker's concurrency limit is shared with other consumers, whose messages may keep the tasks
+        busy. This consumer then releases all prefetched messages that would have to wait.
         """
         self._prefetcher.work, self._prefetcher.is_shared = work, is_shared
 
     def suspend_prefetch(self) -> None:
-        """Called by a worker that has slowed down: release the prefetched messages except the next one, and lease only
-        for waiting tasks until `resume_prefetch`.
+        """Release the prefetched messages except the next one, and lease only for waiting tasks until
+        `resume_prefetch`.
+
+        Called by a worker whose circuit breaker has slowed down the handler.
         """
         self._prefetcher.suspend()
 
@@ -146,7 +148,10 @@ class Consumer:
         await self.close()
 
     def __del__(self) -> None:
-        """Close the consumer after a `break`. The garbage collector may call this in any thread."""
+        """Close the consumer when it is dropped, for example after a `break` out of `async for`.
+
+        The garbage collector may call this in any thread.
+        """
         loop = getattr(self, "_loop", None)
         if loop is not None:
             with suppress(RuntimeError):  # the event loop is already closed
@@ -163,7 +168,8 @@ class _Request(NamedTuple):
 class _Prefetcher:
     """Leases and buffers messages for a `Consumer`.
 
-    It must not refer to the `Consumer`, so that the `Consumer` is garbage collected after a `break`.
+    The prefetcher must not refer to its `Consumer`. After a `break` out of `async for`, the `Consumer` has to be
+    garbage collected, because its `__del__` releases the buffered messages.
     """
 
     def __init__(
@@ -179,8 +185,8 @@ class _Prefetcher:
         self.work, self.is_shared = WorkSpec(f"the work on {queue}"), False
         #: Configured number of messages to prefetch. None: adapt to the consumption rate.
         self._prefetch = prefetch
-        #: Current prefetch size, and whether the queue has a rate limit or `max_leased`. The size is 0 until a
-        #: response has reported the latter.
+        #: Number of messages to prefetch at present, and whether the queue has a rate limit or `max_leased`. Nothing is
+        #: prefetched until a lease response has shown that the queue has neither.
         self._prefetch_target, self._is_rate_limited = 0, False
         #: True while prefetching is switched off by `Consumer.suspend_prefetch`.
         self.is_suspended = False
@@ -189,7 +195,8 @@ class _Prefetcher:
         self._taken, self._measured, self._measured_at = 0, 0, 0.0
         #: True while a call of `_release_idle` is scheduled.
         self._idle_timer_set = False
-        #: Buffer of prefetched messages. After the iteration has ended, it holds None or the error that ended it.
+        #: Buffer of prefetched messages. After the iteration has ended, it holds an end marker: None after a normal
+        #: close, or the error that ended the iteration.
         self._ready: asyncio.Queue[Delivery | Exception | None] = asyncio.Queue()
         #: Number of tasks that wait for a message.
         self._waiting = 0
@@ -207,7 +214,8 @@ class _Prefetcher:
         while True:
             self._waiting += 1
             try:
-                if self._request is None:  # otherwise `_run` checks the buffer when the response arrives
+                # While a lease request is in flight, `_run` makes this check when the response arrives.
+                if self._request is None:
                     self._fetch_if_needed()
                 item = await self._ready.get() if self._ready.empty() else self._ready.get_nowait()
             finally:
@@ -243,7 +251,9 @@ class _Prefetcher:
             await asyncio.wait([self._task])
         with suppress(Exception):  # on failure, the messages are redelivered after their leases expire
             async with asyncio.timeout(CLOSE_SECONDS):
-                if self._request is not None:  # the cancelled request may have leased messages, which must be released
+                # The cancelled request may have leased messages. Repeat it with the same request id to get their
+                # receipts, so that they are released below.
+                if self._request is not None:
                     await self._buffer(self._request, await self._lease(self._request, wait_seconds=0))
         left = [self._ready.get_nowait() for _ in range(self._ready.qsize())]
         self._ready.put_nowait(None)
@@ -254,7 +264,7 @@ class _Prefetcher:
     def _fetch_if_needed(self) -> None:
         """Trigger a lease request if the prefetch buffer is at least half empty or a task is waiting.
 
-        Smaller requests would be inefficient.
+        Refilling the buffer earlier would cause many small, inefficient requests.
         """
         free = self._free_capacity()
         if free > 0 and (free * 2 >= self._prefetch_target or self._ready.empty()):
@@ -264,8 +274,10 @@ class _Prefetcher:
                 self._task = asyncio.create_task(self._run())
 
     def _adapt_prefetch(self) -> None:
-        """Set the prefetch size to what the tasks consume in PREFETCH_SECONDS: many messages if jobs are short, and
-        none if jobs are long, since another worker could start them.
+        """Set the prefetch size to the number of messages that the tasks consume in PREFETCH_SECONDS.
+
+        With short jobs that is many messages. With long jobs it is none, which leaves the messages in the queue for
+        other workers.
         """
         now = asyncio.get_running_loop().time()
         if now - self._measured_at > RATE_WINDOW_SECONDS:
@@ -323,7 +335,8 @@ class _Prefetcher:
         leases, now = self._client.leases, asyncio.get_running_loop().time()
         is_late = now - request.sent_at > self._lease_seconds * LATE_FRACTION
         until = (now if is_late else request.sent_at) + self._lease_seconds
-        # True if the request included messages to prefetch, and the queue has got `max_leased` since the last response.
+        # True if this request leased extra messages to prefetch, but the response shows that `max_leased` has been set
+        # on the queue meanwhile. The extra messages would use up that limit, so they are released below.
         has_surplus = False
         if messages:
             has_surplus = self._prefetch_target > 0 and messages[0].max_leased is not None
@@ -366,17 +379,20 @@ class _Prefetcher:
         asyncio.get_running_loop().call_later(IDLE_SECONDS, self._release_idle, self._taken)
 
     def _release_idle(self, taken: int) -> None:
-        """Release prefetched messages that no task has taken for IDLE_SECONDS, since another worker may be free.
+        """Timer callback that releases prefetched messages if no task has taken one for IDLE_SECONDS, since another
+        worker may be free.
 
-        Keep as many as an explicit `prefetch` asks for. If the tasks are shared with other consumers, keep only as many
-        as they took in that time.
+        As many messages as an explicit `prefetch` asks for are kept. If the tasks also serve other consumers, only as
+        many are kept as the tasks took during that time.
+
+        taken: the total number of messages that tasks had taken when the timer was set.
         """
         self._idle_timer_set = False
         newly_taken, left = self._taken - taken, self._ready.qsize()
         if self._closing is not None or not left:
             return
         if self._waiting or (newly_taken and not (self.is_shared and newly_taken < left)):
-            self._start_idle_timer()  # a waiting task will take the messages in the next loop iteration
+            self._start_idle_timer()  # tasks are still taking the messages, so release none and check again later
             return
         keep_count = newly_taken if self.is_shared else 0 if self._prefetch is None else self._prefetch_target
         self._release_buffered(keep_count)

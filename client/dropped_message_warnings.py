@@ -47,9 +47,10 @@ def warn_of_own_duplicate(queue: str, messages: Iterable[EnqueuedMessage]) -> No
 
 
 def warn_of_duplicate_parts(queue: str, messages: Iterable[NewMessage], responses: Iterable[EnqueuedMessage]) -> None:
-    """Warn if a batch part was dropped as a duplicate under `dedup_until`.
+    """Warn if a message that was meant to join a batch was dropped as a duplicate under `dedup_until`.
 
-    The earlier message with that dedup id may not belong to the batch.
+    The earlier message with that dedup id may not belong to the batch, so the batch may complete without waiting for
+    it.
     """
     for message, response in zip(messages, responses, strict=False):
         # Programs may pass plain mappings instead of `NewMessage` objects.

@@ -23,7 +23,8 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-#: Pattern and replacement for an older node's refusal of `max_leased`, which suggests a setting with another meaning.
+#: Regex and replacement for the error with which an older node refuses the unknown setting `max_leased`. The node's own
+#: text would suggest another setting, which has a different meaning.
 OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs raftq 0.5.0: upgrade every node")
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (

@@ -16,9 +16,9 @@ FORKED = "the client was used before this process was forked: create one in each
 
 class EventLoopBinding:
     def __init__(self, on_new_loop: Callable[[], None]) -> None:
-        """`on_new_loop` is called when the client is first used in a loop.
+        """`on_new_loop` is called whenever the client is first used in an event loop.
 
-        It replaces all state of the previous loop.
+        That callback must replace all state that belongs to the previous loop.
         """
         self._on_new_loop = on_new_loop
         self._loop: asyncio.AbstractEventLoop | None = None

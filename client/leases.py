@@ -25,12 +25,12 @@ from raftq.client.log import Log, RateLimitedLog
 from raftq.client.models import Transacted
 from raftq.client.settlements import Action, Settle, Settlements, Verb
 
-#: Number of renewal checks during the shortest lease. A lease is extended when fewer than EXTEND_AT check intervals
-#: remain, and counts as lost when less than one remains.
+#: Leases are checked CHECKS_PER_LEASE times per duration of the shortest lease. With 6 checks, a lease is extended when
+#: less than EXTEND_AT sixths of its duration remain, and counts as lost when less than one sixth remains.
 CHECKS_PER_LEASE = 6
 EXTEND_AT = 4.5
-#: For how many lease lengths the lease guard (a helper process that acts while this process is blocked) extends the
-#: lease of a prefetched message that no task has started.
+#: While this process is blocked, a helper process extends its leases. For a prefetched message that no task has
+#: started, the helper process gives up after this many lease durations.
 PREFETCHED_LEASES_MAX = 10
 #: Suffix of the error message about a lost lease.
 LOST_LEASE_SUFFIX = "; another program may have it"
@@ -72,12 +72,14 @@ class LeaseHolder(Protocol):
 
 
 class Leases:
-    """Tracks the deliveries that a client holds, extends their leases, and sends their settlements.
+    """Tracks the deliveries that a client holds, extends their leases, and sends their acks, nacks, releases and
+    rejects.
 
     settle: sends one bulk request for `Settlements`.
     transact: `AsyncClient.transact`, for deliveries that are acked in a transaction.
     results: reads the results of a batch.
-    start_guard: starts the lease guard process. Called before the program gets its first message.
+    start_guard: starts the helper process that extends leases while this process is blocked. Called before the program
+    gets its first message.
     coding: the client's payload codec.
     """
 
@@ -108,11 +110,14 @@ class Leases:
         self._process = os.getpid()
         self._start_guard: Callable[[], LeaseGuard | None] | None = start_guard
         self._guard: LeaseGuard | None = None
-        #: Add this to event loop time to get the monotonic time that the guard process uses.
+        #: Add this to event loop time to get `time.monotonic()`, the clock of the helper process that extends leases
+        #: while this process is blocked.
         self._clock_offset_seconds = 0.0
-        #: For each guarded lease that the program is working on, the name and timeout of that work.
+        #: Name and timeout of the job that is working on each lease, keyed by the lease's record in the memory shared
+        #: with the lease-extending helper process. Used to log which jobs blocked this process.
         self._work: dict[GuardSlot, WorkSpec] = {}
-        #: Number of lease requests in flight that are registered with the guard process.
+        #: Number of lease requests in flight that `guard_request` has registered with the lease-extending helper
+        #: process.
         self._pending_requests = 0
 
     def hold(self, deliveries: Sequence[LeaseHolder]) -> None:
@@ -155,18 +160,19 @@ class Leases:
         return True
 
     def finish(self, delivery: LeaseHolder) -> None:
-        """Called, in any thread, when a job has returned.
+        """Keep the lease alive past the job's timeout, now that the job has returned. May be called in any thread.
 
-        Removes the job's timeout from the guard process, which must keep extending the lease if other work blocks the
-        program before the message is settled.
+        While this process is blocked, a helper process extends the lease, but normally only until the job's timeout.
+        This method clears that limit (0.0), because other work may block this process before the finished job is acked.
         """
         if (slot := delivery.place) is not None and self._guard is not None:
             self._guard.leases.set_limit(slot, 0.0)
 
     @contextmanager
     def guard_request(self, queue: str, sent_at: float, request: Mapping[str, Any]) -> Iterator[None]:
-        """Register a lease request with the guard process, which releases the messages if the program is blocked when
-        the response arrives.
+        """Register a pending lease request with the helper process that watches leases while this process is blocked.
+
+        If this process is blocked and cannot read the response, the helper process releases the leased messages.
         """
         if self._guard is None:
             yield
@@ -191,15 +197,18 @@ class Leases:
             delivery.place = None
 
     def abandon(self, slot: GuardSlot) -> None:
-        """Free the guard slot of a garbage-collected delivery.
+        """Tell the lease-extending helper process to forget the lease of a delivery that was garbage collected.
 
-        May be called in any thread. Does nothing in a forked child, which shares the memory.
+        May be called in any thread. Does nothing in a forked child, which would otherwise change its parent's shared
+        memory.
         """
         if os.getpid() == self._process:
             self._free_slot(slot)
 
     def _free_slot(self, slot: GuardSlot) -> None:
-        """Remove a lease from the memory shared with the guard process."""
+        """Remove a lease from the memory shared with the helper process that extends leases while this process is
+        blocked.
+        """
         self._work.pop(slot, None)
         if self._guard is not None:
             self._guard.leases.remove(slot)
@@ -223,9 +232,10 @@ class Leases:
     def settle(
         self, delivery: LeaseHolder, verb: Verb, options: Mapping[str, Any], linger_seconds: float = 0.0
     ) -> asyncio.Future[str]:
-        """Send a settlement. Return a future of `done` or `gone`, which may raise RaftqError.
+        """Send an ack, nack, release or reject. Return a future of its status: `done`, or `gone` if the lease had
+        already ended. The future may raise RaftqError.
 
-        The lease is still extended until `drop`.
+        The lease is still extended until `drop` is called.
         """
         fields = {name: value for name, value in options.items() if name != "result"}
         action = Action(delivery.queue, verb, tuple(fields.items()), linger_seconds)
@@ -316,7 +326,9 @@ class Leases:
                 self._check()
         except asyncio.CancelledError:
             if self._renewal_task is asyncio.current_task() and self._guard is not None:
-                self._guard.close()  # the event loop is shutting down, so nothing will process the messages
+                # The event loop is shutting down, so nothing will process the messages. Stop the helper process that
+                # would keep extending their leases.
+                self._guard.close()
             raise
         self._shortest_seconds = math.inf
 
@@ -336,8 +348,10 @@ class Leases:
             self._extending = asyncio.create_task(self._extend(due))
 
     def _sync_with_guard(self) -> None:
-        """Adopt the deadlines of leases that the guard process has extended, log which work blocked the program, and
-        send a heartbeat.
+        """Synchronize with the helper process that extends leases while this process is blocked.
+
+        Adopt the deadlines of the leases that it has extended, log which jobs blocked this process, and send it a
+        heartbeat.
         """
         if self._guard is None:
             return

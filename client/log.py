@@ -16,7 +16,8 @@ LOGGERS = ("raftq.client", "asyncio", "aiohttp.client", "aiohttp.internal", "py.
 #: How long a closing client waits for its queued log records to be handled.
 FLUSH_TIMEOUT_SECONDS = 5.0
 
-#: Native id of a client's background thread -> its forwarder. All greenlets of a thread have the same id.
+#: Native thread id of a client's background thread -> the `LogForwarder` of that thread. The native id is used because
+#: under gevent it is the same for all greenlets of a thread.
 _logs: dict[int, LogForwarder] = {}
 
 
@@ -29,8 +30,8 @@ class Log(logging.LoggerAdapter[logging.Logger]):
 
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))
-        #: Never logged to. If this logger is disabled, all existing loggers were disabled wholesale, and the program
-        #: did not deliberately disable ours.
+        #: A logger that nothing logs to and no program names. If it is disabled, `dictConfig` or `fileConfig` has
+        #: disabled all existing loggers, so the real logger was not disabled on purpose and may be enabled again.
         self._canary = logging.getLogger(f"{name}.witness")
 
     def isEnabledFor(self, level: int) -> bool:  # noqa: N802 - the name is that of `logging`
@@ -86,7 +87,8 @@ class LogForwarder:
         if record is self._handled:
             return True
         if self._thread is None:
-            # created lazily, since gevent may patch this class and threading after the client was made
+            # Create the queue only now, since gevent may patch `SimpleQueue` and `threading` after the client was
+            # created.
             self._records = queue.SimpleQueue()
             thread = threading.Thread(target=self._handle, name="raftq-log", daemon=True)
             try:

@@ -55,7 +55,8 @@ class NewMessage(MessageFields, omit_defaults=True, repr_omit_defaults=True, kw_
             check_eta(self.eta, self.delay_seconds)
         if self.batch is not None:
             self.batch = batch_name(self.batch)
-        # msgspec omits the field only if it is the default, an empty tuple
+        # Normalize an empty `then` to `()`, because msgspec omits the field from the request only if it is that
+        # default.
         self.then = following(self.then) if self.then else ()
 
 
@@ -69,8 +70,8 @@ class NextMessage(NewMessage, kw_only=True):
     body: Any = msgspec.UNSET
     #: If true, the body will be the result of the preceding job.
     takes_result: bool = False
-    #: The outcome of the preceding step that triggers this message. None: "succeeded" after a message, and "always"
-    #: after a batch.
+    #: Which outcome of the preceding message or batch triggers this message. None: "succeeded" after a message, and
+    #: "always" after a batch.
     when: When | None = None
 
     def __post_init__(self) -> None:
@@ -158,7 +159,8 @@ class Message(Model, kw_only=True):
     encoding: str | None = None
 
     def __post_init__(self) -> None:
-        if self.encoding == "json":  # nodes send a body as JSON text if it has an integer beyond msgpack's 64 bits
+        # Nodes send a body as JSON text if it has an integer beyond msgpack's 64 bits, so parse that text here.
+        if self.encoding == "json":
             with suppress(ValueError):
                 self.body, self.encoding = json.loads(self.body), None
 
@@ -229,7 +231,7 @@ class Job(Message, kw_only=True):
     progress: Any = None
     #: True if the message was cancelled while leased, so its worker should stop.
     cancelled: bool = False
-    #: The batch that the message is a part of, until the message has completed.
+    #: The batch that the message is a part of. None if there is none, or once the message has completed.
     batch: str | None = None
     ended_at_ms: int | None = None
 
@@ -276,7 +278,7 @@ class MessageStory(Model, kw_only=True):
 
 
 class Jobs(Model, kw_only=True):
-    #: In the order of the requested ids. The list may be cut short.
+    #: In the order of the requested ids. The node may return fewer jobs than were requested.
     jobs: list[Job]
 
 
@@ -287,13 +289,15 @@ class BatchState(Model, kw_only=True):
     #: `open`: more parts may be added. `closed`: the batch waits for its parts. `done`: its follow-up messages were
     #: sent. `failed`: it was not closed in time, so nothing was sent.
     state: Literal["open", "closed", "done", "failed"] | str
-    #: Number of parts so far; how many have not completed; and how many of those are dead letters.
+    #: Number of messages added to the batch so far (`parts`), how many of them have not completed (`left`), and how
+    #: many of the latter are dead letters.
     parts: int = 0
     left: int = 0
     dead_letters: int = 0
     acked: int = 0
     cancelled: int = 0
-    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of the batch's messages that ended without success: deleted, purged, discarded, replaced, or acked as dead
+    #: letters.
     lost: int = 0
     created_at_ms: int = 0
     #: When the batch fails unless it is closed first. None once it is closed.
@@ -308,13 +312,16 @@ class BatchState(Model, kw_only=True):
 
 
 class Parts(NamedTuple):
-    """Outcome counts of what a follow-up message follows: the parts of a batch, or a single message."""
+    """How the work before a follow-up message ended: the messages of a batch, or a single message,
+    counted by outcome.
+    """
 
     #: Name of the batch. None if the follow-up message follows a single message.
     batch: str | None
     acked: int
     cancelled: int
-    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of preceding messages that ended without success: deleted, purged, discarded, replaced, or acked as dead
+    #: letters.
     lost: int
 
 
@@ -339,8 +346,8 @@ class PendingParts(Model, kw_only=True):
     """Up to 10 parts of a batch that have not completed: leased parts first, then dead letters."""
 
     parts: list[PendingPart]
-    #: False if there may be more pending parts. If true, all other parts counted in `left` are follow-up messages that
-    #: have not been sent yet.
+    #: False if the batch may be waiting for more messages than are listed. If true, the rest of the batch's `left`
+    #: count consists of follow-up messages that have not been sent yet.
     complete: bool = False
 
 
@@ -360,7 +367,7 @@ class QueueConsumer(Model, kw_only=True):
     worker: str
     #: True if the worker has a long poll waiting now.
     waiting: bool = False
-    #: Number of messages that the worker has leased from the current leader.
+    #: Number of messages that the worker has leased since the current leader took over.
     leased: int = 0
     asked_at_ms: int = 0
     #: Number of messages that the worker holds now, and when it leased the oldest of them.
@@ -387,7 +394,7 @@ class Cause(Model, kw_only=True):
     help: str = ""
     #: When the condition began, or None if that is unknown.
     since_ms: int | None = None
-    #: A one-line summary, for a cause that affects all queues. None for other causes.
+    #: A one-line summary, if the finding affects all queues. None for other findings.
     headline: str | None = None
     queue: str | None = None
     schedule: str | None = None
@@ -399,7 +406,7 @@ class Cause(Model, kw_only=True):
     message: str | None = None
     group: str | None = None
     reason: str | None = None
-    #: Number of messages that this cause holds up.
+    #: Number of messages that are waiting because of this problem.
     waiting: int | None = None
 
 
@@ -435,7 +442,7 @@ class Producers(Model, kw_only=True):
 class Causes(Model, kw_only=True):
     #: Sorted by severity, worst first.
     causes: list[Cause]
-    #: Types of causes that are muted for the queue. Empty in the response for all queues.
+    #: Types of diagnostic findings that are muted for the queue. Empty in the response for all queues.
     muted: list[str] = []
 
 
@@ -518,7 +525,7 @@ class Reason(Model, kw_only=True):
     #: When the first and the last of these messages entered the queue.
     first_at_ms: int = 0
     last_at_ms: int = 0
-    #: True if the reasons of the other messages differ from the sample in numbers or ids.
+    #: True if the other messages in this count have a reason that differs from the sample in numbers or ids.
     varies: bool = False
 
 
@@ -587,8 +594,8 @@ class ClusterNode(Model, kw_only=True):
     version: str | None = None
     #: How long the node has not responded. None if it responds.
     silent_seconds: float | None = None
-    #: True if the node announced its shutdown and has not started again. None if unknown: a 0.4.0 node reports that for
-    #: older nodes.
+    #: True if the node announced its shutdown and has not started again. None if unknown, which is what a node of
+    #: version 0.4.0 reports for older peers.
     stopping: bool | None = False
     #: Number of times that a node has started on this data folder.
     starts: int | None = None

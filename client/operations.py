@@ -303,7 +303,7 @@ class Operations(SettleOperations):
         With `text`, `filter` or `reason`, a page may be empty although more pages follow: continue until the cursor is
         None.
         """
-        if reason == "":  # an empty parameter would be left out of the query, and all messages would match
+        if reason == "":  # An empty parameter would be left out of the query, so all messages would match.
             raise ValueError("reason must not be empty: give one that `reasons` returns")
         accepts = json.dumps(dict(filter)) if filter else None
         query = {"state": state, "limit": limit, "cursor": cursor, "text": text, "filter": accepts, "reason": reason}
@@ -331,7 +331,7 @@ class Operations(SettleOperations):
         except Refused as error:
             if wait_seconds or error.fields.get("field") != "query.wait":
                 raise
-            # the leader is too old for the `wait` parameter
+            # The leader is too old to know the `wait` parameter. No waiting was requested, so retry without it.
             return await self._get(_message(queue, message_id), Job, "linearizable")
 
     async def story(self, message_id: str) -> MessageStory:
@@ -877,11 +877,12 @@ def _subscription(topic: str, queue: str) -> str:
 
 
 def _decode(data: bytes, kind: type[T]) -> T:
-    # Accept any fields for a TypedDict: newer nodes send more fields, and older nodes fewer.
+    # Decode a TypedDict as a plain dict, without checking its fields, because newer nodes send more fields and older
+    # nodes fewer.
     strict: Any = dict[str, Any] if is_typeddict(kind) else kind
     try:
         return cast("T", msgspec.msgpack.decode(data, type=strict))
     except msgspec.DecodeError as error:
-        # The HTTP status was a success, so the request may have been applied.
+        # The body is unreadable, but the HTTP status was a success, so the request may have been applied.
         what = f"the answer is not from raftq ({error}), it begins with {data[:30]!r}"
         raise OutcomeUnknown(f"{what}: check that the URL is that of a node") from error

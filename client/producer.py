@@ -26,7 +26,8 @@ from raftq.client.validation import check_seconds
 #: once, without retrying, if a request with several messages does not fit into the queue.
 Send = Callable[[str, list[msgspec.Raw], float], Awaitable[list[EnqueuedMessage]]]
 
-#: Only messages that were submitted within this interval share a request, since they must also share a deadline.
+#: Messages share a request only if they were submitted within this many seconds of each other. A request has a single
+#: deadline, which must be close to the deadline of each call.
 _AGE_SECONDS_MAX = 1.0
 
 
@@ -77,7 +78,8 @@ class Producer:
         future: asyncio.Future[EnqueuedMessage] = coalescer.loop.create_future()
         if message.batch is not None and message.dedup_until is not None:
             future.add_done_callback(partial(on_part_enqueued, queue, message))
-        # A timeout of 0 means a single attempt, however long the message waits for its turn.
+        # A timeout of 0 means a single attempt, so the call gets no deadline: it must not expire while it waits behind
+        # earlier requests.
         deadline = coalescer.loop.time() + (self._timeout_seconds or math.inf)
         coalescer.waiting.append(_Call(future, encoded, deadline))
         return future
@@ -92,8 +94,8 @@ class _QueueCoalescer(Coalescer[_Call]):
     def __init__(self, queue: str, send: Send, batching: Batching) -> None:
         super().__init__(batching.messages_max, batching.linger_seconds)
         self._queue, self._send, self._bytes_max = queue, send, batching.bytes_max
-        #: The last request's error, if the cluster was unavailable. Calls that time out while waiting behind that
-        #: request fail with it.
+        #: The previous request's error, if the cluster was unavailable. Calls that timed out while they waited behind
+        #: that request fail with this error.
         self._last_error: Unavailable | None = None
 
     def next_calls(self) -> list[_Call]:
@@ -124,7 +126,8 @@ class _QueueCoalescer(Coalescer[_Call]):
                 return
             middle = len(calls) // 2
             await self.send(calls[:middle])
-            # resume the first half's callers now: the second half may block on a full queue
+            # Give the callers of the first half their results now, since sending the second half may block on a full
+            # queue.
             self.deliver(len(self._undelivered))
             self._last_error = self._last_error or first_error
             await self.send(calls[middle:])

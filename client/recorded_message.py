@@ -30,7 +30,7 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
 
     queue: str | None = None
     topic: str | None = None
-    #: Empty for a follow-up message of another message or of a batch.
+    #: The message id. Empty for a follow-up message (in `then`) of another message or of a batch.
     id: str = ""
     #: Bytes, or a JSON value after serialization: a dataclass has become a dict, and a date a string.
     body: Any = None
@@ -39,8 +39,8 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
     then: list[RecordedMessage] = msgspec.field(default_factory=list)
     #: If true, the body will be the result of the preceding job.
     takes_result: bool = False
-    #: The outcome of the preceding step that triggers this message. None: "succeeded" after a message, and "always"
-    #: after a batch.
+    #: Which outcome of the preceding message or batch triggers this message. None: "succeeded" after a message, and
+    #: "always" after a batch.
     when: When | None = None
 
     def run(self, handler: Callable[..., T], *, progress: Any = None, results: Sequence[Any] | None = None) -> T:
@@ -64,7 +64,9 @@ class RecordedMessage(MessageFields, kw_only=True, forbid_unknown_fields=True):
 
 
 class RecordedLease:
-    """A fake `Leases` for one delivery. Records transactions and progress, and refuses other settlements.
+    """A fake of the client's lease manager (`Leases`), for one delivery in a test.
+
+    It records transactions and progress reports. A plain ack, nack, release or reject raises RuntimeError.
 
     batch_results: the results of the batch that the message follows.
     """
@@ -75,7 +77,8 @@ class RecordedLease:
     def __init__(self, batch_results: Sequence[Any] | None) -> None:
         self._batch_results = batch_results
         self.coding = PayloadCodec()
-        #: The verb and the options with which the message was settled.
+        #: How the message was settled: the verb (ack, nack, release or reject) and its options. None if it is
+        #: unsettled.
         self.settlement: tuple[str, Mapping[str, Any]] | None = None
         #: The last progress that the handler reported.
         self.progress: Any = None

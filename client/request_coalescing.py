@@ -20,8 +20,9 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-#: Number of callers that are resumed at a time. If that many new calls are then waiting, they are sent before the
-#: remaining callers resume. Smaller requests cost more than they gain.
+#: After a response, the waiting callers are resumed in groups of this size. If they have then made enough new calls (at
+#: least this many), the next request is sent before the remaining callers resume. Smaller requests would cost more than
+#: the overlap gains.
 CALLERS_PER_STEP = 500
 
 
@@ -56,7 +57,7 @@ class Coalescer(ABC, Generic[C]):
         return [self.waiting.popleft() for _ in range(min(len(self.waiting), self._calls_max))]
 
     def set_results(self, calls: Sequence[C], results: Iterable[Any]) -> None:
-        """Store one result per call, for later delivery.
+        """Store one result per call. `deliver` later passes the results to the callers' futures.
 
         Raises ValueError if the numbers of calls and results differ.
         """
@@ -69,7 +70,8 @@ class Coalescer(ABC, Generic[C]):
             await self._linger()
             while self.waiting:
                 calls = self.next_calls()
-                # deliver earlier results after two loop iterations, when this request has been sent
+                # Resume the remaining callers of the previous request only after the new request has been sent, so that
+                # the cluster works meanwhile. The nested `call_soon` waits two event loop iterations for that.
                 if self._undelivered:
                     self.loop.call_soon(self.loop.call_soon, self.deliver, len(self._undelivered))
                 await self.send(calls)

@@ -49,10 +49,10 @@ LARGE_BYTES = 512 * 1024
 #: A warning is logged when an operation takes longer than this and has more than a second of its timeout left.
 SLOW_SECONDS = 2.0
 _REMAINING_SECONDS_MIN = 1.0
-#: If a timer fires later than this, the program's event loop was blocked.
+#: If a timer fires more than this many seconds late, the program's event loop is assumed to have been blocked.
 _BLOCKED_SECONDS = 1.0
-#: A request is retried for this fraction of the time that its id stays in the nodes' reply cache. The rest of that time
-#: is a margin for the last attempt.
+#: Nodes deduplicate retries only while they remember the request id. A request is retried for this fraction of that
+#: time, and the rest is a margin for the last attempt.
 RETRY_WINDOW_FRACTION = 0.9
 #: Time reserved for the response to the last attempt: this many seconds, or this fraction of a shorter timeout.
 _LAST_ATTEMPT_SECONDS = 1.0
@@ -144,7 +144,7 @@ class AttemptFailure(NamedTuple):
     #: The server's TLS certificate is not trusted. Retrying will not help.
     untrusted: bool = False
     connected: bool = True
-    #: The reason was reported by a node, so it is more informative than a connection error.
+    #: True if `reason` comes from a node's response, which makes it more informative than a connection error.
     from_node: bool = False
 
 
@@ -169,10 +169,11 @@ class _RetryState:
         #: Time reserved for the last attempt. With a timeout of 0, only `Patience.attempt_seconds` limits the single
         #: attempt.
         self._last_attempt_seconds = last_attempt_seconds or math.inf
-        #: Start of the first attempt that may have been applied. This is wall time, which advances while the computer
-        #: sleeps.
+        #: Start of the first attempt that may have been applied. None if there was no such attempt. This is wall time,
+        #: because the monotonic clock stops while the computer sleeps, but the nodes' memory of the request id still
+        #: expires.
         self._in_doubt_since: float | None = None
-        #: The most recent failure. A redirect never replaces an earlier failure.
+        #: The most recent failure, for the final error. A redirect to the leader does not replace an earlier failure.
         self._last_failure: AttemptFailure | None = None
         #: Number of consecutive attempts that failed because of an untrusted TLS certificate.
         self._untrusted_count = 0
@@ -270,7 +271,9 @@ class RequestSender:
             await asyncio.wait([discovery_task])
 
     def access(self, ca_file: str | Path | None) -> ClusterAccess:
-        """Return the URLs, headers and CA file with which the lease guard process can reach the cluster."""
+        """Return the URLs, headers and CA file for the helper process that extends leases while this process is
+        blocked.
+        """
         headers = {**self._headers, **FORWARD_HEADERS, "Content-Type": "application/json", "Accept": "application/json"}
         return ClusterAccess(
             self.discovery.best_first(), headers, None if ca_file is None else str(Path(ca_file).absolute())
@@ -344,10 +347,10 @@ class RequestSender:
     async def download(
         self, path: str, read_timeout_seconds: float, on_chunk: Callable[[bytes], Awaitable[None]]
     ) -> tuple[str, Response]:
-        """Send a GET request to the first seed node that responds and does not refuse it, and stream the body to
-        `on_chunk`.
+        """Send a GET request, and stream the response body to `on_chunk`.
 
-        Returns that node's URL and the response. A download that has started is not retried. Raises Refused or
+        The URLs that the client was created with are tried in order, until a node responds and does not refuse the
+        request. Returns that node's URL and the response. A download that has started is not retried. Raises Refused or
         Unavailable.
         """
         self._loop.enter()
@@ -357,7 +360,7 @@ class RequestSender:
             if isinstance(found, AttemptFailure | Refused):
                 error = error or (found if isinstance(found, Refused) else Unavailable(found.reason))
                 continue
-            # the probe may have removed a wrong path from the seed URL
+            # `_get_cluster` may have found that the configured URL has a wrong path, and removed that path
             url = url if url in self.discovery.seeds else without_path(url)
             try:
                 exchange = Exchange("GET", url + path, self._headers, None, read_timeout_seconds)
@@ -442,8 +445,9 @@ class RequestSender:
     async def _send_large(self, exchange: Exchange, url: str, seconds: float) -> Response:
         """Send a large request, which can take long if the links between the nodes are slow. Raises NotSent or Lost.
 
-        After the attempt's timeout, keep waiting for up to `seconds`, as long as the node responds to probes and knows
-        a leader. The request is then still being transferred, and a retry would only add to the leader's load.
+        When the normal timeout of an attempt has passed, keep waiting, for `seconds` in total, as long as the node
+        responds to probes and knows a leader. In that case the request is still being transferred, and a retry would
+        only add to the leader's load.
         """
         sending = asyncio.ensure_future(self._transport.send(exchange._replace(timeout_seconds=seconds)))
         try:
@@ -467,9 +471,10 @@ class RequestSender:
                 await self.probe_leader()
 
     async def probe_leader(self) -> None:
-        """Probe a leader that has never responded to this client, before a request waits for it.
+        """If the leader has never responded to this client, check that it is reachable, so that no request has to time
+        out on it.
 
-        Its `api_url` may be reachable only by the other nodes.
+        The `api_url` that the leader advertises may be reachable only by the other nodes.
         """
         leader = self.discovery.leader
         if leader is None or self.discovery.has_responded(leader):
@@ -496,7 +501,8 @@ class RequestSender:
             return outcome if not isinstance(outcome, Response) else msgspec.msgpack.decode(outcome.body, type=Cluster)
         except Distrusted as error:
             return AttemptFailure(str(error), maybe_applied=False, untrusted=True)
-        except Exception:  # this may run in a background task, where an exception would go unnoticed
+        # Catch every error, because this may run in a background task, where an exception would go unnoticed.
+        except Exception:
             return AttemptFailure(f"{url} does not answer", maybe_applied=False)
 
 
@@ -518,9 +524,9 @@ def _classify_response(response: Response, url: str) -> Response | Refused | Att
 
 
 def _corrected_url(response: Response, url: str) -> str | None:
-    """Return the URL without its path if a node responded that the path does not exist.
+    """Return the URL without its path if a raftq node responded with "not found" to a request under that path.
 
-    Otherwise return None: any path in the URL belongs to a proxy.
+    Otherwise return None. The URL then has no path, or its path is assumed to be a proxy's prefix.
     """
     corrected = without_path(url)
     if response.status != 404 or url == corrected or not str(_problem(response).get("type")).endswith("/not-found"):

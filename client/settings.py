@@ -100,7 +100,8 @@ class PauseState(TypedDict):
     """Who paused a queue, and until when."""
 
     source: Literal["operator", "worker"]
-    #: Name of the worker or of the operator's token. None if it is unknown, or without the scope `read`.
+    #: Name of the worker or of the operator's token. None if it is unknown, or if the caller's token lacks the scope
+    #: `read`.
     by: str | None
     since_ms: int | None
     #: None: the queue stays paused until it is resumed.
@@ -216,11 +217,12 @@ class ScheduleState(TypedDict):
     paused: bool
     #: Time of the next tick. None if the schedule is paused or has finished.
     next_at_ms: int | None
-    #: Due time of the last tick that was not skipped.
+    #: Due time of the schedule's last run (tick) that was not skipped.
     last_at_ms: int | None
     #: Number of ticks whose message was enqueued or published.
     ticks: int
-    #: Number of ticks that were missed, or that sent nothing because of `dedup_until`.
+    #: Number of scheduled runs (ticks) that were missed, or whose message was dropped as a duplicate under
+    #: `dedup_until`.
     skipped: int
     #: Number of ticks whose message was refused, and the reason of the last refusal.
     failed: int

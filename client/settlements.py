@@ -20,7 +20,7 @@ RECEIPTS_MAX = 1000
 #: Maximum total size of the job results in one ack request.
 RESULTS_BYTES_MAX = 4 * 1024 * 1024
 _NO_RESULT = msgspec.msgpack.encode(None)
-#: How long nodes remember the id of a lease or settlement request, to deduplicate retries.
+#: How long nodes remember the request id of a lease, ack, nack, release, reject or extend, to deduplicate retries.
 REQUEST_SECONDS = 120.0
 
 Verb = Literal["ack", "nack", "release", "reject", "extend"]

@@ -34,7 +34,8 @@ class Job:
     nack_reason: str | None = None
     progress: Any = None
     dead_letter: DeadLetter | None = None
-    #: The outcome that the job's chain and batch see. None while they are still waiting for it.
+    #: The job's outcome, as its follow-up messages and its batch see it: "acked" for success, and "lost" for any other
+    #: end. None while they are still waiting for the job.
     outcome: Literal["acked", "lost"] | None = None
     result: Any = None
 
@@ -75,7 +76,7 @@ class SimulatedCluster:
     def pending(self, message: RecordedMessage) -> Job | None:
         """Return the job of a message, or None if the message has completed.
 
-        The message's delay starts with the first call.
+        The first call for a message creates its job, and starts its delay in simulated time.
         """
         if message.id in self._final_states:
             return None
@@ -109,7 +110,9 @@ class SimulatedCluster:
         return self._complete(job, "acked")
 
     def mark_dead(self, job: Job, reason: str) -> None:
-        """Record the message as dead, but leave its chain and its batch waiting."""
+        """Record the message's final state as dead, without triggering its follow-up messages or
+        completing its batch.
+        """
         self._final_states[job.message.id] = {"state": "dead", "reason": reason, "nack_reason": job.nack_reason}
 
     def give_up(self, job: Job, reason: str, dead_letter_queue: str | None) -> list[RecordedMessage]:
@@ -143,7 +146,7 @@ class SimulatedCluster:
     def _new_job(self, message: RecordedMessage) -> Job:
         """Create the job and its follow-up jobs.
 
-        Follow-ups join their batches right away, so that those batches wait for them.
+        A follow-up job that belongs to a batch is added to it now, before it is sent, so that the batch waits for it.
         """
         job = Job(message, [])
         if message.batch is not None:
@@ -161,7 +164,8 @@ class SimulatedCluster:
         return job.message
 
     def _complete(self, job: Job, outcome: Literal["acked", "lost"]) -> list[RecordedMessage]:
-        if job.outcome is not None:  # the job's chain was already resolved when the job was dead-lettered
+        # The job's follow-up messages were already sent or dropped when the job was dead-lettered.
+        if job.outcome is not None:
             return []
         job.outcome = outcome
         sent = []
@@ -179,9 +183,11 @@ def _counts(parts: Sequence[Job]) -> dict[str, Attribute]:
 
 
 def _select_followers(then: Sequence[Job], default: When, *, succeeded: bool) -> Iterator[Job]:
-    """Yield the follow-up jobs that this outcome triggers, and drop the others.
+    """Yield the follow-up jobs whose `when` matches the outcome, and drop the others.
 
-    A failure also triggers the error callbacks of the steps that it drops.
+    After a failure, each dropped job counts as failed too, so its own error callbacks are also yielded.
+
+    default: the `when` of a follow-up job that has none.
     """
     for follower in then:
         when = follower.message.when or default

@@ -24,7 +24,8 @@ from raftq.client.transport import Lost, Socket
 T = TypeVar("T")
 
 PROTOCOL = "raftq.v1.msgpack"
-#: Maximum number of operations in flight. Further operations wait. A node reads about as many at a time.
+#: Maximum number of operations in flight on one WebSocket. Further operations wait in the client. A node has about the
+#: same limit for the operations that it reads from one connection.
 IN_FLIGHT_MAX = 1000
 #: Maximum size of a frame with several operations. Nodes accept 8 MiB.
 FRAME_BYTES_MAX = 1024 * 1024
@@ -67,7 +68,8 @@ class Subscription:
         pushed = await self._pushed.get()
         if isinstance(pushed, LeasedMessage):
             return pushed
-        self._pushed.put_nowait(pushed)  # put the end marker back for the next caller
+        # Put the end marker (None or an error) back, so that the next caller gets it too.
+        self._pushed.put_nowait(pushed)
         if pushed is None:
             raise StopAsyncIteration
         raise pushed

@@ -47,8 +47,8 @@ class Server:
     def __enter__(self) -> Server:
         self.folder = Path(tempfile.mkdtemp(prefix="raftq-", dir=_tmpfs_folder()))
         self._log = self.folder / "log"
-        # If this process is killed, a shell deletes the folder once its standard input closes. The node also holds that
-        # pipe open, so the shell waits until both processes have exited.
+        # A shell deletes the folder when its standard input closes, so that the data is removed even if this process is
+        # killed. The node also holds that pipe open, so the shell waits until both processes have exited.
         self._cleaner = subprocess.Popen(  # noqa: S603 - only rm
             ["/bin/sh", "-c", 'read -r _; rm -rf "$0"', self.folder], stdin=subprocess.PIPE, process_group=0
         )
@@ -86,7 +86,7 @@ class Server:
                     client.delete_queue(queue["name"])
                 except NotFound:  # a partition that was already deleted together with its queue
                     pass
-                except Refused:  # a partition can be deleted only with its whole queue
+                except Refused:  # A partition (`name.N`) cannot be deleted alone, so delete its queue `name`.
                     client.delete_queue(queue["name"].rpartition(".")[0])
             has_batches = bool(client.batches())
         if has_batches:

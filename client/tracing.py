@@ -59,7 +59,7 @@ def producer_span(destination: str, count: int = 1) -> Iterator[None]:
 def consumer_span(queue: str, message_id: str, attributes: Mapping[str, Attribute]) -> Iterator[None]:
     """Run the block in the message's trace, and in a consumer span if the program uses OpenTelemetry."""
     carrier = {name: str(attributes[name]) for name in TRACE_FIELDS if name in attributes}
-    # not W3C baggage: the program uses this attribute name for something else
+    # A `baggage` attribute without "=" is not W3C baggage. The program uses that name for something else.
     if "baggage" in carrier and "=" not in carrier["baggage"]:
         del carrier["baggage"]
     with continue_trace(carrier):

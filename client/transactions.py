@@ -83,7 +83,10 @@ def without_field(operation: Mapping[str, Any], field: str) -> Mapping[str, Any]
 
 
 def fields_for_older_node(fields: Mapping[str, Any], unsupported: str) -> dict[str, Any]:
-    """Return the fields without the unsupported one. A pause of the queue becomes a delay of the released messages."""
+    """Return the request fields without the one that an older node does not support.
+
+    If that field is `pause_seconds`, the released messages are delayed for that time instead of pausing their queue.
+    """
     remaining = {name: value for name, value in fields.items() if name != unsupported}
     if unsupported == "pause_seconds" and fields.get(unsupported):
         pause_seconds = min(fields[unsupported], WORKER_PAUSE_SECONDS_MAX)

@@ -178,8 +178,10 @@ class AiohttpTransport:
             raise Lost(str(error) or type(error).__name__) from error
 
     def _ssl(self, url: str) -> ssl.SSLContext | bool:
-        """Return the TLS context for a URL. aiohttp reuses a connection only with the same context, so it never reuses
-        one that an older CA file allowed.
+        """Return the TLS context for an https URL, or True, aiohttp's default, for any other URL.
+
+        A changed CA file yields a new context. aiohttp reuses a connection only with the same context, so it never
+        reuses a connection that was verified against the old file.
         """
         return self._trust.context() if url.startswith("https:") else True
 
@@ -208,8 +210,10 @@ class _OpenSession(NamedTuple):
 
 
 async def _close_with_loop(session: aiohttp.ClientSession) -> AsyncGenerator[None, None]:
-    """Close the session when the event loop shuts down: `asyncio.run` closes async generators before it closes the
-    loop.
+    """An async generator that closes the session when the generator itself is closed.
+
+    `asyncio.run` closes all async generators before it closes the event loop, so the session is closed then at the
+    latest.
     """
     try:
         yield

@@ -66,11 +66,12 @@ class WriteState(msgspec.Struct, kw_only=True):
     form: LineFormat = "bytes"
     #: All bytes of the file before this offset are in the queue.
     offset: int = 0
-    #: Number of the chunk that starts at `offset`.
+    #: Sequence number of the chunk of lines that starts at `offset`. It is part of that chunk's request id.
     batch: int = 0
     #: Number of lines before `offset` that became messages.
     lines: int = 0
-    #: The chunk at `offset` is a long line, and all of its parts are already in its side queue.
+    #: True if the line at `offset` is too long for one message, and all of its pieces are already in the temporary
+    #: queue created for them. Only the message that points to that queue remains to be sent.
     parts_sent: bool = False
     saved_at: float
     finished: bool = False
@@ -134,7 +135,7 @@ class FileWriter:
         """Write the file into the queue. After an error, a later run resumes where this one stopped. Raises FileRefused
         and the client's errors.
 
-        again: start from the beginning, even if the sidecar has a saved state.
+        again: start from the beginning, even if the checkpoint file has a saved state.
         """
         with contextlib.closing(SourceFile(self._path)) as self._source:
             cluster_id = (await self._client.cluster()).cluster_id
@@ -220,7 +221,9 @@ class FileWriter:
                 lines, after = await asyncio.gather(self._send(state, chunk), read_next)
             except NotApplied:
                 if self._is_new and not state.batch and isinstance(chunk, Chunk):
-                    self.sidecar_path.unlink()  # nothing was enqueued, so the next run is free to use other limits
+                    # Nothing was enqueued, so delete the checkpoint file. The next run is then free to use other chunk
+                    # size limits.
+                    self.sidecar_path.unlink()
                 raise
             self._on_step("answered")
             state = state.after(chunk.end, lines)
@@ -235,7 +238,7 @@ class FileWriter:
         return state
 
     async def _send(self, state: WriteState, chunk: Chunk | LongLine) -> int:
-        """Enqueue one chunk or long line, and return the number of messages."""
+        """Enqueue one chunk of lines, or one line that exceeds the body size limit. Return the number of messages."""
         if new_messages := await self._build_messages(state, chunk):
             request_id = f"{state.run}-{state.batch}"
             await self._client.enqueue(
@@ -255,7 +258,10 @@ class FileWriter:
         return messages(json_values(chunk.lines, at_start=not chunk.offset), open_end=chunk.open_end and bool(last))
 
     async def _send_parts(self, state: WriteState, line: LongLine) -> Pointer:
-        """Send the parts of a long line into its side queue, and return the pointer to them."""
+        """Send a line that exceeds the body size limit in pieces, into a temporary queue of its own (the side queue).
+
+        Return the `Pointer` with which a reader finds the pieces.
+        """
         queue = side_queue(self._queue, state.run, state.batch)
         if not state.parts_sent:
             for number, part in enumerate(self._source.parts(line, state.limits.part_bytes)):

@@ -30,8 +30,8 @@ LineFormat = Literal["bytes", "json", "messages"]
 
 _OPEN_END: dict[str, Attribute] = {"raftq_open_end": True}
 _NAME_BYTES_MAX = 128
-#: Pattern of the side queue names that a writer generates. No other name is accepted in a pointer, because the reader
-#: deletes the queue that a pointer names.
+#: Pattern of the names of side queues: temporary queues that each hold the pieces of one oversized line. A message may
+#: point only to a queue with such a name, because the reader deletes that queue after reading the line.
 _SIDE_QUEUE = re.compile(r"[A-Za-z0-9._-]{1,80}\.line-[0-9a-f]{32}-[0-9]{1,12}")
 
 
@@ -51,7 +51,10 @@ class Pointer(msgspec.Struct, frozen=True):
 
 
 class OutputLine(msgspec.Struct, frozen=True):
-    """The line to write for one message, or a pointer to the parts of a long line."""
+    """The line to write for one message.
+
+    For a line that was too long for one message, `content` points to the queue that holds its pieces.
+    """
 
     content: bytes | Pointer
     open_end: bool

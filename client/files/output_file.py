@@ -27,12 +27,13 @@ from raftq.client.files.sidecar import sync_folder, write_all
 from raftq.client.models import LeasedMessage
 
 _BLOCK_BYTES = 1024 * 1024
-#: Number of parts of a long line that are fetched, and held in memory, at a time.
+#: A line that exceeds the body size limit is stored as several messages. This many of them are fetched, and held in
+#: memory, at a time.
 _PAGE_PARTS = 4
 
 
 class SpooledLines(msgspec.Struct, kw_only=True):
-    """Describes the content of the spool file: one line per receipt.
+    """Describes the spool file, which holds leased lines until they are acked: one line per receipt.
 
     Each length includes the line's `\\n`, if it has one.
     """
@@ -41,7 +42,8 @@ class SpooledLines(msgspec.Struct, kw_only=True):
     lengths: list[int]
     #: Indexes of the lines that have no trailing `\\n`.
     open_ends: list[int]
-    #: Receipt of a long line's pointer message -> the side queue with its parts, to delete after the ack.
+    #: For each oversized line: the receipt of its message -> the temporary queue that holds its pieces. That queue is
+    #: deleted after the ack.
     side_queues: dict[str, str]
     crc: int
 
@@ -56,7 +58,7 @@ class Segment(NamedTuple):
 
 
 def segments(lines: SpooledLines, done: Sequence[bool]) -> Iterator[Segment]:
-    """Yield the byte ranges of all spooled lines for which `done` is true.
+    """Yield the byte ranges in the spool file of all lines whose entry in `done` is true, merging adjacent lines.
 
     A line without a trailing `\\n` ends its range.
     """
@@ -77,7 +79,9 @@ def segments(lines: SpooledLines, done: Sequence[bool]) -> Iterator[Segment]:
 
 
 def check_spool(lines: SpooledLines, spool: Path) -> None:
-    """Raises FileRefused unless the spool file has the length and checksum that the sidecar records."""
+    """Raises FileRefused unless the spool file has the length and checksum that were saved in the
+    checkpoint (`lines`).
+    """
     crc = length = 0
     if spool.is_file():
         with spool.open("rb") as file:
@@ -89,9 +93,9 @@ def check_spool(lines: SpooledLines, spool: Path) -> None:
 
 
 class Spooler:
-    """Writes leased messages as lines into the spool file.
+    """Writes leased messages as lines into the spool file, which holds them until they are acked.
 
-    Fetches the parts of long lines, and extends the leases while doing so.
+    An oversized line is fetched in pieces from a separate queue, and the leases are extended meanwhile.
     """
 
     def __init__(self, client: AsyncClient, queue: str, spool: Path, lease_seconds: float, *, json_lines: bool) -> None:
@@ -99,14 +103,16 @@ class Spooler:
         self._json_lines = json_lines
 
     async def write(self, leased: Sequence[LeasedMessage]) -> SpooledLines | None:
-        """Write the messages durably to the spool. Return None if their lease has expired meanwhile.
+        """Write the messages durably to the spool file. Return None if their lease has expired meanwhile.
 
         A message that cannot be written as a line is released, together with all messages after it. Raises NotALine if
-        that is the first message, and FileRefused if parts of a long line are missing although its lease is valid.
+        that is the first message, and FileRefused if pieces of an oversized line are missing although the lease is
+        still valid.
         """
         leased = await self._valid_prefix(leased)
         self._receipts = [message.receipt for message in leased]
-        # If the lease request was a retry, the leases may be old. So the first long line extends them at once.
+        # If the lease request was a retry, its leases may be about to expire. -inf makes `_extend_if_due` extend them
+        # at its first call, when an oversized line is fetched.
         self._extended_at = float("-inf")
         writer = _SpoolWriter(self._spool)
         try:
@@ -146,8 +152,8 @@ class Spooler:
                 writer.add(part)
                 await self._extend_if_due()
         except _PartsMissing as error:
-            # A reader deletes the parts after it has acked the pointer message. If our lease is still valid, no other
-            # reader can have done that, so the parts are really lost.
+            # A reader deletes the pieces of a line only after it has acked the message that points to them. If our
+            # lease of that message is still valid, no other reader can have done so, and the pieces are really lost.
             [extended] = await self._client.extend(self._queue, [receipt], lease_seconds=self._lease_seconds)
             if extended.status == "done":
                 give_up = f"to give up the line: raftq ack {self._queue} {receipt}"
@@ -162,14 +168,14 @@ class Spooler:
 
 
 class _PartsMissing(Exception):
-    """The side queue does not contain the whole line."""
+    """Some pieces of an oversized line are missing from the temporary queue that should hold them."""
 
 
 async def _parts(client: AsyncClient, pointer: Pointer) -> AsyncIterator[bytes]:
-    """Yield the parts of a long line in order.
+    """Yield the pieces of an oversized line in order, from the temporary queue that `pointer` names.
 
-    They are read without a lease, since the pointer message is leased. Raises _PartsMissing, possibly only after the
-    last part.
+    The pieces are read without a lease, since this reader has leased the message that points to them. Raises
+    _PartsMissing, possibly only after the last piece.
     """
     count = line_bytes = 0
     cursor: str | None = None

@@ -56,7 +56,7 @@ from raftq.client.validation import qualified_name, queue_name
 #: Maximum number of lines per lease request, which is also the nodes' limit.
 LINES_MAX = 1000
 LEASE_SECONDS = 60.0
-#: Maximum duration of one long poll. The sidecar is saved after each poll.
+#: Maximum duration of one long poll. The checkpoint file is saved after each poll.
 POLL_SECONDS = 5.0
 #: Poll interval while the queue does not exist, or while none of its messages can be leased.
 CHECK_SECONDS = 1.0
@@ -74,7 +74,8 @@ class ReadState(msgspec.Struct, kw_only=True, rename={"spooled": "held", "side_q
     lines: int = 0
     #: The last line of the file has no trailing `\\n`.
     open_line: bool = False
-    #: Side queues to delete, because the long lines whose parts they hold are now in the file.
+    #: Temporary queues that hold the pieces of oversized lines. Those lines are now in the file, so the queues are to
+    #: be deleted.
     side_queues: list[str] = []
     spooled: SpooledLines | None = None
     saved_at: float = 0.0
@@ -119,7 +120,7 @@ class FileReader:
         return self._path.with_name(self._path.name + ".raftq-read")
 
     def stop(self) -> None:
-        """Stop after the current turn of lease, ack and append."""
+        """Stop once the lines that are currently leased have been acked and appended to the file."""
         self._stop.set()
 
     async def run(self) -> ReadState:
@@ -161,7 +162,9 @@ class FileReader:
         return state
 
     async def _resume(self) -> None:
-        """Complete the turn (lease, ack, append) that an earlier process left unfinished."""
+        """Finish the work of an earlier process that was interrupted: ack the lines that it had spooled, and append
+        them to the file.
+        """
         state, spooled = self._state, self._state.spooled
         self._output.check(state.offset, sum(spooled.lengths) + len(spooled.lengths) if spooled else 0)
         if spooled is not None:
@@ -185,11 +188,16 @@ class FileReader:
                 await self._pause(CHECK_SECONDS)
 
     async def _turn(self, wait_seconds: float) -> bool:
-        """Lease, spool, ack and append one set of lines. Return False if the queue had none."""
+        """Lease a set of lines, save them in the spool file, ack them, and append them to the output file.
+
+        Return False if the queue had none.
+        """
         leased = await self._lease(wait_seconds)
         self._on_step("leased")
         if not leased and self._stop.is_set():
-            return False  # the cancelled request may still lease lines, so the next run repeats it with the same id
+            # The long poll that `stop` cancelled may still lease lines. Leave `turn` unchanged, so that the next run
+            # repeats the request with the same id and gets those lines.
+            return False
         try:
             spooled = await self._spooler.write(leased) if leased else None
         except NotALine as error:
@@ -225,8 +233,8 @@ class FileReader:
             await asyncio.wait((polling, stopping), return_when=asyncio.FIRST_COMPLETED)
             return await (polling if polling.done() else lease())
         except (NotFound, OutcomeUnknown) as error:
-            # If an earlier attempt did lease messages, they were deleted with the queue, so a missing queue counts as
-            # empty.
+            # The queue does not exist, which counts as empty. That is safe even if the response to an earlier attempt
+            # was lost: any messages that the attempt leased were deleted with the queue.
             if not isinstance(error, NotFound) and not isinstance(error.__cause__, NotFound):
                 raise
             await self._pause(min(wait_seconds, CHECK_SECONDS))
@@ -236,7 +244,7 @@ class FileReader:
             stopping.cancel()
 
     async def _settle(self, spooled: SpooledLines) -> None:
-        """Ack the spooled lines, and append those whose ack succeeded to the file."""
+        """Ack the lines in the spool file, and append those whose ack succeeded to the output file."""
         state = self._state
         request_id = f"{state.run}-{state.turn}.ack"
         try:

@@ -24,8 +24,8 @@ State = TypeVar("State")
 
 #: How long nodes cache the replies to requests that a resuming process may have to repeat.
 REPLY_CACHE_SECONDS = 7 * 86_400
-#: Maximum age of a sidecar from which a process may resume by repeating the last request. The margin of one day covers
-#: wrong clocks and slow requests.
+#: Maximum age of a checkpoint file from which a process may resume. Resuming repeats the last request, whose reply must
+#: still be in the nodes' cache. The margin of one day covers wrong clocks and slow requests.
 RESUME_SECONDS_MAX = REPLY_CACHE_SECONDS - 86_400
 
 _FLAGS = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -50,8 +50,8 @@ class Sidecar(Generic[State]):
     def save(self, state: State) -> None:
         """Save the state durably."""
         new = self.path.with_name(self.path.name + ".new")
-        # Only the lock holder gets here. If the temporary file exists, an earlier holder was killed, so it is safe to
-        # truncate.
+        # Only the process that has locked the checkpoint file gets here. If the temporary file exists, it was left by a
+        # process that was killed, so it is safe to truncate.
         fd = os.open(new, _FLAGS | os.O_TRUNC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -21,12 +21,14 @@ _SCAN_BYTES = 1024 * 1024
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
-    """Size limits of chunks. They are saved in the sidecar, so that another version of raftq resumes with the same
-    chunk boundaries.
+    """Size limits for splitting the file into chunks of lines, one per request.
+
+    They are saved in the checkpoint file, so that another version of raftq resumes with the same chunk boundaries.
     """
 
     batch_lines: int = 1000
-    #: The nodes' limit for a message body, and the maximum size of a chunk. Longer lines are sent in parts.
+    #: The nodes' limit for a message body, and the maximum size of a chunk of lines. A longer line is sent as several
+    #: messages of up to `part_bytes` each.
     line_bytes: int = 1024 * 1024
     part_bytes: int = 512 * 1024
 
@@ -54,7 +56,10 @@ class Chunk(msgspec.Struct, frozen=True):
 
 
 class LongLine(msgspec.Struct, frozen=True):
-    """A line that exceeds the body limit, from `offset` to `end`, including its `\\n`. It is read only in parts."""
+    """The position of a line that is too long for one message body: from byte `offset` to `end`, including its `\\n`.
+
+    The content is not stored here, but read from the file piece by piece.
+    """
 
     offset: int
     end: int

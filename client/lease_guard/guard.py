@@ -30,7 +30,8 @@ from raftq.client.lease_guard import process
 from raftq.client.lease_guard.process import EXTENDED, EXTENDED_AT, HEADER, HELD, MEMORY_BYTES, RECORD_BYTES, TEXT_BYTES
 from raftq.client.log import Log
 
-#: Formats and offsets of the leading fields of a `HELD` record, for updating a single field.
+#: Formats and byte offsets for updating a single field of a lease's record in shared memory (`HELD`): the lease number,
+#: the expiry time, and the time after which the lease is no longer extended.
 _NUMBER, _TIME = Struct("<Q"), Struct("<d")
 _UNTIL_AT, _LIMIT_AT = 8, 16
 
@@ -45,7 +46,8 @@ class GuardSlot(NamedTuple):
 
 
 class SharedLeases:
-    """The shared memory through which the client tells its lease guard which leases it holds.
+    """The shared memory in which the client lists its leases for the lease guard, the helper process that extends them
+    while the client is blocked.
 
     Adding a delivery needs no system call. Each process writes only its own fields, which `process.py` defines.
 
@@ -59,9 +61,10 @@ class SharedLeases:
         self._heartbeat_at = monotonic()
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
-        """Store a lease in a free record, or return None if it does not fit.
+        """Store a lease in a free record of the shared memory. Return None if no record is free or `text` is too long.
 
-        text: the queue name, a space and the receipt; or the JSON of a pending lease request instead of the receipt.
+        text: the queue name, a space and the receipt. For a pending lease request, the request's JSON replaces the
+        receipt.
         until: the monotonic time at which the lease expires.
         limit: the monotonic time after which the helper process stops extending the lease, or 0 for no limit.
         """
@@ -139,14 +142,15 @@ class LeaseGuard:
     def __init__(self, access: Callable[[], ClusterAccess]) -> None:
         self._access = access
         self._shortest_seconds = math.inf
-        #: The last configuration line that was sent to the guard process.
+        #: The last line of JSON configuration that was sent to the helper process that extends leases.
         self._last_config = b""
         with shared_file() as file:
             self.leases = SharedLeases(file)
             self._process = _spawn(file.fileno())
         assert self._process.stdin is not None
         os.set_blocking(self._process.stdin.fileno(), False)
-        #: Kills the guard process. Also runs when this object is garbage collected or the program exits.
+        #: Kills the helper process that extends leases. Also runs when this object is garbage collected or the program
+        #: exits.
         self.close = weakref.finalize(self, _kill, self._process, os.getpid())
 
     def add(self, text: str, lease_seconds: float, until: float, limit: float) -> GuardSlot | None:
@@ -177,8 +181,9 @@ class LeaseGuard:
 
 
 def start(access: Callable[[], ClusterAccess]) -> LeaseGuard | None:
-    """Start a lease guard. Return None if this platform cannot start one: leases then expire while the program is
-    blocked.
+    """Start the helper process that extends leases while this process is blocked.
+
+    Return None if this platform cannot start it. Leases then expire while the program is blocked.
     """
     if not hasattr(signal, "pthread_sigmask") or not _can_start_processes():  # on Windows, or under gevent
         return None
@@ -229,6 +234,6 @@ def _interpreter() -> str:
 
 
 def _kill(guard: subprocess.Popen[bytes], owner: int) -> None:
-    if owner == os.getpid():  # a forked child must not kill its parent's guard
+    if owner == os.getpid():  # a forked child must not kill the helper process, which belongs to its parent
         guard.kill()
         guard.communicate()

@@ -19,14 +19,17 @@ from typing import Any, NamedTuple
 
 #: How long this process extends the leases of a blocked parent process, if the job has no timeout of its own.
 SILENT_SECONDS_MAX = 1800.0
-#: This process extends a lease if less than half of it is left and the parent has sent no heartbeat for a quarter of
-#: it. A responsive parent would have extended the lease long before.
+#: This process extends a lease when less than REMAINING_FRACTION of the lease duration is left, and the parent process
+#: has sent no heartbeat for SILENT_FRACTION of that duration. A responsive parent would have extended the lease long
+#: before.
 REMAINING_FRACTION = 0.5
 SILENT_FRACTION = 0.25
-#: Like REMAINING_FRACTION, for a lease request whose response the blocked parent has not read: this process releases
-#: those messages. The parent extends any lease older than half its length before using it, and so notices the release.
+#: If the parent process is blocked before it has read the response to a lease request, this process releases the leased
+#: messages when less than this fraction of the lease duration is left. The fraction is below 0.5 because the parent
+#: extends any lease that is more than half over before using it. That extension fails, so the parent notices the
+#: release.
 UNREAD_REMAINING_FRACTION = 0.4
-#: Number of checks during the shortest lease.
+#: How many times this process checks the leases within the duration of the shortest lease.
 CHECKS_PER_LEASE = 12
 #: Maximum timeout of a request to a node.
 REQUEST_TIMEOUT_SECONDS_MAX = 5.0
@@ -34,13 +37,17 @@ REQUEST_TIMEOUT_SECONDS_MAX = 5.0
 #: Header of the shared memory: the monotonic time of the parent's last heartbeat, and the offset at which the used
 #: records end.
 HEADER = struct.Struct("<dQ")
-#: Fields that the parent writes in each record (`HELD`): lease number (0: unused); monotonic time at which the lease
-#: expires; monotonic time until which it may be extended (0: no limit); lease length; length of the text that follows.
+#: The shared memory has one record per lease. The parent process writes these fields of it (`HELD`):
+#: - a unique number of the lease, or 0 if the record is unused
+#: - the monotonic time at which the lease expires
+#: - the monotonic time after which it is no longer extended, or 0 if the job has no timeout
+#: - the lease duration in seconds
+#: - the length of the text that follows, at most TEXT_BYTES
 #: The text is the queue name, a space and the receipt. A pending lease request has its JSON instead of a receipt.
 TEXT_BYTES = 440
 HELD = struct.Struct("<QdddH")
-#: Fields that this process writes in each record: the lease number, and the monotonic time until which it has extended
-#: the lease.
+#: Fields that this process writes in a lease's record in shared memory, at byte EXTENDED_AT: the lease number, and the
+#: monotonic time until which it has extended the lease.
 EXTENDED = struct.Struct("<Qd")
 EXTENDED_AT = 496
 RECORD_BYTES = 512
@@ -83,8 +90,8 @@ class Guard:
         self._memory = memory
         #: The latest configuration that the parent process sent on standard input.
         self._access: dict[str, Any] = {}
-        #: Numbers of the records to skip: leases that are gone, and lease requests whose messages the guard has
-        #: released.
+        #: Numbers of the leases that need no more attention: leases that a node refused to extend, and lease requests
+        #: whose messages this process has already released.
         self._gone: set[int] = set()
 
     def run(self) -> None:
@@ -101,12 +108,12 @@ class Guard:
                     import json
 
                     self._access = json.loads(lines[-1])
-            # Also check the parent's pid: a process that the parent forked may hold the pipe open after the parent has
-            # exited.
+            # End of input is not enough to detect the parent's exit, since a process that the parent forked may hold
+            # the pipe open. So also check the parent's pid.
             if self._access and os.getppid() != self._access["process"]:
                 return
             if self._access and not _is_stopped(self._access["process"]):
-                with suppress(Exception):  # an unexpected response must not crash the guard
+                with suppress(Exception):  # an unexpected response from a node must not crash this process
                     self._handle_overdue()
 
     def _handle_overdue(self) -> None:
@@ -133,9 +140,9 @@ class Guard:
                     self._gone.add(lease.number)
 
     def _release_unread(self, request: OverdueLease) -> None:
-        """Release the messages of a lease request whose response the parent has not read.
+        """Release the messages of a lease request whose response the blocked parent process has not read.
 
-        Repeating the request with the same id returns their receipts.
+        To learn their receipts, this process repeats the request with the same request id.
         """
         import json
 
@@ -195,15 +202,16 @@ def _ssl_context(ca_file: str | None) -> Any:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # raises for an empty file
-    # The same flags as in `raftq.trust`, which this process cannot import.
+    # The same flags as in `raftq.tls_trust`. This process cannot import that module, since it runs with the standard
+    # library only.
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context
 
 
 def _is_stopped(process: int) -> bool:
-    """Return whether a signal has stopped the process (Linux only).
+    """Return whether a signal such as SIGSTOP has suspended the process (Linux only).
 
-    The guard then lets its leases expire, so that other workers get the messages.
+    The leases of a suspended parent process are not extended, so that other workers get its messages.
     """
     try:
         with open(f"/proc/{process}/stat", "rb") as file:  # noqa: PTH123 - pathlib is large

@@ -1,8 +1,8 @@
 """A concurrency limit that several handlers of a worker share, with a fair (round robin) order among their queues.
 
-A handler acquires a slot before it leases a message. If its queue is empty, it releases the slot and keeps long-polling
-the queue. So handlers with messages take turns, none starves, and other workers can lease the messages that would
-otherwise wait here.
+The limit has one slot for each job that may run at once. A handler acquires a slot before it leases a message. If its
+queue is empty, it releases the slot and keeps long-polling the queue. So handlers with messages take turns, none
+starves, and other workers can lease the messages that would otherwise wait here.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from collections import deque
 from raftq.client.consumer import Consumer
 from raftq.client.delivery import Delivery
 
-#: How long a leased message waits for a free slot before it is released to its queue.
+#: How long a leased message waits for the concurrency limit to allow another job, before it is released to its queue.
 SLOT_WAIT_SECONDS = 0.5
-#: How long a handler holds a slot while it waits for a message. After that, its queue counts as empty and the slot is
-#: released.
+#: How long a handler reserves a slot of the concurrency limit while it waits for a message. After that, its queue
+#: counts as empty, and the slot is freed for other handlers.
 MESSAGE_WAIT_SECONDS = 0.1
 
 
@@ -27,11 +27,12 @@ class ConcurrencyLimit:
     def __init__(self, count: int | None) -> None:
         self.has_limit = count is not None
         self._free = math.inf if count is None else count
-        #: Handlers that wait for a slot. Those that already hold a message are at the front.
+        #: One future for each handler that waits to start a job. Handlers that have already leased a message are at the
+        #: front.
         self._waiters: deque[asyncio.Future[None]] = deque()
 
     async def next(self, consumer: Consumer) -> tuple[Delivery, bool]:
-        """Return the consumer's next message, and whether a slot was acquired for it.
+        """Return the consumer's next message, and whether a slot of the concurrency limit was acquired for its job.
 
         With a limit, only one task per queue may wait here. Raises the errors of iterating over the consumer.
         """
@@ -48,7 +49,10 @@ class ConcurrencyLimit:
         return await anext(consumer), False
 
     async def try_acquire(self) -> bool:
-        """Acquire a slot for an already leased message. Return False if none becomes free within SLOT_WAIT_SECONDS."""
+        """Acquire a slot of the concurrency limit for a message that is already leased.
+
+        Return False if none becomes free within SLOT_WAIT_SECONDS.
+        """
         try:
             async with asyncio.timeout(None if self._free else SLOT_WAIT_SECONDS):
                 await self._acquire(has_message=True)
@@ -73,7 +77,7 @@ class ConcurrencyLimit:
             raise
 
     def release(self) -> None:
-        """Release a slot, handing it to the next waiting handler if there is one."""
+        """Free one slot of the concurrency limit, and hand it to the next waiting handler if there is one."""
         while self._waiters:
             waiter = self._waiters.popleft()
             if not waiter.done():  # skip waiters that were cancelled

@@ -26,7 +26,8 @@ class Rejected(Exception):
     the text of this exception as the reason."""
 
 
-#: Parts of an error message for users of other task queues, who expect an untyped parameter to receive the body.
+#: Texts for the error that is raised when a handler uses its delivery as if it were the message body. Users of other
+#: task queues expect an untyped parameter to receive the body.
 _NOT_THE_BODY = "this is the delivery, not its body"
 _TAKE_THE_BODY = "Use `.body`, or annotate the parameter of the handler with the type of the body, as `order: dict`"
 
@@ -130,7 +131,10 @@ class HandlerDelivery(Delivery):
         raise AttributeError(f"{_NOT_THE_BODY}: it has no {name!r}. {_TAKE_THE_BODY}", name=name, obj=self)
 
     def finish(self) -> None:
-        """Called by the worker, in any thread, when the handler function has returned. See `Leases.finish`."""
+        """Keep the lease alive past the job's timeout until the message is settled. See `Leases.finish`.
+
+        Called by the worker, in any thread, when the handler function has returned.
+        """
         if self.place is not None:
             self._leases.finish(self._wrapped)
 

@@ -19,7 +19,7 @@ from raftq.client.worker.processes.messages import JobCrashed, RemoteTraceback
 #: Maximum number of log lines per kind of failure within PERIOD_SECONDS.
 LINES_MAX = 10
 PERIOD_SECONDS = 60.0
-#: Maximum number of messages that are remembered as already reported by `log_stuck`.
+#: `log_stuck` reports a message that is retried forever only once. It remembers at most this many such messages.
 STUCK_MAX = 10_000
 
 _log = Log("raftq.worker")
@@ -40,7 +40,7 @@ class _Period:
 class FailureLog:
     def __init__(self) -> None:
         self._periods: dict[_FailureKey, _Period] = {}
-        #: Queue and id of each message that `log_stuck` has reported, oldest first.
+        #: Queue and id of each message that was already reported as being retried forever, oldest first.
         self._stuck: dict[tuple[str, str], None] = {}
 
     def log(self, delivery: Delivery, error: BaseException, *, is_retried: bool) -> None:
@@ -94,9 +94,10 @@ class FailureLog:
         return asyncio.get_running_loop().call_later(PERIOD_SECONDS, self._roll_over, kind)
 
     def _roll_over(self, kind: _FailureKey) -> None:
-        """Log the number of suppressed failures and start the next period.
+        """Log how many failures of this kind the rate limit has suppressed, and start the next rate limit period.
 
-        After a period without failures, this kind of failure counts as new again.
+        After a period without failures, this kind of failure counts as new again, so its next warning includes a
+        traceback.
         """
         ended = self._periods.pop(kind)
         _log_omitted(kind, ended)

@@ -281,11 +281,13 @@ class EnqueueTarget(NamedTuple):
     queue: str
     #: Converts the body to the handler's parameter type. None if the function takes only the delivery.
     body: BodyConverter | None
-    #: The worker's middlewares. If there are any, they may change a body before the function receives it.
+    #: The worker's middlewares. A middleware may convert a body before the function receives it, so if there are any, a
+    #: body of the wrong type is not refused at enqueue time.
     middlewares: Sized
     #: Returns the `kind` attribute that routes messages to this handler, or None if they need none.
     kind: Callable[[], str | None] = lambda: None
-    #: Returns whether the worker has a codec. A worker without one leaves bodies that look encoded in the queue.
+    #: Returns whether the worker has a codec. A worker without a codec never processes a body that starts with the
+    #: prefix of encoded values, so such a body is refused at enqueue time.
     has_codec: Callable[[], bool] = lambda: True
 
     def prepare_enqueue(self, bodies: tuple[Any, ...], options: dict[str, Any]) -> Callable[[Any], Any]:
@@ -372,7 +374,8 @@ def _with_options(message: NextMessage, options: Mapping[str, Any]) -> NextMessa
     unset = NewMessage(body=None)
     fields = structs.asdict(message)
     fields |= {name: value for name, value in options.items() if fields[name] == getattr(unset, name)}
-    # `eta` and `delay_seconds` are alternatives, so either one overrides both shared options
+    # `eta` and `delay_seconds` are alternatives. If the message sets either one itself, ignore both of them in the
+    # options that apply to all messages.
     if message.eta is not None or message.delay_seconds is not None:
         fields |= {"eta": message.eta, "delay_seconds": message.delay_seconds}
     fields["attributes"] = {**(options.get("attributes") or {}), **message.attributes}

@@ -39,9 +39,9 @@ NAMES = tuple(_METHODS)
 
 
 class HandlerMethod(partial[Any]):
-    """A method of a decorated handler.
+    """A method of a decorated handler, such as `enqueue`.
 
-    It is a `partial`, so that `inspect.iscoroutinefunction` inspects the wrapped function.
+    It subclasses `partial`, because `inspect.iscoroutinefunction` looks through a `partial` at the wrapped function.
     """
 
     @classmethod
@@ -62,7 +62,10 @@ class HandlerMethod(partial[Any]):
         return method
 
     def __get__(self, _instance: object, _owner: type | None = None) -> Self:
-        """Defining `__get__` makes `help()` show the object as a function."""
+        """Return the object unchanged.
+
+        This method exists only because it makes `help()` show the object as a function.
+        """
         return self
 
     def __repr__(self) -> str:

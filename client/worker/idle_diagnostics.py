@@ -19,11 +19,12 @@ if TYPE_CHECKING:  # not imported at run time: the CLI's shell completion must n
     from raftq.client.operations import Operations
     from raftq.client.worker.metrics import DeliveryCounts
 
-#: Timeout of the request for the causes.
+#: Timeout of the request that asks a node why a queue delivers no messages.
 REQUEST_TIMEOUT_SECONDS = 2.0
-#: Idle time after which a worker asks for the cause. The interval doubles while it stays idle, up to PAUSE_SECONDS_MAX.
+#: Idle time after which a worker asks the cluster why it gets no messages. The interval doubles while the worker stays
+#: idle, up to PAUSE_SECONDS_MAX.
 IDLE_SECONDS, PAUSE_SECONDS_MAX = 60.0, 960.0
-#: Types of causes that prevent messages from being leased.
+#: Types of the cluster's diagnostic findings (`Cause.type`) that prevent messages from being leased.
 _BLOCKING_CAUSES: Final = (
     "paused",
     "timed-pause",
@@ -34,14 +35,18 @@ _BLOCKING_CAUSES: Final = (
     "lease-limit",
     "all-delayed",
 )
-#: Causes under which messages still arrive from time to time. They are not logged again after each message.
+#: Reasons for an idle queue under which messages still arrive from time to time. Such a reason is logged once, and not
+#: again after each message that gets through.
 _TRANSIENT_CAUSES: Final = ("lease-limit", "timed-pause", "rate-limit", "all-delayed")
 
 _log = Log("raftq.worker")
 
 
 async def known_causes(client: Operations, queue: str | None) -> list[Cause] | None:
-    """Return the causes for one queue, or for all queues. Return None if no node can report them now."""
+    """Return the cluster's findings on why work is stuck, for one queue or, with None, for all queues.
+
+    Return None if no node can report them now.
+    """
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT_SECONDS):
             return await client.causes(queue)
@@ -50,12 +55,12 @@ async def known_causes(client: Operations, queue: str | None) -> list[Cause] | N
 
 
 def blocking_cause(causes: list[Cause] | None) -> Cause | None:
-    """Return the most severe cause that prevents a queue's messages from being leased."""
+    """Return the most severe finding that explains why a queue's messages cannot be leased, or None."""
     return next((cause for cause in causes or () if cause.type in _BLOCKING_CAUSES), None)
 
 
 async def log_idle_causes(client: Operations, queue: str, counts: DeliveryCounts) -> None:
-    """Log the cause whenever the worker has had no deliveries from the queue for a while.
+    """Whenever the worker has had no deliveries from the queue for a while, ask the cluster why, and log the reason.
 
     Runs until it is cancelled.
     """

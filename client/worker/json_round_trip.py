@@ -36,8 +36,9 @@ def first_difference(declared: Any, sent: Any, received: Any) -> str | None:
 def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_record: bool) -> Iterator[str]:
     """Yield the paths at which `received` differs from `sent`.
 
-    in_record: the value is a field of a record (a dataclass, Struct or pydantic model), so validators have already
-    normalized it. Outside of records, validators may legitimately change it.
+    in_record: the value is a field of a dataclass, Struct or pydantic model. Its validators have then already run on
+    the sending side, so any difference is a loss. Elsewhere, the receiver's validators may legitimately change the
+    value.
     """
     if sent == received or _is_plain_form(declared, sent, received):
         return
@@ -54,7 +55,8 @@ def _differences(declared: Any, sent: Any, received: Any, path: str, *, in_recor
         if not _is_instance(received, option):
             yield path
             return
-        # With `use_enum_values`, pydantic replaces enum members with their values, except in defaults.
+        # With `use_enum_values`, pydantic replaces enum members with their values, but not in a field's default. So
+        # `sent` may hold a member where `received` holds its value, and the values are compared.
         uses_values = hasattr(type(sent), "model_fields") and sent.model_config.get("use_enum_values")
         for name, kind in fields.items():
             before, after = getattr(sent, name, msgspec.UNSET), getattr(received, name, msgspec.UNSET)
@@ -222,10 +224,10 @@ def _hints(kind: Any) -> dict[str, Any]:
 
 def _is_equal(sent: Any, received: Any) -> bool:
     if isinstance(sent, datetime) and isinstance(received, datetime) and sent.tzinfo and received.tzinfo:
-        # During the hour that repeats at the end of daylight saving time, datetimes of different zones never compare
-        # equal.
+        # Compare in UTC. During the hour that repeats at the end of daylight saving time, Python treats datetimes of
+        # different zones as unequal even if they are the same instant.
         return sent.astimezone(UTC) == received.astimezone(UTC)
     compare: object = type(sent).__eq__
     if type(sent) is type(received) and compare is object.__eq__ and not isinstance(sent, Enum):
-        return True  # the class defines no `__eq__`, so its instances cannot be compared
+        return True  # the class defines no `__eq__`, so assume that the instances are equal
     return bool(sent == received or (sent != sent and received != received))  # treat NaN as equal to NaN

@@ -23,26 +23,31 @@ from raftq.client.worker.delivery import Rejected
 
 #: Name of the message attribute that selects the handler.
 KIND = "kind"
-#: Name of the attribute that marks a `kind` as written by raftq. Its value is the queue for which the kind is meant, so
-#: the marker has no effect on a dead letter, or on a message with copied attributes.
+#: Name of the attribute that says that raftq, and not the program, has set the message's `kind` attribute. Its value is
+#: the queue that the message was built for. So it is ignored in any other queue, such as a dead-letter queue or a queue
+#: to which a program has copied the attributes.
 MARK = "raftq_kind_for"
-#: A message of an unknown kind is released with this delay, for at most UNKNOWN_SECONDS_MAX. After that, each delivery
-#: counts as a failure.
+#: A message whose `kind` attribute matches no handler is released with this delay, so that a newer worker can take it.
+#: After UNKNOWN_SECONDS_MAX, each further delivery counts as a failure.
 UNKNOWN_DELAY_SECONDS = 10.0
 UNKNOWN_SECONDS_MAX = 3600.0
 
 
 class UnknownKind(Rejected):
-    """This worker has no handler for a message whose kind was written by raftq."""
+    """This worker has no handler for the message's `kind` attribute, but a newer worker may have one.
+
+    Raised only if raftq itself set that attribute, when the message was enqueued through a handler function.
+    """
 
 
 class KindHandler(Protocol):
-    #: The message kind that the handler serves. None: it has no kind, and must be the only handler of its queue.
+    #: The value of the message attribute `kind` that routes messages to this handler. None: the handler has no such
+    #: value, and must be the only handler of its queue.
     kind: str | None
     #: True if the program set `kind` explicitly. Otherwise `kind` is the name of the body's type, and matters only if
     #: the queue has other handlers.
     has_own_kind: bool
-    #: If the handler's body type is a union, the kinds of its members.
+    #: If the handler's body type is a union, the names of its classes, each of which is a valid `kind` attribute.
     member_kinds: frozenset[str]
 
     @property
@@ -56,12 +61,16 @@ H = TypeVar("H", bound=KindHandler)
 
 
 def kind_of(body: Any) -> str | None:
-    """Return the message kind for a body type: the class name, or None if the type is a builtin or not a class."""
+    """Return the `kind` attribute that routes messages with this body type: the class name, or None if the type is a
+    builtin or not a class.
+    """
     return body.__name__ if isinstance(body, type) and body.__module__ != "builtins" else None
 
 
 def member_kinds(body: Any) -> frozenset[str]:
-    """Return the kinds of the classes in a union type, which may be wrapped in `Annotated`."""
+    """Return the `kind` attribute (the class name) of each class in a union type, which may be wrapped
+    in `Annotated`.
+    """
     origin, members = get_origin(body), get_args(body)
     if origin not in (Union, UnionType, Annotated):
         return frozenset()
@@ -95,20 +104,21 @@ def select_handler(queue: str, handlers: Sequence[H], delivery: Delivery) -> H:
 
 
 def may_wait(delivery: Delivery) -> bool:
-    """Return whether a message of an unknown kind may keep waiting for a newer worker.
+    """Return whether a message for which this worker has no handler may keep waiting for a newer worker.
 
-    Both its age and its number of releases must reach the limit. The age alone is not enough, since the message may
-    have been delayed or stuck behind a backlog. Nor is the number of releases, since old nodes ignore the delay of a
-    release.
+    The wait ends when two measures have both reached UNKNOWN_SECONDS_MAX: the message's age, and its number of releases
+    times the delay of each. The age alone is not enough, since the message may have been delayed or queued behind many
+    others. The releases alone are not enough, since old nodes ignore the delay of a release.
     """
     released_seconds = (delivery.deliveries - delivery.failures - 1) * UNKNOWN_DELAY_SECONDS
     return min(released_seconds, time.time() - delivery.enqueued_at_ms / 1000) < UNKNOWN_SECONDS_MAX
 
 
 def with_kind(attributes: Mapping[str, Attribute] | None, kind: str | None, queue: str) -> dict[str, Attribute]:
-    """Return the attributes with `kind` and its marker added.
+    """Return the attributes with `kind` added, which selects the handler. If there is room, also add MARK, which says
+    that raftq has set `kind`.
 
-    Raises ValueError if they already name a different kind.
+    Raises ValueError if the attributes already name a different kind.
     """
     merged = dict(attributes or {})
     if kind is not None and merged.setdefault(KIND, kind) != kind:

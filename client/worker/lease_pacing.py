@@ -27,11 +27,15 @@ class LeasePacer:
     ) -> None:
         self._queue, self._handlers, self._breakers = queue, handlers, breakers
         self._limit, self._stopping = limit, stopping
-        #: While the breaker is open, held by the one task that waits for the next message.
+        #: While the circuit breaker is open, this lock lets only one task at a time wait for the next message.
         self._lock = asyncio.Lock()
 
     async def next(self, consumer: Consumer) -> tuple[Delivery, bool]:
-        """Like `ConcurrencyLimit.next`, but first wait until the breaker allows the next job, holding no slot."""
+        """Return the next message like `ConcurrencyLimit.next`, but first wait until the circuit breaker allows another
+        job.
+
+        That wait does not count against the worker's concurrency limit.
+        """
         breaker = self._breaker()
         if breaker is not None and self._is_paced(breaker):
             async with self._lock:
@@ -51,7 +55,11 @@ class LeasePacer:
         return breaker.state() == "open" and not self._stopping.is_set()
 
     def _breaker(self) -> CircuitBreaker | None:
-        """Look the breaker up for each message, since a notebook can replace or add handlers while the worker runs."""
+        """Return the circuit breaker of the queue's only handler, or None if it has none or the queue has several
+        handlers.
+
+        The result is not cached, since a notebook can replace or add handlers while the worker runs.
+        """
         handler = self._handlers[0]
         if not (seconds := handler.retries.circuit_breaker_seconds):
             return None

@@ -67,7 +67,10 @@ def _by_queue(counts: Counter[str]) -> list[tuple[str, float]]:
 
 
 def _breaker_metric(breakers: Iterable[CircuitBreaker]) -> str:
-    """Breakers with the same labels, such as those of one function for two kinds, are added up."""
+    """Return the gauge of the circuit breakers' states, in Prometheus' text format.
+
+    Breakers with the same labels are added up, for example if one function is registered twice on a queue.
+    """
     counts = Counter[str]()
     for breaker in breakers:
         name, current = breaker.name.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n"), breaker.state()

@@ -28,12 +28,14 @@ from raftq.client.worker.type_conversion import reader, result_reader
 
 #: raftq's types that annotations may use even if the program imports them only under `if TYPE_CHECKING`.
 RAFTQ_TYPES = {"Delivery": Delivery, "SyncDelivery": SyncDelivery}
-#: Attribute that marks a `with_result()` message for a handler that takes bytes. Only with this marker is a text body
-#: decoded as base64.
+#: Attribute that says that the body is the result of the preceding job (`with_result()`), for a handler that takes
+#: bytes. Results are stored as JSON, where bytes become base64 text. Only with this attribute is a text body decoded as
+#: base64.
 RESULT_MARK = "raftq_body_is_result"
 
-#: pydantic error types that depend on the program's own validators or on the current time, so that the worker might
-#: accept the same value. (pydantic's errors about files are recognized by their missing `url`.)
+#: pydantic error types that depend on the program's own validators or on the current time. A body that fails with one
+#: of them at enqueue time might still be valid in the worker. (Errors about files are not listed here, but recognized
+#: by their missing `url`.)
 _NONDETERMINISTIC_ERRORS = re.compile("value_error|assertion_error|.*_(past|future)")
 
 #: Returns one argument of the handler function for a delivery.
@@ -160,12 +162,16 @@ def _varargs_getter(function: Callable[..., Any]) -> ArgumentGetter:
 def _classify_parameter(
     function: Callable[..., Any], parameter: inspect.Parameter, names: Mapping[str, Any], taken: set[str]
 ) -> tuple[str, ArgumentGetter]:
-    """Return the parameter's role and the getter for its argument. The role is `delivery`, `body`, or the parameter's
-    name for an option, which keeps its default.
+    """Return what the parameter receives, and the function that produces its argument.
 
-    A parameter is an option if it has a default, an earlier parameter already has a role, and it cannot be meant for
-    the rest of the message: it is a boolean next to the delivery, its type matches no body, or it is untyped with a
-    default other than None. (A boolean body still goes into a boolean parameter.)
+    The first value is `delivery`, `body`, or the parameter's own name if the parameter is an option that keeps its
+    default. A parameter is an option if it has a default, an earlier parameter already takes the delivery or the body,
+    and one of these applies:
+    - It is a boolean next to the delivery. (It still receives a body that is a boolean.)
+    - No body can be converted into its type.
+    - It has no type, and its default is not None.
+
+    taken: what the earlier parameters receive.
     """
     default, option = parameter.default, (parameter.name, lambda _: parameter.default)
     may_be_option = bool(taken) and default is not parameter.empty
@@ -306,8 +312,8 @@ _LOSSES = (
 
 
 def check_intact(result: Any) -> None:
-    """Raises ValueError if a job's result contains a model that would lose values in JSON on its way to the next job of
-    a chain.
+    """Raises ValueError if a job's result contains an object, such as a pydantic model, that would lose values when it
+    is passed as JSON to the follow-up job.
     """
     pending, seen = [result], set[int]()
     for value in pending:

@@ -32,7 +32,7 @@ def app_context() -> AbstractContextManager[Any]:
     functions may block, or need that thread.
     """
     flask: Any = sys.modules.get("flask")
-    # Use `hasattr`, since another thread may still be importing flask.
+    # Check for the attribute, not only for the module, since another thread may still be importing flask.
     if not hasattr(flask, "has_app_context") or not flask.has_app_context():
         return nullcontext()
     context: AbstractContextManager[Any] = flask.current_app.app_context()
@@ -51,7 +51,7 @@ def error_scope() -> AbstractContextManager[Any]:
 def warn_of_shared_sessions() -> None:
     """Warn if a context variable holds a database session, which all jobs would share.
 
-    Only the program knows how to open a new session.
+    The worker cannot give each job its own session, because only the program knows how to open one.
     """
     types = tuple(found for module, name in _TRANSACTIONAL if (found := getattr(sys.modules.get(module), name, None)))
     for variable, value in copy_context().items():

@@ -19,7 +19,8 @@ from raftq.client.settings import QueueState
 
 #: Default `max_failures` of a queue with a dead-letter queue.
 FAILURES_MAX = 20
-#: A message whose last lease expired gets one more attempt, in which it runs in isolation from other messages.
+#: Number of attempts beyond a handler's `retries`. A message whose last lease expired may have crashed its worker, so
+#: it gets one more attempt with no other job running.
 EXTRA_ATTEMPTS = 1
 #: Delay between retries while no node responds.
 PAUSE_SECONDS = 1.0
@@ -97,8 +98,8 @@ async def _set_dead_letter_queue(client: AsyncClient, queue: str, dead: str, ret
     if state["dead_letter_queue"] is None:
         if state["max_failures"] is not None:
             wanted.pop("max_failures", None)
-        # A queue without deliveries may just have been created by its first message, before the first worker started.
-        # That deserves no warning.
+        # A queue that has never delivered a message may just have been created by its first enqueue, before any worker
+        # could set it up. Its missing dead-letter queue is then logged as info, not as a warning.
         is_new = not (await client.stats(queue))["totals"]["delivered"]
         state = await client.change_queue(queue, wanted)
         level = logging.INFO if is_new else logging.WARNING

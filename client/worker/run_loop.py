@@ -50,12 +50,12 @@ class QueueBinding(NamedTuple):
     """A queue with its handlers, their concurrency, and the options of its consumer."""
 
     queue: str
-    #: One handler per message kind.
+    #: The queue's handlers, one for each value of the message attribute `kind`.
     handlers: list[Handler]
     concurrency: int | None
     options: dict[str, Any]
-    #: A separate client for this queue, whose cluster may be down while the other queues work. None: the worker's
-    #: client.
+    #: A separate client for this queue, which may be in another cluster. That cluster may be down while the other
+    #: queues keep working. None: use the worker's client.
     client: AsyncClient | None = None
 
     @property
@@ -84,11 +84,12 @@ class Limits(NamedTuple):
 
 
 class _QueueTasks:
-    """The tasks that process one queue, and the consumer that they share. When the consumer is closed they share a new
-    one, even if some tasks still handle messages from the old one.
+    """The asyncio tasks that process one queue, and the consumer that they share.
 
-    concurrency: number of tasks that may run a job at once. The other tasks wait for a settlement to complete, or for
-    their turn.
+    When that consumer is closed, a new one replaces it, even if some tasks still handle messages from the old one.
+
+    concurrency: number of tasks that may run a job at once. There can be more tasks than that. The others wait for the
+    response to an ack or nack, or for their turn to run a job.
     """
 
     def __init__(self, limit: ConcurrencyLimit, concurrency: int) -> None:
@@ -105,9 +106,9 @@ class _QueueTasks:
         self.consumer: Consumer | None = None
         #: Held by the one task that polls for the queue while the queue does not exist.
         self.missing = asyncio.Lock()
-        #: Queue numbers (the first part of a message id) for which the queue's settings have been checked. A queue that
-        #: is deleted and created again gets a new number, which is how the worker notices: a waiting long poll does not
-        #: report the deletion.
+        #: The queue's internal numbers for which its settings have been checked. Each message id begins with that
+        #: number, and a queue that is deleted and created again gets a new one. A new number is the worker's only sign
+        #: of this, because a waiting long poll does not report the deletion.
         self.checked_numbers: set[str] = set()
         #: Held by the task that checks the queue's settings.
         self.checking = asyncio.Lock()
@@ -126,7 +127,7 @@ class WorkerRun:
         self._bindings, self._counts = bindings, counts
         self._concurrency, self._grace_seconds = limits.concurrency, grace_seconds
         self._limit = ConcurrencyLimit(limits.total_concurrency)
-        #: Each handler that runs in a child process -> its key.
+        #: Each handler that runs in a child process -> (queue, group keys), by which the child finds the handler.
         self._in_processes = {
             handler: binding.key
             for binding in bindings
@@ -142,8 +143,8 @@ class WorkerRun:
         self._unknown_kinds = RateLimitedLog(_log)
         self._consumers: set[Consumer] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        #: By `QueueBinding.key`: names of the queue settings that the handlers need and that the queue had after its
-        #: setup.
+        #: (queue, group keys) -> names of the queue settings that the handlers need, such as `dead_letter_queue`, and
+        #: that were in place after the worker set the queue up.
         self._settings: dict[tuple[str, tuple[str, ...]], set[str]] = {}
         #: Set when the worker stops leasing messages.
         self.stopping = asyncio.Event()
@@ -339,7 +340,8 @@ class WorkerRun:
 
     async def _consume(self, binding: QueueBinding, queue_tasks: _QueueTasks, consumer: Consumer) -> None:
         while True:
-            # the slot is released when the job returns, so the next job does not wait for the ack
+            # `slot` holds this job's share of the concurrency limits. It is closed as soon as the job returns, so the
+            # next job does not wait for the ack.
             async with AsyncExitStack() as slot:
                 queue_tasks.idle += 1
                 try:
@@ -411,7 +413,7 @@ class WorkerRun:
             case "none":
                 return await handler.handle(delivery, context, on_work_done)
             case "give up":
-                # An expired lease leaves no nack reason, so supply one.
+                # A message whose leases only expired has no nack reason, so build a reason for the dead letter.
                 reason = delivery.nack_reason or f"failed {delivery.failures} times, and may crash workers"
                 return await handler.give_up(delivery, reason, context)
         if self._not_isolating.is_set():
@@ -442,9 +444,11 @@ class WorkerRun:
         self._settings[binding.key] = settings
 
     async def _check_settings(self, binding: QueueBinding, queue_tasks: _QueueTasks, queue_number: str) -> None:
-        """Set the queue up again if it has lost a setting, as after it was recreated.
+        """Set the queue up again if it has lost a setting that its handlers need, as after it was deleted and
+        recreated.
 
-        Called before the first message of each queue number.
+        Called when a message id has a `queue_number` that this worker has not seen. A recreated queue gets a new
+        number.
         """
 
         async def restore(settings: set[str]) -> None:

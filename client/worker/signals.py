@@ -82,14 +82,18 @@ def handle(number: int, handler: Callable[[int, FrameType | None], object]) -> N
 
 
 def exit_cleanly(_number: int, _frame: FrameType | None) -> None:
-    """Signal handler that exits with status 0. For a program that only runs a worker, until that worker has started."""
+    """Signal handler that exits with status 0.
+
+    A program that does nothing but run a worker uses it during startup, until the worker installs its own signal
+    handlers.
+    """
     sys.exit(0)
 
 
 def _is_default_handler(handler: Any) -> bool:
     """Return whether this signal handler is a default, and was not installed by the program.
 
-    `asyncio.run` installs one for SIGINT.
+    The SIGINT handler that `asyncio.run` installs also counts as a default.
     """
     is_of_asyncio = isinstance(getattr(getattr(handler, "func", None), "__self__", None), asyncio.Runner)
     return is_of_asyncio or handler in (signal.SIG_DFL, signal.SIG_IGN, signal.default_int_handler, exit_cleanly)
@@ -130,7 +134,10 @@ def _watch_forks() -> None:
 
 
 def _before_fork() -> None:
-    """Block the signals during a fork. A child that received one before its handlers were restored would lose it."""
+    """Block the signals during a fork.
+
+    Otherwise a signal could reach the child while it still has this module's signal handlers, and would be lost.
+    """
     _forking.blocked = signal.pthread_sigmask(signal.SIG_BLOCK, list(_handlers))
 
 

@@ -39,7 +39,7 @@ Scope = Callable[[], AbstractContextManager[Any]]
 class Outcome(NamedTuple):
     """The return value or the exception of a call.
 
-    Needed because a future cannot hold every exception: it refuses StopIteration.
+    Exceptions are passed in this tuple because `Future.set_exception` refuses StopIteration.
     """
 
     value: Any = None
@@ -175,7 +175,10 @@ def name_of(function: Callable[..., Any]) -> str:
 
 
 async def wait(task: asyncio.Task[Any], seconds: float) -> None:
-    """Wait up to `seconds` for the task to finish. `asyncio.wait` has several times the overhead for a single task."""
+    """Wait up to `seconds` for the task to finish.
+
+    This replaces `asyncio.wait`, which has several times the overhead for a single task.
+    """
     loop = asyncio.get_running_loop()
     waiter = loop.create_future()
 
@@ -226,7 +229,8 @@ def _abandon(task: asyncio.Task[Any], name: str) -> None:
     )
     task.cancel()  # cancel again: the task may have caught only the first cancellation
     asyncio._unregister_task(task)  # otherwise `asyncio.run` would wait for the task at shutdown
-    # Keep the task alive with an extra reference. Python closes an unreferenced coroutine by raising GeneratorExit in
-    # it. This coroutine would catch that too, and never return.
+    # Keep the task from being garbage collected, with an extra reference. Python closes an unreferenced coroutine by
+    # raising GeneratorExit in it. This coroutine has swallowed its cancellation, so it would swallow GeneratorExit too,
+    # and never return.
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(task))
     task.add_done_callback(lambda done: ctypes.pythonapi.Py_DecRef(ctypes.py_object(done)))

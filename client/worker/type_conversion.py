@@ -54,7 +54,8 @@ def result_reader(kind: Any) -> Callable[[Any], Any]:
 def _pydantic_reader(adapter: Any) -> Callable[[Any], Any]:
     """Return a converter that uses a pydantic `TypeAdapter`.
 
-    It accepts both field names, which raftq writes, and aliases, which other programs write. That needs pydantic 2.11.
+    The converter accepts both field names, which raftq writes, and aliases, which other programs write. Accepting both
+    needs pydantic 2.11 or later.
     """
     options = {"by_name": True} if "by_name" in inspect.signature(adapter.validate_python).parameters else {}
 
@@ -62,8 +63,8 @@ def _pydantic_reader(adapter: Any) -> Callable[[Any], Any]:
         try:
             return adapter.validate_python(body, **options)
         except ValueError as error:
-            # Strict models accept the JSON form of a date, tuple or enum only when they parse JSON text, so retry that
-            # way.
+            # A strict pydantic model accepts the JSON form of a date, tuple or enum only when it parses JSON text
+            # itself. So after a type error, encode the body as JSON and validate that text.
             errors: list[Any] = getattr(error, "errors", list)()
             if isinstance(body, bytes) or not any(_WRONG_TYPE.fullmatch(detail["type"]) for detail in errors):
                 raise

@@ -206,10 +206,11 @@ class Worker:
         return register
 
     def _add_binding(self, new: QueueBinding) -> QueueBinding:
-        """Register a handler, alongside the queue's handlers for other message kinds.
+        """Register a handler for a queue, next to any handlers that the queue has for other values of the `kind`
+        attribute.
 
-        Raises ValueError if its messages already have a handler. In a notebook, running the same cell again replaces
-        the handler.
+        Raises ValueError if the same messages already have a handler. In a notebook, running the same cell again
+        replaces the handler instead.
         """
         [handler], groups = new.handlers, new.options["groups"]
         for index, binding in enumerate(self._bindings):
@@ -318,7 +319,7 @@ class Worker:
     def child_program(self, _keys: Iterable[HandlerKey]) -> ChildProgram:
         """Return the handlers and hooks that a child process needs from this worker.
 
-        The child runs the handlers with the given keys.
+        `_keys` has the (queue, group keys) of the handlers that the child runs. Only subclasses use it.
         """
         return ChildProgram(
             {binding.key: binding.handlers for binding in self._bindings}, self._on_start, self._on_stop

@@ -41,11 +41,11 @@ class WorkerClient:
 
     def __init__(self, urls: Callable[[], Urls], patience: Patience | None, codec: Codec | None) -> None:
         self._urls, self._client_options = urls, {"patience": patience, "codec": codec}
-        #: While the worker runs: its process id, with its client and event loop.
+        #: While the worker runs: (its process id, (its client, its event loop)). Otherwise None.
         self._opened: tuple[int, tuple[AsyncClient, WorkerLoop]] | None = None
         self._lock = threading.Lock()
-        #: The client for programs that do not run the worker, with the process id and arguments for which it was
-        #: created.
+        #: The blocking client that is used while the worker is not running in this process, as ((process id, client
+        #: arguments), client). It is replaced when the process id or the arguments change.
         self._separate: tuple[Any, Client] | None = None
 
     @asynccontextmanager
@@ -161,8 +161,10 @@ class WorkerClient:
 
     @property
     def needs_loop(self) -> bool:
-        """Whether requests need an event loop: the worker is not running, and has an AsyncClient with a custom
-        transport, which cannot be copied for other threads.
+        """Whether requests can only be sent from an event loop.
+
+        That is so if the worker is not running and was given an AsyncClient with a custom transport, since no blocking
+        client can be created from such a client.
         """
         urls = self._urls()
         return self._running is None and isinstance(urls, AsyncClient) and urls.arguments is None
@@ -224,9 +226,10 @@ class WorkerClient:
 
 
 class _AsyncEnqueue(HandlerMethod):
-    """`enqueue` of an async handler.
+    """The `enqueue` method of an async handler.
 
-    Outside of an event loop, a coroutine might never be awaited, so the message is sent at once.
+    Inside an event loop it returns a coroutine. Outside of one it sends the message at once and blocks, since a
+    coroutine might never be awaited there.
     """
 
     def __call__(self, /, *bodies: Any, **options: Any) -> Any:
@@ -255,10 +258,12 @@ class _ManyEnqueuedNow(list[EnqueuedMessage], CompletedAwaitable):
 
 
 class EnqueuedNow(EnqueuedMessage, CompletedAwaitable):
-    """The result of an `enqueue` that was sent at once.
+    """The result of an async handler's `enqueue` that was called outside an event loop, and has already sent the
+    message.
 
-    It can also be awaited, like the coroutine that `enqueue` returns inside an event loop. Awaiting it returns a plain
-    `EnqueuedMessage`, since a worker keeps awaiting a handler's return value for as long as it is awaitable.
+    It can still be awaited, like the coroutine that `enqueue` returns inside an event loop. Awaiting it returns a plain
+    `EnqueuedMessage`, and not this object. A worker keeps awaiting a handler's return value for as long as that is
+    awaitable, so it would otherwise never finish.
     """
 
     def __hash__(self) -> int:  # asyncio.gather uses its awaitables as dict keys

@@ -19,7 +19,9 @@ else:
     def __getattr__(name: str) -> Any:
         """Return a public name of the client, or `__all__` for `from raftq import *`.
 
-        Python also calls this for `from raftq import units`, before it imports that module."""
+        Python also calls this for a submodule, as in `from raftq import units`, before it imports the submodule. The
+        `find_spec` check keeps such a call from loading the client.
+        """
         if name == "__all__" or not (name.startswith("_") or find_spec(f"{__name__}.{name}")):
             public = import_module("raftq.client.exports")
             if name == "__all__" or name in public.__all__:

@@ -31,7 +31,9 @@ def _quotas(root: Path) -> Iterator[float]:
         if controllers and "cpu" not in controllers.split(","):
             continue
         mount = root / "sys/fs/cgroup" / ("cpu" if controllers else "")
-        group = mount / path.lstrip("/")  # inside a container, only `mount` may exist, and is then its own cgroup
+        # Inside a container, this path may not exist, and `mount` itself is then the container's cgroup. The walk up
+        # the parents covers that case.
+        group = mount / path.lstrip("/")
         yield from (_quota(each) for each in (group, *group.parents) if each.is_relative_to(mount))
 
 

@@ -1,6 +1,7 @@
 """Encodes possibly large values as msgpack or JSON, raising MemoryError instead of crashing when memory runs out.
 
-In that case `encode` of msgspec 0.23 kills the process with SIGSEGV. Its `encode_into`, which is used here, does not.
+In msgspec 0.23, `encode` kills the process with SIGSEGV when it runs out of memory. `encode_into` does not, so this
+module uses that.
 """
 
 from __future__ import annotations

@@ -9,11 +9,12 @@ from collections import deque
 from contextlib import ExitStack
 
 _HOST = "127.0.0.1"
-#: Candidate ports. Even the peer ports, which are up to 1,000 higher, lie below the system's ephemeral range. So no
-#: outgoing connection takes the port of a node while it restarts.
+#: Candidate ports. They and the peer ports, which are up to 1,000 higher, lie below the range from which the OS picks
+#: ports for outgoing connections. So no such connection takes the port of a node while the node restarts.
 _RANGE = range(10_000, 31_000)
 _TRIES = 10_000
-#: The global `random` would not do: Hypothesis gives it the same seed in every process.
+#: Not the global `random`: Hypothesis seeds that identically in every process, so parallel tests would choose the same
+#: ports.
 _random = random.SystemRandom()
 #: UDP sockets bound to the most recently returned port numbers. They act as locks that stop other processes from
 #: choosing a port whose node has not started yet, or is down.

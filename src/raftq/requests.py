@@ -21,7 +21,7 @@ DELAY_SECONDS_MAX = 366 * DAY_SECONDS
 PERIOD_SECONDS_MAX = 30 * DAY_SECONDS
 LEASE_SECONDS_MAX = DAY_SECONDS // 2
 RETENTION_SECONDS_MAX = 3650 * DAY_SECONDS
-#: The longest pause of a queue that a release can make.
+#: Maximum time for which a worker can pause a queue when it releases a message.
 WORKER_PAUSE_SECONDS_MAX = 3600.0
 NAME_CHARACTERS_MAX = 128
 #: Maximum size of a request id, dedup id, replace key or group key.
@@ -41,7 +41,8 @@ RECEIPT_PATTERN = r"^(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0,17})\.(0|[1-9][0-9]{0
 
 Delay = Annotated[float, Meta(ge=0, le=DELAY_SECONDS_MAX)]
 Period = Annotated[float, Meta(ge=0, le=PERIOD_SECONDS_MAX)]
-#: A value above WORKER_PAUSE_SECONDS_MAX is cut instead of refused, since a refused release would end in a failure.
+#: A pause above WORKER_PAUSE_SECONDS_MAX is shortened instead of refused. If the release were refused, the message
+#: would stay leased and later count as failed.
 PauseSeconds = Annotated[float, Meta(ge=0)]
 Priority = Annotated[int, Meta(ge=0, le=9)]
 #: Duration of a lease. It is at least 1 ms, so that it is never rounded to 0.

@@ -1,6 +1,7 @@
 """Decides whether a node can be restarted safely: the other voters must include a responsive, caught-up majority.
 
-The leader applies this rule. The command line applies it for leaders older than 0.4.0, which do not know it.
+Normally the leader evaluates this rule. Leaders older than 0.4.0 do not know it, so the command line then evaluates it
+itself.
 """
 
 from __future__ import annotations

@@ -62,7 +62,8 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
         return context
     try:
         data = Path(ca_file).read_bytes()
-        if data.startswith(text_files.BYTE_ORDER_MARKS):  # OpenSSL does not find a certificate after a byte-order mark
+        # OpenSSL does not find a certificate after a byte-order mark, so decode the file here and pass its text.
+        if data.startswith(text_files.BYTE_ORDER_MARKS):
             # The newline keeps `cadata` from being empty, which would load the system's certificates.
             context = ssl.create_default_context(cadata=f"{text_files.decode(data)}\n")
         else:
@@ -79,8 +80,9 @@ def create_context(ca_file: str | Path | None) -> ssl.SSLContext:
 def normalize_verify_flags(context: ssl.SSLContext) -> ssl.SSLContext:
     """Make the context accept the same certificates with every version of Python, and return it.
 
-    Since 3.13, Python by default refuses certificates that lack extensions which no check needs and many authorities
-    leave out. It also trusts an intermediate CA in the CA file without its root.
+    Python 3.13 changed two defaults. It refuses certificates without certain extensions, which no check needs and many
+    authorities leave out; that is turned off here. It also trusts an intermediate CA in the CA file without its root;
+    that is turned on here.
     """
     context.verify_flags = (context.verify_flags | ssl.VERIFY_X509_PARTIAL_CHAIN) & ~ssl.VERIFY_X509_STRICT
     return context

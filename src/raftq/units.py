@@ -128,7 +128,10 @@ def _invalid_value(value: str | float, what: str, forms: str) -> ValueError:
 
 
 def _amount(text: str, unit: str, factors: Mapping[str, int]) -> Decimal | None:
-    """Return the amount in the unit whose factor is 1, or None if `text` is invalid, negative or absurdly large."""
+    """Parse `text`, and return its value in the base unit, the one whose entry in `factors` is 1.
+
+    A bare number is in `unit`. Return None if `text` is invalid, negative or absurdly large.
+    """
     try:
         plain = Decimal(text)
     except InvalidOperation:

@@ -60,7 +60,8 @@ def run(connection: Connection, location: WorkerLocation, keys: Collection[Handl
 
     `keys` identify the handlers that this process runs.
     """
-    for number in STOP_SIGNALS:  # a no-op handler instead of SIG_IGN, which programs started by a job would inherit
+    # Ignore the signals with a no-op handler. SIG_IGN would be inherited by the programs that a job starts.
+    for number in STOP_SIGNALS:
         signals.handle(number, lambda *_: None)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     _detach_from_terminal()
@@ -101,7 +102,9 @@ def _exit_with_worker() -> None:
     """Kill this process, and all processes that its handlers have started, when the worker process dies."""
     parent = parent_process()
     assert parent is not None
-    if sys.platform == "linux":  # let the kernel send SIGKILL, which works even while a handler holds the GIL
+    # Have the kernel send SIGKILL to this process group when the pipe from the worker closes. Unlike the `wait` below,
+    # this works even while a handler holds the GIL.
+    if sys.platform == "linux":
         fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpgrp())
         fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
         fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
@@ -146,7 +149,7 @@ def _job_timeout(work: WorkSpec, worker: _WorkerPipe) -> Iterator[None]:
             signal.pthread_kill(main, TIMEOUT_SIGNAL)
             seconds = SIGNAL_RETRY_SECONDS
 
-    # never uninstalled, since the signal may arrive just after the job is done
+    # This signal handler is never uninstalled, since the signal may arrive just after the job is done.
     signal.signal(TIMEOUT_SIGNAL, interrupt)
     threading.Thread(target=watch, args=(work.timeout_seconds,), daemon=True).start()
     try:
@@ -175,10 +178,10 @@ def _call_handler(handlers: Sequence[ChildHandler], job: Job, delivery: RemoteDe
 
 
 class _PipeLock:
-    """Lock for the pipe to the worker, held for a request and its response.
+    """Lock for the pipe to the worker process, held for a request and its response.
 
-    The timeout signal does not interrupt the main thread while it uses the lock. The lock is reentrant, since a log
-    record may be sent while another message is being pickled.
+    While the main thread holds or waits for this lock, the job's timeout signal raises no exception in it. The lock is
+    reentrant, since a log record may be sent while another message is being pickled.
     """
 
     def __init__(self) -> None:

@@ -51,8 +51,9 @@ class ForwardedLogRecord(NamedTuple):
     """A log record of a child process, forwarded to the worker as a dict of its attributes."""
 
     record: dict[str, Any]
-    #: Name of the highest logger whose handlers already processed the record in the child, so that the worker continues
-    #: with its parent. None if there was none.
+    #: Name of the logger nearest to the root whose handlers have already processed the record in the child process. The
+    #: worker passes the record on to that logger's parent, so that it is not logged twice. None if no logger has
+    #: handled the record.
     handled_by: str | None
 
 

@@ -168,8 +168,11 @@ class _Process:
 
         Raises their exceptions, or NotStarted.
         """
-        resource_tracker.ensure_running()  # start the tracker first: in Python 3.11, starting it unblocks signals
-        # the child inherits this mask, and unblocks the signals once it has handlers for them
+        # Start multiprocessing's resource tracker before blocking the signals below. In Python 3.11, starting the
+        # tracker unblocks signals.
+        resource_tracker.ensure_running()
+        # Block the stop signals while the child starts. It inherits this signal mask, and unblocks them once it has
+        # installed its signal handlers.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, child.STOP_SIGNALS)
         try:
             self._process.start()

@@ -27,15 +27,15 @@ class ChildHandler(KindHandler, Protocol):
 class ChildProgram(NamedTuple):
     """The parts of a worker that its child processes need."""
 
-    #: For each queue and set of group keys, one handler per message kind.
+    #: (queue, group keys) -> the handlers of those messages, one for each value of the `kind` attribute.
     handlers: Mapping[HandlerKey, Sequence[ChildHandler]]
     on_start: list[Callable[[], Any]]
     on_stop: list[Callable[[], Any]]
 
 
 class ProgramWorker(Protocol):
-    #: The worker's module and variable as named on the command line. Importing that module may set up what other
-    #: modules need. None: use the first global variable that refers to the worker.
+    #: The module and variable by which the command line named the worker. Child processes import that same module,
+    #: since it may set up what other modules need. None: use the first global variable that refers to the worker.
     place: WorkerLocation | None
 
     def child_program(self, keys: Iterable[HandlerKey], /) -> ChildProgram: ...

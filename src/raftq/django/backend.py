@@ -27,7 +27,8 @@ from raftq.requests import DELAY_SECONDS_MAX
 #: cluster does not respond.
 CLIENT_TIMEOUTS = Patience(timeout_seconds=10, attempt_seconds=3)
 
-#: How long the outbox row of a sent task is kept in addition to `result_seconds`, since the task may wait in its queue.
+#: How long the outbox table keeps the row of a sent task, in addition to `result_seconds`. The row is needed to look up
+#: the result, and the task may wait in its queue before it runs.
 SENT_SECONDS = 86_400.0
 
 DELAY_MAX = timedelta(seconds=DELAY_SECONDS_MAX)
@@ -48,8 +49,8 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     circuit_breaker_seconds: float | None = None
     #: How long a result can be read after the task has finished. None: results are not stored.
     result_seconds: float | None = 86_400.0
-    #: Whether this backend's workers also relay the rows of `outbox.enqueue`. It applies only to the backend `default`,
-    #: or to the first backend if there is no default.
+    #: Whether this backend's workers also send the messages that `outbox.enqueue` has stored in the database. It
+    #: applies only to the backend `default`, or to the first backend if there is no default.
     relay_messages: bool = True
 
     def __post_init__(self) -> None:
@@ -71,7 +72,10 @@ class Options(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
         return 0.0 if self.result_seconds is None else SENT_SECONDS + self.result_seconds
 
     def instructions(self) -> RelayInstructions:
-        """Return what a relay without the project's settings needs to know about a task."""
+        """Return the destination and row retention to store with each task in the outbox table.
+
+        A relay, which sends those tasks to the cluster, may run without the project's Django settings.
+        """
         access = self.access() | {"urls": self.urls, "token": self.token}
         return RelayInstructions(Destination.from_access(access), self.keep_seconds)
 

@@ -45,7 +45,7 @@ class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     def message(self, **options: Any) -> NewMessage:
         """Return a message that calls the task."""
-        # A naive datetime is in the time zone of the process.
+        # `astimezone` interprets a `run_after` without a time zone as the local time of this process.
         priority, eta = task_rows.priority(self.priority), self.run_after and self.run_after.astimezone()
         return NewMessage(body=self, priority=priority, eta=eta, **options)
 
@@ -60,9 +60,9 @@ class Job(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 
 class Done(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """The result stored with the ack of a successful task.
+    """The result that is stored with the ack of a successful task.
 
-    The queue keeps nothing else of the message, so this includes the job.
+    It includes the `Job` (task name and arguments), because the queue discards the message body at the ack.
     """
 
     job: Job
@@ -142,7 +142,8 @@ def _pending_fields(state: models.Job) -> dict[str, Any]:
 def build_done(job: Job, value: Any, result: TaskResult) -> Done:
     """Build the result to store for a task that returned `value`.
 
-    Its arguments are left out if they exceed the size limit. Raises ValueError if the value alone is too large.
+    The task's arguments are left out if they would make the result too large. Raises ValueError if it is too large even
+    without them.
     """
     complete = Done(
         job=job,
@@ -175,7 +176,8 @@ def task_error(error: BaseException) -> TaskError:
 def failure_reason(error: BaseException) -> str:
     """Format the error as the reason of a dead letter: its class, text and source location.
 
-    The location is in the user's code if possible; the TimeoutError of a slow task comes from raftq.
+    The location is the innermost frame outside of raftq, if there is one. The TimeoutError of a slow task, for example,
+    is raised inside raftq.
     """
     text = one_line(error).removeprefix(type(error).__name__)
     frames = traceback.extract_tb(error.__traceback__)
@@ -184,9 +186,10 @@ def failure_reason(error: BaseException) -> str:
 
 
 def _read_error(text: str) -> TaskError:
-    """Parse the reason of a failure into a `TaskError`.
+    """Parse the text of a failure reason into a `TaskError`.
 
-    Only reasons from `failure_reason` include the exception's module.
+    Only a reason that `failure_reason` wrote includes the exception's module. For other reasons, the class is the
+    builtin of that name, or else Exception.
     """
     name = text.partition(":")[0].partition(" ")[0]
     path = name if "." in name else f"builtins.{name if hasattr(builtins, name) else 'Exception'}"

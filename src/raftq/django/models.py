@@ -12,8 +12,8 @@ class OutboxTask(models.Model):
 
     #: Tasks are sent in the order of this number.
     number = models.BigAutoField(primary_key=True)
-    #: Also used as the message's dedup id. `number` would not do, since it may repeat, for example after a backup is
-    #: restored.
+    #: Id of the task's result, and also the dedup id of its message. `number` cannot be the dedup id, since it may
+    #: repeat, for example after a backup is restored.
     result_id = models.UUIDField(unique=True, default=uuid.uuid4, editable=False)
     enqueued_at = models.DateTimeField(auto_now_add=True)
     backend = models.CharField(max_length=128)

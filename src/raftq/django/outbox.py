@@ -20,17 +20,17 @@ from raftq.django.models import OutboxTask
 from raftq.django.tasks_api import TaskError, TaskResult, TaskResultDoesNotExist, TaskResultStatus
 from raftq.outbox import task_rows
 
-#: How long a row is held back for open transactions in other databases. If one of them rolls back, the row is never
-#: released, and expires.
+#: A task's outbox row is not sent while transactions in other databases are still open. If one of them rolls back, the
+#: row is never sent, and is deleted after this time.
 HELD_SECONDS = 86_400.0
 
 
 def put(backend: str, instructions: task_rows.RelayInstructions, queue: str, job: Job) -> str | None:
-    """Store the task and return the id of its result. Outside a transaction, return None: the caller can send the task
-    directly.
+    """Store the task in the outbox table and return the id of its result. Outside a transaction, return None, since the
+    caller can then send the task directly.
 
-    The row is part of the transaction in its own database. If other databases have open transactions, it is also held
-    until they commit. Raises TransactionManagementError if their commit cannot be observed.
+    The row is part of the transaction in the outbox's database. If other databases have open transactions, the task is
+    not sent until they have committed too. Raises TransactionManagementError if their commit cannot be observed.
     """
     own = connections[router.db_for_write(OutboxTask)]
     others = [each for each in connections.all(initialized_only=True) if each is not own and _has_transaction(each)]
@@ -64,7 +64,7 @@ def _has_transaction(connection: Any) -> bool:
 
 
 def _release_after(databases: set[str], row: OutboxTask) -> None:
-    """Let the relay send the row when the transactions of these databases have committed."""
+    """Mark the outbox row as ready to send once the transactions in all of these databases have committed."""
     waiting = set(databases)
 
     def committed(database: str) -> None:

@@ -24,19 +24,20 @@ from raftq.outbox.table_discovery import other_schema_warning, read_catalog
 from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destination
 from raftq.outbox.task_table import TaskTable
 
-#: How long this worker waits after a dedicated relay has disconnected before it takes over its messages, so that the
-#: relay can restart. That relay may have a codec or a namespace that this worker does not know.
+#: This worker leaves the outbox messages to a dedicated relay process (`raftq outbox relay`) while one is connected to
+#: the database, and for this long afterwards, so that the process can restart. That process may have a codec or a
+#: namespace that this worker does not know.
 TAKEOVER_SECONDS = 60.0
-#: How long messages wait for a missing queue to be defined. The queue's worker may be starting, and must define a
-#: setting such as `max_leased_per_group` while the queue is empty.
+#: How long outbox messages for a missing queue wait before sending them creates the queue. The queue's worker may still
+#: be starting, and some settings, such as `max_leased_per_group`, can only be set while the queue is empty.
 DEFINITION_SECONDS = 30.0
 
 _log = Log("raftq.worker")
 
 
 class WorkerScope(NamedTuple):
-    """The outbox rows that all relays of one worker send: the tasks of `backends`, and optionally those of
-    `outbox.enqueue`.
+    """Which outbox rows the relay threads of one worker send: the Django tasks of `backends` and, if `has_messages` is
+    true, the messages stored by `outbox.enqueue`.
     """
 
     backends: frozenset[str]
@@ -47,10 +48,10 @@ class ProjectOutbox(Outbox):
     """The outbox of one task backend, accessed through Django's database connections.
 
     keep_seconds: how long the row of a sent task is kept.
-
-    sends_messages: also serve the rows of `outbox.enqueue`, in the database of the tasks and in the default database.
-
-    surveyed: warn about pending rows outside this scope. It is set for only one relay of a worker.
+    sends_messages: also send the messages stored by `outbox.enqueue`, in the database of the tasks and in the default
+    database.
+    surveyed: all rows that this worker sends. If it is given, pending rows outside of it cause a warning. Only one
+    relay thread of a worker gets it.
     """
 
     def __init__(
@@ -63,7 +64,8 @@ class ProjectOutbox(Outbox):
         self._message_aliases = sorted({self._connection.alias, DEFAULT_DB_ALIAS})
         self._messages: list[Table] = []
         self._next_listing = 0.0
-        #: Database alias -> monotonic time at which this worker takes over from a dedicated relay.
+        #: Database alias -> monotonic time until which this worker leaves that database's outbox messages to a
+        #: dedicated relay process.
         self._takeovers: dict[str, float] = {}
         self._has_checked_settings = surveyed is None
 
@@ -189,16 +191,18 @@ class _DjangoConnection(Connection):
     def may_have_outbox(self) -> bool:
         """Return whether this database can have an outbox.
 
-        A replica does not count, since its rows are its primary's. This never creates an SQLite file.
+        A read replica does not count, since it only mirrors the rows of its primary. This check never creates an SQLite
+        file.
         """
         if self.dialect == "sqlite":
             return Path(self._wrapper.settings_dict["NAME"]).is_file()
         return self.dialect == "postgresql" and not self.execute("SELECT pg_is_in_recovery()")[0][0]
 
     def warn_about_settings(self) -> None:
-        """Warn about SQLite in WAL mode with deferred transactions.
+        """Warn if SQLite is in WAL mode with deferred transactions.
 
-        There the relay cannot detect that a transaction of the project has read and is about to write.
+        In that mode the relay cannot detect an application transaction that has read and is about to write. If the
+        relay writes in between, that transaction fails with "database is locked".
         """
         mode = self._wrapper.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
         if (

@@ -28,7 +28,10 @@ _log = Log("raftq.worker")
 
 
 class TaskWorker(Worker):
-    """aliases: names of the backends in TASKS to serve; by default, all raftq backends. Raises ImproperlyConfigured."""
+    """A worker that runs the tasks of a Django project. Raises ImproperlyConfigured.
+
+    aliases: names of the backends in TASKS to serve; by default, all raftq backends.
+    """
 
     _handler_type = TaskHandler
 
@@ -42,9 +45,11 @@ class TaskWorker(Worker):
     async def run(
         self, *, signals: bool = True, until_empty: bool = False, queues: Sequence[str] = (), processes: bool = True
     ) -> None:
-        """queues: serve only these queues, instead of all in the backends' QUEUES.
+        """Run the tasks, and send those in the outbox, until the worker is stopped.
 
         Raises ValueError if there are no queues, or if several backends have the same queue.
+
+        queues: serve only these queues, instead of all in the backends' QUEUES.
         """
         if not queues and (unnamed := [each.alias for each in self._backends if not each.queues]):
             raise ValueError(
@@ -137,7 +142,8 @@ async def _running_relay(
     if not apps.is_installed("raftq.django"):
         yield
         return
-    from raftq.django.relay import ProjectOutbox, WorkerScope  # its model needs the installed app
+    # Imported here, because that module loads a Django model, which needs the app in INSTALLED_APPS.
+    from raftq.django.relay import ProjectOutbox, WorkerScope
 
     options, all_backends = backend.settings, _backends(())
     main = next((each for each in all_backends if each.alias == "default"), all_backends[0])

@@ -43,10 +43,11 @@ class Connection(ABC):
 
     @abstractmethod
     def send_transaction(self) -> AbstractContextManager[object]:
-        """Return the context in which rows are read, sent, and then deleted or marked.
+        """Return the context in which outbox rows are read, sent, and then deleted or marked as sent.
 
         In PostgreSQL it is a READ COMMITTED transaction, since a read after taking a lock must see the latest rows. In
-        SQLite a transaction would block all writers, so this only raises PermissionError if the file is read-only.
+        SQLite no transaction is opened, since it would block all writers. There this method only raises PermissionError
+        if the file is read-only.
         """
 
     @abstractmethod
@@ -149,7 +150,7 @@ def begin_when_idle(connection: sqlite3.Connection, begin: Callable[[], object])
             try:
                 begin()
                 return
-            except Exception as error:  # Django wraps the errors of sqlite3
+            except Exception as error:  # Not only `sqlite3.Error`, since Django wraps that in its own exception types.
                 if "database is locked" not in str(error):
                     raise
             time.sleep(SQLITE_RETRY_SECONDS)

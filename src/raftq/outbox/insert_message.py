@@ -48,7 +48,9 @@ def enqueue(connection: Any, to: Any, body: Any = UNSET, **options: Any) -> Any:
     try:
         queue, message = message_json.build_message(to, body, options)
     except TypeError as error:
-        if getattr(connection, "new", None):  # the SQLAlchemy session has objects that are not flushed yet
+        # `new` lists the objects of a SQLAlchemy session that are not flushed yet. Their ids are still None, which may
+        # be why the body is invalid.
+        if getattr(connection, "new", None):
             raise TypeError(f"{error}. If the database makes an id in it, call session.flush() before") from None
         raise
     text = message_json.to_json(message)
@@ -92,7 +94,7 @@ def _explain_missing_table() -> Iterator[None]:
 
 def _psycopg_insert(connection: Any) -> str:
     psycopg = sys.modules["psycopg"]
-    # these classes exist since psycopg 3.2
+    # Raw cursors take `$1` placeholders. They exist only since psycopg 3.2, hence the `getattr`.
     raw_cursors = tuple(getattr(psycopg, name, ()) for name in ("RawCursor", "AsyncRawCursor"))
     placeholders = ("$1", "$2", "$3") if issubclass(connection.cursor_factory, raw_cursors) else ("%s", "%s", "%s")
     return insert_statement("postgresql", *placeholders)

@@ -44,7 +44,9 @@ def build_message(to: Any, body: Any, options: dict[str, Any]) -> AddressedMessa
         recipient = EnqueueTarget("outbox", queue_name(to), None, ())
     else:
         recipient = _recipient(to)
-        if recipient is ValueError:  # the handler serves several queues; its `enqueue` raises the error
+        # For a handler that serves several queues, `enqueue` is a stub bound to ValueError. Call it, so that it raises
+        # its explanation.
+        if recipient is ValueError:
             to.enqueue(body)
         if not isinstance(recipient, EnqueueTarget):
             raise TypeError(f"outbox.enqueue() takes a handler of a Worker, or the name of a queue, not {to!r}")
@@ -87,9 +89,9 @@ def to_json(message: NewMessage) -> str:
     fields = _to_fields(message)
     _check_priorities(fields, "")
     text = _encode(fields)
-    text.encode()  # raises an error for a lone surrogate
-    # Skip the full check where possible, since this runs in the application's transaction. A message without options
-    # can only be invalid by nesting too deep, which takes many brackets.
+    text.encode()  # raises UnicodeEncodeError if the text has a lone surrogate, which is not valid in UTF-8
+    # Skip the full check where possible, since it would prolong the application's transaction. A message that has only
+    # a body can be invalid only if that body is nested too deeply, which needs more than DEPTH_MAX opening brackets.
     if fields.keys() != {"body"} or text.count("[") + text.count("{") > DEPTH_MAX:
         _check(from_json(text, 0.0), "")
     return text
@@ -105,8 +107,8 @@ def from_json(text: str, age_seconds: float) -> NewMessage:
         message.delay_seconds = max(message.delay_seconds - age_seconds, 0.0)
     if message.expires_seconds:
         if message.expires_seconds <= age_seconds:
-            # The message expired in the outbox. Delay it past its expiry, so that it becomes a dead letter before any
-            # worker can lease it.
+            # The message expired while it waited in the outbox. Send it with a 1 ms expiry and a 2 ms delay, so that it
+            # becomes a dead letter before any worker can lease it.
             message.delay_seconds = 0.002
         message.expires_seconds = max(message.expires_seconds - age_seconds, 0.001)
     return message

@@ -34,8 +34,10 @@ _log = Log("raftq.worker")
 
 
 class MessageTable(Table):
-    """The message table in one schema. plain_only: leave a row that needs a codec to another relay, together with all
-    later rows of its queue.
+    """The outbox table of messages in one database schema.
+
+    plain_only: the relay has no codec. It leaves a row that must be encrypted with a codec to another relay, together
+    with all later rows of the same queue.
     """
 
     def __init__(self, connection: Connection, schema: str | None, *, plain_only: bool = False) -> None:
@@ -49,7 +51,9 @@ class MessageTable(Table):
         return [queue for (queue,) in self._connection.execute(_QUEUES.format(table=self._table)) if queue not in held]
 
     def waiting_for_codec(self) -> dict[str, int]:
-        """Return the queues whose oldest row needs a codec, with the number of that row."""
+        """Return queue -> number of its oldest pending row, for each queue where that row must be encrypted with a
+        codec.
+        """
         found = self._connection.execute(
             f"SELECT queue, number, id FROM {self._table} WHERE number IN ("
             f"SELECT (SELECT min(number) FROM {self._table} WHERE refusal IS NULL AND queue = queues.queue) "
@@ -64,10 +68,11 @@ class MessageTable(Table):
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row] | None]:
-        """Claim and yield the oldest pending rows.
+        """Yield the oldest pending rows of the queue, or None if another relay is sending them.
 
-        In PostgreSQL, an advisory lock lets one relay serve a queue at a time, which preserves the order; SKIP LOCKED
-        would not. In SQLite, two relays may send the same row; the queue drops the duplicate by its dedup id.
+        In PostgreSQL, an advisory lock lets one relay serve a queue at a time, which preserves the order. SKIP LOCKED
+        would let a second relay send later rows first. In SQLite, two relays may send the same row, and the queue drops
+        the duplicate by its dedup id.
         """
         with self._connection.send_transaction():
             yield self._read(queue, count) if self._connection.dialect == "sqlite" or self._lock(queue) else None
@@ -79,8 +84,8 @@ class MessageTable(Table):
             qualified_name(self._schema, TABLE),
         )
         if is_ours:
-            # This fails in a read-only database and without the DELETE privilege. Rows that cannot be deleted must not
-            # be sent.
+            # Check that rows can be deleted before sending any, since they would otherwise be sent again and again.
+            # This no-op DELETE fails in a read-only database, and without the DELETE privilege.
             self._connection.execute(f"DELETE FROM {self._table} WHERE false")
         return bool(is_ours)
 

@@ -1,10 +1,12 @@
-"""The outbox relay: a thread that sends the rows of an outbox to their queues, each exactly once and in order.
+"""The outbox relay: a thread that sends the rows of an outbox table to their queues, each exactly once and in order.
 
-It deletes or marks rows only after the cluster has stored their messages. If it is killed in between, they are sent
-again with the same dedup ids. Marking them beforehand would take one more commit per request. A row that the cluster
-refuses for its content stays in the table with the reason. After any other error, the rows stay pending. `Outbox` and
-`Table` are the relay's interface to a database. The relay polls, since a notification would slow down the application's
-commits.
+The relay deletes a row, or marks it as sent, only after the cluster has stored its message. If the relay is killed in
+between, the row is sent again with the same dedup id, and the queue drops the duplicate. Marking rows before sending
+them would take one more commit per request.
+
+A row that the cluster refuses for its content stays in the table with the reason. After any other error, the rows stay
+pending. `Outbox` and `Table` are the relay's interface to a database. The relay polls, since a notification would slow
+down the application's commits.
 """
 
 from __future__ import annotations
@@ -33,15 +35,16 @@ BUSY_PAUSE_SECONDS = 0.04
 IDLE_PAUSE_SECONDS = 0.1
 #: Pause before the relay retries after a failure.
 RETRY_SECONDS = 1.0
-#: If sending the claimed rows takes many requests, the relay commits its progress after this time. This plus one
-#: request must stay well below PostgreSQL's idle timeout for the relay's transaction.
+#: If sending the locked outbox rows takes many requests, the relay commits its progress after this time. This time plus
+#: one request must stay well below the timeout after which PostgreSQL aborts the relay's idle transaction.
 COMMIT_SECONDS = 2.0
-#: Interval between two searches for pending rows that this relay does not serve. It doubles from the first value up to
-#: the second.
+#: Initial and maximum interval between two searches for pending outbox rows that this relay does not send, which only
+#: cause a warning. The interval doubles after each search.
 SURVEY_SECONDS = (2.0, 30.0)
 #: Timeout for sending messages. It is short, because the rows of other queues wait meanwhile.
 CLIENT_TIMEOUTS = Patience(timeout_seconds=5)
-#: How long nodes remember the request id of a message whose dedup id is short-lived (`dedup_until`).
+#: How long nodes remember the request id of a message with `dedup_until`. Its dedup id may be forgotten early, so the
+#: request id is what keeps a resent row from being enqueued twice.
 REQUEST_SECONDS = 86_400.0
 #: HTTP statuses which mean that a message in the request is malformed, too large, or invalid.
 CONTENT_ERROR_STATUSES = (400, 413, 422)
@@ -76,7 +79,8 @@ class Table(ABC):
     #: Whether messages are encoded with the client's codec. False if the workers that receive them could not decode
     #: them.
     uses_codec = True
-    #: How long rows wait for their queue to be defined, before the relay creates it by sending them.
+    #: How long the rows for a missing queue wait for a program to define that queue. After that, the relay sends them,
+    #: which creates the queue.
     definition_seconds = 0.0
 
     @abstractmethod
@@ -87,8 +91,8 @@ class Table(ABC):
     def claim_oldest(self, queue: str, count: int) -> AbstractContextManager[Sequence[Row] | None]:
         """Return a context that yields the oldest pending rows of the queue, and stops other relays from sending them.
 
-        It yields None if another relay has claimed them. Raises an error if it can tell that `record_outcomes` would
-        fail.
+        The context yields None if another relay is already sending them. It raises an error if it can tell that the
+        rows could not be deleted or updated after sending.
         """
 
     @abstractmethod
@@ -134,7 +138,8 @@ class _Failure(NamedTuple):
 #: A source of rows: (table name, queue name). An empty name means all tables, or all queues.
 _Source = tuple[str, str]
 _EVERYTHING = ("", "")
-#: Sources that are skipped for the rest of a poll, each with its failure. None: another relay is serving that source.
+#: The (table, queue) pairs that are skipped for the rest of a poll, each with its failure. None instead of a failure
+#: means that another relay is sending those rows.
 _Skipped = dict[_Source, _Failure | None]
 
 
@@ -148,17 +153,20 @@ class Relay(threading.Thread):
         super().__init__(name="raftq-outbox", daemon=True)
         self._outbox, self._client, self._plain_client = outbox, client, plain_client or client
         self._is_stopping = threading.Event()
-        #: For each source whose queue was full: the reduced number of messages per request.
+        #: (table, queue) -> reduced number of messages per request, after that queue was found full.
         self._request_sizes: dict[_Source, int] = {}
-        #: Outcomes that could not be recorded in the database yet. Their rows are not sent again, however long
-        #: recording fails, because the queue forgets their dedup ids after a while.
+        #: Rows that were sent or refused, but could not be deleted or updated in the database yet, by (table, queue).
+        #: They are remembered so that they are never sent again. The queue forgets their dedup ids after a while, so a
+        #: late resend would create duplicates.
         self._unrecorded: dict[_Source, Outcomes] = {}
         self._recorded_rows = 0
-        #: Queue -> monotonic time after which the relay may create it by sending. 0: the queue exists.
+        #: Queue -> monotonic time after which the relay stops waiting for the missing queue, and creates it by sending
+        #: a message. 0: the queue exists.
         self._create_times: dict[str, float] = {}
         #: The failures of the previous poll, so that each is logged only once.
         self._failures: dict[_Source, _Failure] = {}
-        #: The last result of `Outbox.unserved`, and which of its warnings were already logged.
+        #: Warnings about pending rows that this relay does not send, each with the number of the oldest such row at the
+        #: last check; and the warnings that were already logged.
         self._unserved: dict[str, int] = {}
         self._warned: set[str] = set()
 
@@ -207,7 +215,8 @@ class Relay(threading.Thread):
         """
         try:
             found = self._outbox.unserved()
-        except Exception as error:  # if the error affects the served tables, the next poll logs it
+        # Do not log the error here. If it affects the tables that this relay sends from, the next poll logs it.
+        except Exception as error:
             self._outbox.handle_error(error)
             return
         self._warned &= found.keys()
@@ -218,8 +227,9 @@ class Relay(threading.Thread):
         self._unserved = found
 
     def _poll(self, deadline: float, *, is_retry: bool) -> None:
-        """Serve the queues with pending rows round robin, until `deadline`. is_retry: include the sources that failed
-        before.
+        """Send the pending rows of all queues round robin, until the monotonic time `deadline`.
+
+        is_retry: also try the tables and queues that failed in the previous poll.
         """
         skipped: _Skipped = {} if is_retry else {key: why for key, why in self._failures.items() if key != _EVERYTHING}
         try:
@@ -239,7 +249,8 @@ class Relay(threading.Thread):
         return _Failure(type(error), str(error) if isinstance(error, TableMissing) else advice or one_line(error))
 
     def _report(self, failures: dict[_Source, _Failure]) -> None:
-        # Compare only the exception types: the texts may contain counts that change all the time.
+        # To decide whether a failure is new and must be logged, compare only the exception types. The texts may contain
+        # counts that change all the time.
         before, now = ({source: each.kind for source, each in one.items()} for one in (self._failures, failures))
         if now and now != before:
             text = "; ".join(dict.fromkeys(failure.text for failure in failures.values()))
@@ -334,7 +345,9 @@ class Relay(threading.Thread):
 
 
 def _known_outcomes(rows: Sequence[Row], earlier: Outcomes | None) -> Outcomes:
-    """Return the outcomes in `earlier` that belong to these rows."""
+    """Return the outcomes that these rows already have from an earlier attempt, which sent them but could not record
+    that in the database.
+    """
     current = {(row.key, row.id) for row in rows}
     sent, refused = (
         [(row, text) for row, text in some if (row.key, row.id) in current] for some in earlier or ((), ())
@@ -348,8 +361,8 @@ def _send(queue: SyncQueue, rows: Sequence[Row], outcomes: Outcomes) -> None:
     Raises RaftqError.
     """
     deadline = time.monotonic() + COMMIT_SECONDS
-    # With `dedup_until`, a dedup id lasts only until the message is leased or done. Such a message gets its own
-    # request, which a request id makes idempotent.
+    # With `dedup_until`, a dedup id lasts only until the message is leased or done, so it may not catch a resent row.
+    # Such a message is sent in a request of its own, with the row's id as the request id.
     for alone, some in groupby(rows, lambda row: row.id if row.message.dedup_until else None):
         options: Any = {} if alone is None else {"request_id": alone, "request_seconds": REQUEST_SECONDS}
         _send_part(queue, list(some), options, outcomes, deadline)

@@ -13,11 +13,12 @@ from weakref import WeakSet
 if TYPE_CHECKING:
     from sqlalchemy import MetaData, Table
 
-#: The name `raftq_outbox` is taken by an index of Django's outbox, and tables and indexes share a namespace in
-#: PostgreSQL.
+#: The table cannot simply be called `raftq_outbox`. An index of the Django task table has that name, and tables and
+#: indexes share a namespace in PostgreSQL.
 TABLE = "raftq_outbox_messages"
 INDEX = f"{TABLE}_waiting"
-#: Suffix of a row's id if its handler's worker has a codec. Relays of version 0.4.0 treat it as part of the id.
+#: Suffix of a row's id that says that the message must be encrypted, because its handler's worker has a codec. Relays
+#: of version 0.4.0 do not know the suffix, and treat it as part of the id.
 CODEC_SUFFIX = "-codec"
 #: SQL expression that makes PostgreSQL abort an idle transaction, which releases the locks of a relay whose machine has
 #: died.
@@ -80,8 +81,9 @@ def insert_statement(dialect: str, *placeholders: str, table: str = TABLE) -> st
     """Return the INSERT statement for a row. `placeholders` are the driver's parameter markers for id, queue and
     message.
 
-    It does not wake the relay, which polls. A transaction with NOTIFY holds a server-wide lock until it is durable, so
-    commits would wait for each other, and it cannot be prepared for a two-phase commit.
+    The statement deliberately has no NOTIFY to wake the relay, which polls instead. In PostgreSQL, a transaction with
+    NOTIFY holds a server-wide lock until it is durable, so commits would wait for each other. Such a transaction also
+    cannot be prepared for a two-phase commit.
     """
     _check(dialect)
     return f"INSERT INTO {table} (id, queue, message, enqueued_at) VALUES ({', '.join(placeholders)}, {_NOW[dialect]})"

@@ -78,7 +78,9 @@ def _check_atomic(session: Any, engine: Any) -> None:
         if other.engine is engine:
             continue
         has_written = _has_written(other)
-        if has_written is None:  # unknown: assume that it has written, unless the outbox's database has changes
+        # This kind of database cannot tell whether the transaction has written to it. Assume that it has, unless the
+        # session has written to the outbox's own database.
+        if has_written is None:
             has_written = not any(_has_written(each) for each in connections if each.engine is engine)
         if has_written:
             raise ValueError(

@@ -50,8 +50,10 @@ def open_outbox(url: Any) -> SqlOutbox:
 
 
 class SqlOutbox(Outbox):
-    """The outbox of a database that is accessed with plain SQL. schemas: which schemas to serve, as in
-    `PostgresUrl`.
+    """The outbox of a database that is accessed with plain SQL.
+
+    schemas: the PostgreSQL schemas whose outbox tables the relay sends from, or `*` for all. Empty: the tables that
+    `search_path` finds.
     """
 
     def __init__(self, connection: Connection, schemas: Sequence[str]) -> None:
@@ -82,7 +84,8 @@ class SqlOutbox(Outbox):
         return TaskTable(self._connection, entry.schema, self.destination)
 
     def _serves(self, entry: CatalogEntry) -> bool:
-        # the relay's database user may have access only to the message table
+        # Skip an unreadable table of Django tasks, since the relay's database user may have access only to the message
+        # table.
         if entry.name == TASK_TABLE and not entry.is_readable:
             return False
         return "*" in self._schemas or entry.schema in self._schemas if self._schemas else entry.is_visible

@@ -17,8 +17,9 @@ import msgspec
 TASK_TABLE = "raftq_outboxtask"
 #: How long the row of a refused task is kept.
 REFUSED_SECONDS = 30 * 86_400.0
-#: Suffix of the column `backend` if the task's arguments are stored only in `RelayInstructions.arguments`. It hides the
-#: row from older relays, which would send it without arguments.
+#: Suffix of the column `backend` for a task whose arguments contain NUL, which jsonb cannot store. They are then stored
+#: only as text, in `RelayInstructions.arguments`. Older relays would send the task without its arguments, so the suffix
+#: keeps them from finding the row.
 ESCAPED = ":escaped"
 
 
@@ -29,7 +30,8 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
     #: URLs of the cluster. Empty: the cluster named by the environment, whose address may differ from machine to
     #: machine.
     urls: tuple[str, ...] = ()
-    #: Short hash of the token, if no namespace is set and the token therefore determines it.
+    #: Short hash of the token, set only if there is no explicit namespace. The token then determines the namespace, so
+    #: tokens are compared instead.
     token_hash: str | None = None
 
     @classmethod
@@ -51,7 +53,10 @@ class Destination(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RelayInstructions(msgspec.Struct, omit_defaults=True):
-    """What a relay needs to know about a task, but cannot learn from the job or without the project's settings."""
+    """Data stored with a Django task for the relay, the thread that sends outbox rows to the cluster.
+
+    The relay may run without the project's settings, and cannot derive this data from the job.
+    """
 
     destination: Destination
     #: How long the row is kept after the task is due. The row maps the result id to the message id.

@@ -21,7 +21,11 @@ from raftq.outbox.task_rows import ESCAPED, REFUSED_SECONDS, TASK_TABLE, Destina
 
 
 class TaskTable(Table):
-    """The task table in one schema. A backend is served if its newest pending task is for the relay's destination."""
+    """The outbox table of Django tasks in one database schema.
+
+    The relay sends the tasks of a Django backend if that backend's newest pending task is for the relay's own cluster
+    and namespace.
+    """
 
     uses_codec = False
 
@@ -29,7 +33,7 @@ class TaskTable(Table):
         self.name = f"{schema}.{TASK_TABLE}" if schema else TASK_TABLE
         self._connection, self._destination = connection, destination
         self._table = qualified_name(schema, TASK_TABLE).replace("%", "%%")
-        #: Served backend -> how long its rows are kept.
+        #: Each Django backend whose tasks this relay sends -> how long its rows are kept after sending.
         self._keep_seconds: dict[str, float] = {}
 
     def queues(self) -> list[str]:
@@ -67,10 +71,10 @@ class TaskTable(Table):
 
     @contextmanager
     def claim_oldest(self, queue: str, count: int) -> Iterator[Sequence[Row]]:
-        """Yield the oldest pending rows.
+        """Yield the oldest pending rows of the queue.
 
-        In PostgreSQL they are locked, so other relays wait for them. Taking the lock also fails if the rows could not
-        be updated afterwards.
+        In PostgreSQL they are locked with FOR UPDATE, so other relays wait for them. FOR UPDATE also fails if this
+        connection may not update the rows, so no row is sent that could not be marked as sent.
         """
         backends = [backend + suffix for backend in self._keep_seconds for suffix in ("", ESCAPED)]
         has_row_locks = self._connection.dialect == "postgresql"

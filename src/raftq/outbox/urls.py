@@ -50,7 +50,10 @@ def parse(url: Any) -> PostgresUrl | Path:
 
 
 def _sqlite(rest: str) -> Path:
-    """rest: the URL without its scheme, such as `/shop.db`, or `//var/shop.db` for an absolute path."""
+    """Return the file of an SQLite database. Raises ValueError if the URL names no file.
+
+    rest: the URL without its scheme, such as `/shop.db`, or `//var/shop.db` for an absolute path.
+    """
     path, _, query = rest.partition("?")
     if not path.startswith("/") or path == "/":
         raise ValueError("name the file of the database: sqlite:///shop.db, or sqlite:////var/shop.db")
@@ -63,10 +66,10 @@ def _sqlite(rest: str) -> Path:
 
 
 def _postgres(rest: str) -> PostgresUrl:
-    """rest: the URL without its scheme."""
+    """Parse a PostgreSQL URL into libpq parameters and the schemas to serve. `rest` is the URL without its scheme."""
     location, _, query = rest.partition("?")
-    # An unescaped character in a password would make part of it be parsed as a host or port, and appear in the driver's
-    # errors.
+    # Refuse a password with an unescaped special character. Part of it would be parsed as a host or port, and so leak
+    # into the driver's error messages.
     if "@" in location.partition("/")[2] or location.count("@") > 1 or "@" in query or "#" in location:
         raise ValueError("the URL of the outbox has a character that must be escaped: write %40 for @, %2F for /")
     if ":***@" in location:
@@ -78,7 +81,8 @@ def _postgres(rest: str) -> PostgresUrl:
         name, has_value, encoded = pair.partition("=")
         if not has_value:
             raise ValueError(_INVALID)
-        # SQLAlchemy encodes a space as +. For libpq, + is a literal plus, which a password or a path may contain.
+        # SQLAlchemy encodes a space as +, but for libpq + is a literal plus, which a password or a path may contain. So
+        # + is decoded as a space only in `options`.
         name, value = _ALIASES.get(name, name), unquote_plus(encoded) if name == "options" else unquote(encoded)
         if name == "host":
             hosts.append(value)
