@@ -60,7 +60,8 @@ class Api:
         self._idle: asyncio.Event | None = None
         #: Callback for the replica: an applied log entry has changed which messages are ready, so long polls may wake.
         self.on_effects = self.shared.waiters.on_effects
-        #: Callback for the replica: an applied log entry has completed messages whose outcome is stored.
+        #: Callback for the replica: an applied log entry has completed messages whose outcome (acked or dead) is
+        #: stored, so requests that wait for that outcome may wake.
         self.on_completed = self.shared.completions.on_completed
         #: Callback for the replica: another node has sent a one-way message about its long polls.
         self.on_peer_message = self.shared.waiters.on_peer_message
@@ -197,7 +198,8 @@ class Api:
                 return no_leader.response()
         if isinstance(error, Problem):
             if error.fields.get("limit") == REQUESTS_LIMIT:
-                error.__traceback__ = None  # the traceback would keep the request in memory during the delay
+                # Drop the traceback, which would keep the request in memory while the 429 response is delayed.
+                error.__traceback__ = None
                 await self.shared.admission.delay_refusal()
             return error.response()
         if isinstance(error, ReplicaError):
@@ -219,7 +221,10 @@ class Api:
 
 
 def _plan_request(ctx: RequestContext) -> RequestPlan:
-    """Determine route, content types and namespace from the request head. Raises Problem 404, 405 or 422."""
+    """Determine route, content types and namespace from the request line and headers.
+
+    Raises Problem 404, 405 or 422.
+    """
     request = ctx.request
     parameters: list[str] = []
     if sqs.is_aws_request(request, _ROUTES.first_segments):

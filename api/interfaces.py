@@ -45,7 +45,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     linger_seconds: float = 2.0
     #: Idle timeout of a keep-alive connection.
     keepalive_seconds: float = 300.0
-    #: Maximum number of small requests in flight. A large request counts as several.
+    #: Maximum number of requests in flight. A request with a large body counts as several, in proportion to its size.
     requests: int = 320
     #: Memory budget for large requests that are arriving, and for large responses that clients have not read yet.
     held_bytes: int = 256 * 1024 * 1024
@@ -165,7 +165,8 @@ class ClientConnection(Protocol):
 
     #: IP address of the client, or its /64 network for IPv6.
     address: str
-    #: The client that admission control charges the request to: the id of its token, or its address.
+    #: The client whose limits on requests and memory the current request counts against: the id of its token, or its
+    #: address.
     client: str
     #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
     over_limit: bool

@@ -52,7 +52,8 @@ SUBSCRIPTIONS: Final = TOPIC + "/subscriptions"
 SUBSCRIPTION: Final = SUBSCRIPTIONS + "/{queue}"
 SCHEDULE: Final = "/v1/schedules/{schedule}"
 BATCH: Final = "/v1/batches/{batch}"
-#: Second segment of a path -> the kind of resource that the activity log records for changes under that path.
+#: Second segment of a path -> the kind of resource that the log of operator actions records for changes under that
+#: path.
 _KINDS: Final[dict[str, Kind]] = {
     "queues": "queue",
     "topics": "topic",

@@ -68,7 +68,7 @@ async def arrive(ctx: RequestContext) -> Response:
     text = parse_qs((await ctx.read(_FORM_BYTES_MAX)).decode("ascii", "replace")).get("token", [""])[0]
     token = token_format.parse(text)
     if token is None or not _is_cluster_origin(ctx, ctx.request.headers.get(hdrs.ORIGIN, "")):
-        # the browser keeps the URL fragment across the redirect
+        # Open the dashboard without signing in. The browser keeps the URL's `#fragment` across the redirect.
         return Response(status=303, content_type="", headers=[("Location", "../")])
     page = _HANDOVER_PAGE.format(token_format.text(token)).encode()
     return Response(

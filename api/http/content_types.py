@@ -52,7 +52,7 @@ def _format(content_type: str | None) -> str:
 
 
 def _accepted_format(accept: str, default: str) -> str:
-    """Return the first supported format in the `Accept` header. Browsers list none, and get `default`."""
+    """Return the first supported format in the `Accept` header, or `default` if it lists none, as with browsers."""
     for item in accept.split(","):
         media = media_type(item)
         if media == "*/*":

@@ -51,7 +51,8 @@ _EXAMPLES = {
     "message": '{"body": "hello"}',
 }
 
-#: Bytes of the request that a message quotes, and bytes that are inspected on each side of the error.
+#: Number of request bytes that an error message quotes, and number of bytes that are inspected on each side of the
+#: error's position.
 _EXCERPT_BYTES = 24
 _CONTEXT_BYTES = 48
 #: An escaped UTF-16 surrogate without the other half of its pair.
@@ -87,9 +88,10 @@ def decode_problem(error: Exception, data: bytes | None = None, kind: Any = None
 
 
 def as_utf8(text: bytes) -> bytes | None:
-    """Convert JSON text to UTF-8 without a byte-order mark. Return None if it already is, or cannot be decoded.
+    """Convert JSON text to UTF-8 without a byte-order mark.
 
-    Windows programs save UTF-8 with a byte-order mark, or UTF-16.
+    Return None if the text already has that encoding, or cannot be decoded. The conversion is needed because Windows
+    programs save text as UTF-8 with a byte-order mark, or as UTF-16.
     """
     encoding = json.detect_encoding(text)
     if encoding == "utf-8":
@@ -118,7 +120,8 @@ def _explain_invalid_json(text: str, data: bytes) -> str:
 
 
 def _explain_syntax_error(error_text: str, data: bytes, offset: int) -> str:
-    offset -= error_text == "trailing characters"  # msgspec reports the offset after the first trailing byte
+    # For this error, msgspec reports the offset after the first extra byte, so go back by one (True counts as 1).
+    offset -= error_text == "trailing characters"
     start, rest = data[:_CONTEXT_BYTES].lstrip(), data[offset : offset + _CONTEXT_BYTES]
     if start.startswith(b"'"):
         return 'it begins with \'. On Windows, write "{\\"body\\": 1}", or put the JSON into a file and send that.'

@@ -40,8 +40,9 @@ _VARYING_NAMES: Final = (
 _VARYING: Final = re.compile(
     rf"\r\n({'|'.join([*_VARYING_NAMES, *map(str.lower, _VARYING_NAMES)])}): ([!-~][ -~]*)(?<! )(?=\r\n)"
 )
-#: Heads up to this size are also cached with their varying headers. Larger heads have an AWS signature and never
-#: repeat.
+#: A request head (request line and headers) up to this size is cached as a whole, including the headers that vary
+#: between requests. Larger heads contain an AWS signature, which differs in every request, so caching them would not
+#: help.
 _CACHED_HEAD_BYTES_MAX: Final = 512
 #: A request with any of these headers falls back to aiohttp.
 _SLOW_PATH_HEADERS: Final = (
@@ -53,22 +54,24 @@ _SLOW_PATH_HEADERS: Final = (
 )
 _LENGTH_DIGITS_MAX: Final = 9
 _KNOWN: Final = "|".join(f"{name[5:]}:" for name in (NAMESPACE, FORWARD, FORWARDED, FOR, WAITED, WORKER))
-#: Finds an unknown `Raftq-` header, which may be a typo. Such a request falls back to aiohttp, so that
-#: `identifiers.check_headers` sees it. The search is fast because the pattern begins with a literal.
+#: Finds an unknown `Raftq-` header, which may be a typo. Such a request falls back to aiohttp, because only then does
+#: `identifiers.check_headers` check the header names. The pattern omits the `R`, which may be in either case, so that
+#: it begins with a literal. That makes the search fast.
 _UNKNOWN_RAFTQ_HEADER: Final = re.compile(rf"aftq(?!{_KNOWN}|{_KNOWN.lower()})[-_][\w-]*:")
 
 
 class CommonHead(Struct):
-    """The part of a request head that is the same in many requests of a client.
+    """The request line and the headers that are the same in many requests of a client.
 
-    It is parsed once, and they share it.
+    They are parsed once, and all those requests share one instance.
     """
 
     method: str
     target: str
     headers: CIMultiDictProxy[str]
     keep_alive: bool
-    #: The cached `RequestPlan` of the requests with this head. None until the first of them is dispatched.
+    #: The cached `RequestPlan` (route, content types and namespace) of the requests with this request line and these
+    #: headers. None until the first of them is dispatched.
     plan: Any = None
 
 
@@ -131,9 +134,10 @@ def parse(
 
 
 def _parse_head(data: bytes, fields_max: int) -> Head | None:
-    """Build a `Head` from the cached common part and the varying headers. Return None to fall back to aiohttp.
+    """Parse the request line and headers into a `Head`. Return None if aiohttp must parse the request instead.
 
-    A head that has a varying header twice falls back, because the order of the two values would be lost here.
+    The headers that vary between requests (`_VARYING`) are split off, so that the rest can come from a cache. A request
+    that has such a header twice is left to aiohttp, because the order of the two values would be lost here.
     """
     parts = _VARYING.split(data.decode("latin-1"))
     repeated = _parse_common_head("".join(parts[::3]), fields_max - len(parts) // 3)

@@ -6,11 +6,14 @@ from __future__ import annotations
 NAMESPACE = "Raftq-Namespace"
 #: Request header. The value `proxy` makes a follower serve the request instead of redirecting it to the leader.
 FORWARD = "Raftq-Forward"
-#: Set by a node of an older version when it forwards a request over HTTP: the id of that node.
+#: Request header that a node of an older raftq version sets when it forwards a request over HTTP. The value is the id
+#: of that node.
 FORWARDED = "Raftq-Forwarded"
-#: Set on a request that an older node forwards: the original client, to which admission control charges the request.
+#: Request header that a node of an older raftq version sets when it forwards a request. The value identifies the
+#: original client, so that the request counts against that client's limits.
 FOR = "Raftq-For"
-#: Set on a lease that an older node forwards: the seconds that the lease has already waited for messages on that node.
+#: Request header that a node of an older raftq version sets when it forwards a lease request. The value is the number
+#: of seconds for which the request has already waited for messages on that node.
 WAITED = "Raftq-Waited"
 #: Request header of a lease or a stream handshake: the name of the worker, which the dashboard shows.
 WORKER = "Raftq-Worker"

@@ -75,7 +75,7 @@ def queue_key(name: str, field: str = "queue") -> QueueKey:
 
 @lru_cache(8192)
 def _key(namespace: str, name: str) -> QueueKey:
-    """Raises ValueError for an invalid name."""
+    """Return the queue key `namespace/name`. Raises ValueError for an invalid name."""
     if not is_name(name):
         raise ValueError
     return f"{namespace}/{name}"
@@ -145,14 +145,16 @@ def parse_message_id(text: str) -> tuple[int, int, int] | None:
     return None if max(queue_number, number) >= _U63 else (queue_number, priority, number)
 
 
-#: Lookup table that parses and validates a receipt's slot, the index of a message in its lease of at most 1,000.
+#: The last field of a receipt, its slot, is the index of the message within its lease, which has at most 1,000
+#: messages. This table maps each valid slot text to its number, so one lookup both validates and parses it.
 _SLOTS = {str(slot): slot for slot in range(1000)}
 
 
 def parse_receipts(receipts: Sequence[str]) -> dict[int, list[Slots]]:
-    """Group receipts by queue and lease: return queue number -> leases with their slots, in the order of `receipts`.
+    """Parse receipts, and group them by queue and lease, in the order of `receipts`.
 
-    The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
+    Return queue number -> one `Slots` for each lease: the lease id, and the indexes of the receipts' messages within
+    that lease. The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
     """
     queues: dict[int, list[Slots]] = {}
     leases: dict[str, list[int]] = {}
@@ -178,9 +180,9 @@ def _explain_invalid_receipt(text: str) -> str:
 
 
 def _add_lease(queues: dict[int, list[Slots]], lease: str) -> list[int]:
-    """Parse `{queue number}.{lease id}`, add that lease to `queues`, and return its empty slot list.
+    """Parse `{queue number}.{lease id}`, and add that lease to `queues`. Raises ValueError if the text is malformed.
 
-    Raises ValueError.
+    Return the lease's empty list of message indexes (slots), for the caller to fill.
     """
     match = _LEASE(lease)
     queue_number, lease_id = map(int, match.groups()) if match is not None else (_U63, _U63)

@@ -82,8 +82,8 @@ class Problem(Exception):
         self.kind = kind
         self.status, self.title = KINDS[kind]
         self.detail = detail
-        #: Whether the request took effect. None means "no", unless an earlier command of the same request has changed
-        #: something (see `RequestContext.run_handler`).
+        #: Whether the request took effect. None is reported as "no", unless the same request has already committed a
+        #: command that changed something. `RequestContext.run_handler` then reports "unknown" instead.
         self.applied = applied
         self.retry_after = retry_after
         #: Whether to close the connection after the response.
@@ -249,7 +249,7 @@ def from_replica_error(error: replica.ReplicaError) -> Problem:
         case replica.ChangeRefused():
             return Problem("conflict", _sentence(error))
         case replica.OutcomeUnknown():
-            # 503 and not 504, since no gateway timed out.
+            # The status of this problem is 503 (Service Unavailable), not 504, since no gateway timed out.
             cause = f"{error}" or "leadership was lost before a majority confirmed"
             detail = f"This may have taken effect: {cause}. Retry with the same request_id or dedup_id."
             return Problem("outcome-unknown", detail, applied="unknown", retry_after=1)
@@ -279,7 +279,7 @@ def log_fields(error: BaseException) -> dict[str, Any]:
 
 
 def _sentence(error: Exception) -> str:
-    """Return the message of a replica error with a full stop, which these messages lack."""
+    """Return the message of a replica error with a full stop appended, because these messages have none."""
     return f"{error}."
 
 

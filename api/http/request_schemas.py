@@ -88,7 +88,8 @@ class MessageRequest(MessageFields, forbid_unknown_fields=True, gc=False):
     #: cannot hold.
     encoding: Literal["base64", "json"] | None = None
     attributes: RawAttributes | UnsetType = UNSET
-    #: The batch that the message is a part of. The batch must exist, and must not have completed.
+    #: Name of the batch (a set of jobs that complete together) to add the message to. The batch must exist, and must
+    #: not have completed.
     batch: Name | None = None
     #: Follow-up messages, which are sent when this message is acked, or as their `when` says. At most 10 messages, and
     #: at most 16 KiB including their own follow-ups.
@@ -115,7 +116,8 @@ class FollowUpRequest(MessageRequest, forbid_unknown_fields=True, gc=False, kw_o
 
     #: The queue that the message is sent to. It is created if it does not exist.
     queue: Name
-    #: If true, the body is the result of the preceding message, or null if it has none. Not for the `then` of a batch.
+    #: If true, the body is the result that the worker of the preceding message sent with its ack, or null if it sent
+    #: none. Not allowed in the `then` of a batch.
     takes_result: bool = False
     #: The outcome that triggers this message. The default is `succeeded` after a message, and `always` after a batch.
     when: When | None = None
@@ -203,7 +205,7 @@ class QueueRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     rate_limit: RateLimit | None | UnsetType = UNSET
     #: Like `rate_limit`, but for each group key separately. The queue must have `max_leased_per_group`.
     group_rate_limit: RateLimit | None | UnsetType = UNSET
-    #: The time window of `rate_limit` and `group_rate_limit`. The default is 1.
+    #: Length in seconds of the time window of `rate_limit` and `group_rate_limit`. The default is 1.
     rate_seconds: Annotated[float, Meta(ge=0.1, le=3600)] | None | UnsetType = UNSET
     #: Number of partitions, which are queues named `name.0`, `name.1` and so on. It can be set only when the queue is
     #: created.
@@ -389,7 +391,8 @@ class TransactionRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 class ScheduleRequest(GenericSchedule[MessageRequest], frozen=True, kw_only=True, forbid_unknown_fields=True, gc=False):
     """A message and when to send it. Give either `cron` or `interval_seconds`, and either `queue` or `topic`."""
 
-    #: If omitted, a pause made with the pause route stays in effect, and a pause made by an earlier definition ends.
+    #: Whether the schedule is paused. If omitted, a pause made with the pause route stays in effect, but a pause made
+    #: with this field in an earlier definition ends.
     paused: bool | UnsetType = UNSET  # type: ignore[assignment]
 
     BEYOND_TYPES: ClassVar[dict[str, Any]] = {
@@ -413,13 +416,13 @@ class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
     #: Follow-up messages, sent when the batch is done. At most 10, and at most 16 KiB including their own follow-ups.
     then: list[FollowUpRequest] = []
-    #: The batch fails unless it is closed within this time. The default is an hour.
+    #: The batch fails unless it is closed (told that all its jobs were added) within this time. The default is an hour.
     open_seconds: Annotated[float, Meta(gt=0, le=OPEN_MS_MAX / 1000)] = 3600
     #: How long the results of the parts are stored after the batch completes. The default is a day, the maximum.
     result_seconds: Annotated[float, Meta(ge=0, le=RESULTS_MS_MAX / 1000)] = RESULTS_MS_MAX / 1000
-    #: What happens when a part is dead-lettered. wait: the batch does not complete until the dead letter is redriven or
-    #: removed. count: the batch does not wait, and adds the part to its count `lost` of parts that finished without
-    #: success.
+    #: What happens when a job of the batch is dead-lettered. wait: the batch does not complete until the dead letter is
+    #: redriven or removed. count: the batch does not wait, and counts the job in `lost`, the number of jobs that
+    #: finished without success.
     dead: Literal["wait", "count"] = "wait"
     #: Tracing context, added to the attributes of all messages in `then` if they have room. A retry of the request may
     #: have a different trace.
@@ -445,7 +448,9 @@ class AddNodeRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 class GrantRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """A scope, and the queues, topics and schedules that it applies to."""
+    """A permission of a token: a scope (what the token may do), and the queues, topics and schedules that it applies
+    to.
+    """
 
     scope: Scope
     #: The names that the grant covers: one name, or a prefix that ends in `*`. `*` alone means every name.

@@ -48,7 +48,8 @@ class Backoff(ResponseStruct):
 class Pause(ResponseStruct):
     """Who paused a queue, and until when."""
 
-    #: operator: through the pause route. worker: through a release with `pause_seconds`.
+    #: Who paused the queue. operator: someone called the pause route. worker: a worker released a message with
+    #: `pause_seconds`.
     source: Literal["operator", "worker"]
     #: The worker's name, or the name of the operator's token, or the operator's address if there are no tokens. null if
     #: it is unknown, and for a token without the scope `read`.
@@ -109,7 +110,8 @@ class Totals(ResponseStruct):
 class Rate(ResponseStruct):
     """Messages per second for each of the totals."""
 
-    #: Length of the measured period: up to 5 seconds longer than nominal, and shorter soon after the node started.
+    #: Actual length of the measured period. It may be up to 5 seconds longer than the nominal 10 or 60 seconds, and is
+    #: shorter soon after the node started.
     seconds: float
     enqueued: float
     delivered: float
@@ -340,7 +342,7 @@ class ScheduledMessage(MessageContent, kw_only=True):
     #: null: the default delay of the queue applies.
     delay_seconds: float | None
     replace_key: str | None
-    #: If set, a tick enqueues nothing until the message of the previous tick is done, or leased.
+    #: If set, the schedule enqueues no new message until its previous message has reached this state: done, or leased.
     dedup_until: DedupUntil | None
 
 
@@ -366,7 +368,8 @@ class _LeasedFields(StoredMessage, kw_only=True):
     deadline_ms: Milliseconds
     #: The batch that the message is a part of. Omitted if there is none.
     batch: str | UnsetType = UNSET
-    #: True if a batch or a follow-up message needs the job's result: send the result with the ack. Omitted if false.
+    #: True if the job's result is needed, by the job's batch or by a follow-up message: send the result with the ack.
+    #: Omitted if false.
     needs_result: bool | UnsetType = UNSET
 
 
@@ -420,8 +423,8 @@ class MessageStatus(ResponseStruct, kw_only=True):
     cancelled: bool | UnsetType = UNSET
     #: The batch that the message is a part of.
     batch: str | UnsetType = UNSET
-    #: From here on, the fields are the same as in a list of messages. A dead message has the first five of them while
-    #: its dead letter exists.
+    #: This field and the following ones mean the same as in a list of messages. A dead message has only `body`,
+    #: `encoding`, `attributes`, `group` and `dead_letter`, and only while its dead letter exists.
     body: Any = UNSET
     encoding: Literal["base64", "json"] | UnsetType = UNSET
     attributes: dict[str, AttributeValue] | UnsetType = UNSET
@@ -488,7 +491,8 @@ class BulkActionResult(ResponseStruct):
     """The result for one message."""
 
     id: str
-    #: gone: there is no such message. stays: the message is not a dead letter, or its original queue does not exist.
+    #: done: the action was applied. gone: there is no such message. leased: the message is leased, so it was not
+    #: changed. stays: it was not redriven, because it is not a dead letter or its original queue does not exist.
     status: Literal["done", "gone", "leased", "stays"]
 
 
@@ -499,7 +503,9 @@ class BulkActionResponse(ResponseStruct):
 
 
 class EndLeasesResponse(ResponseStruct):
-    """The messages are ready again, and their old receipts are `gone`."""
+    """The leases were ended: their messages are ready again, and settling with an old receipt gets the
+    status `gone`.
+    """
 
     #: Number of messages whose lease was ended.
     messages: Count
@@ -523,11 +529,12 @@ class Schedule(ResponseStruct):
     paused: bool
     #: When the next tick is due. null while the schedule is paused, and after its last tick.
     next_at_ms: Milliseconds | None
-    #: Due time of the latest tick that was not skipped.
+    #: When the schedule was last due to fire, not counting ticks that were skipped.
     last_at_ms: Milliseconds | None
     #: Number of ticks whose message was enqueued or published.
     ticks: Count
-    #: Number of ticks that were missed and not caught up on, or that sent nothing because of `dedup_until`.
+    #: Number of ticks (times at which the schedule was due) that were missed and not made up for later, or that sent
+    #: nothing because of `dedup_until`.
     skipped: Count
     #: Number of ticks whose message was refused: the queue was full, or the topic did not exist.
     failed: Count
@@ -550,18 +557,19 @@ class Batch(ResponseStruct):
     """A batch of jobs (its parts), and how many of the parts have completed."""
 
     name: str
-    #: open: more parts may be added. closed: the batch waits for its parts. done: its follow-up messages were sent.
-    #: failed: it was not closed in time, so nothing was sent.
+    #: open: more jobs may be added. closed: the batch waits for its jobs to complete. done: its follow-up messages were
+    #: sent. failed: it was not closed in time, so nothing was sent.
     state: Literal["open", "closed", "done", "failed"]
-    #: Number of parts added so far.
+    #: Number of jobs added to the batch so far.
     parts: Count
-    #: Number of parts that have not completed.
+    #: Number of the batch's jobs that have not completed.
     left: Count
-    #: Number of parts counted in `left` that are dead letters.
+    #: How many of the unfinished jobs in `left` are dead letters.
     dead_letters: Count
     acked: Count
     cancelled: Count
-    #: Number of parts that were deleted, purged, discarded, replaced, or acked as dead letters.
+    #: Number of the batch's jobs that finished without success: they were deleted, purged, discarded, replaced, or
+    #: acked as dead letters.
     lost: Count
     created_at_ms: Milliseconds
     #: When the batch fails if it is still open. null once it is closed.
@@ -580,7 +588,7 @@ class BatchPage(ResponseStruct):
 
 
 class BatchResults(ResponseStruct):
-    """The results of a batch that is done, in the order of its parts. A part without a result has null."""
+    """The results of the jobs of a batch that is done, in the order of the jobs. A job without a result has null."""
 
     results: list[Any]
     #: Pass this as `cursor` to get the next page. null on the last page.

@@ -24,8 +24,8 @@ from raftq.api.interfaces import ClientConnection, ClientProtocol
 JSON = "application/json"
 MSGPACK = "application/msgpack"
 
-#: Request bodies, responses and WebSocket frames up to this size do not count against the memory budget, because each
-#: connection has buffers of this size anyway.
+#: Request bodies, responses and WebSocket frames up to this size do not count against the node's limit on the memory
+#: held for clients, because each connection has buffers of this size anyway.
 SMALL_BYTES = 64 * 1024
 
 #: Default `Cache-Control`. A cache that replayed a lease response would give the same messages to several workers.
@@ -47,7 +47,7 @@ class Response(Struct):
     caching: str = NO_STORE
     #: Whether the connection stays open. None until the response is written.
     keep_alive: bool | None = None
-    #: The request, if aiohttp parsed it. None on the fast path.
+    #: The request, if aiohttp parsed it. None if raftq's own `fast_parser` did.
     _request: BaseRequest | None = None
 
     async def write(self, connection: ClientConnection, request: Request) -> None:

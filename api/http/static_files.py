@@ -18,7 +18,8 @@ def respond(request: Request, content: bytes, content_type: str, *headers: tuple
     """Return a response with the content, or 304 if the client's ETag matches the content and these headers."""
     tag = _etag(content, headers)
     all_headers = [("ETag", tag), ("X-Content-Type-Options", "nosniff"), *headers]
-    if tag in request.headers.get(hdrs.IF_NONE_MATCH, ""):  # a substring test, since a compressing proxy prepends W/
+    # Test for a substring, not for equality, because a proxy that compresses responses prepends `W/` to the ETag.
+    if tag in request.headers.get(hdrs.IF_NONE_MATCH, ""):
         return Response(status=304, content_type="", headers=all_headers, caching=REVALIDATE)
     return Response(content, content_type=content_type, headers=all_headers, caching=REVALIDATE)
 

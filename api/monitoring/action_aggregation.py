@@ -1,8 +1,9 @@
-"""Aggregates per-message actions, such as cancels, in the activity log: one row per token, queue and minute.
+"""Aggregates actions on single messages, such as cancels, in the log of operator actions (the activity log).
 
-Programs cancel thousands of jobs, which would otherwise push the operators' actions out of the log. Minutes are in
-cluster time, so the rows of several nodes can be added up. Invariant: a row never counts an action twice, even after a
-restart.
+All actions of one kind with the same token, queue and minute become one log entry, called a row, with a message count.
+Programs cancel thousands of jobs, which would otherwise push the operators' actions out of the log. Minutes are
+measured on the cluster's shared clock, so the rows of several nodes can be added up. Invariant: a row never counts an
+action twice, even after a restart.
 """
 
 from __future__ import annotations
@@ -20,15 +21,16 @@ AGGREGATED_ACTIONS: Final = frozenset(
 )
 _MINUTE_MS: Final = 60_000
 
-#: The fields that identify a row: minute, action, token, client, namespace and queue.
+#: Actions are added up in one log entry (row) if they agree in these fields: minute, action, token, client, namespace
+#: and queue.
 _RowKey = tuple[Any, ...]
 
 
 class ActionAggregator:
     def __init__(self, rows_max: int) -> None:
-        """rows_max: number of rows to keep. Older rows are evicted."""
+        """Keep at most `rows_max` aggregated log entries (rows). Beyond that, the oldest are evicted."""
         self._rows_max = rows_max
-        #: Aggregated rows in order of creation, newest last.
+        #: The aggregated log entries in order of creation, newest last. Each adds up the similar actions of one minute.
         self._rows: dict[_RowKey, Action] = {}
         self._changed: dict[_RowKey, Action] = {}
 
@@ -38,12 +40,12 @@ class ActionAggregator:
         self.set(row)
 
     def take_changed(self) -> Iterable[Action]:
-        """Return the rows that have changed since the last call."""
+        """Return the aggregated log entries that have changed since the last call."""
         changed, self._changed = self._changed, {}
         return changed.values()
 
     def set(self, row: Action) -> None:
-        """Store a row, replacing any row with the same key instead of adding to it."""
+        """Store an aggregated log entry. An existing entry with the same key is replaced, instead of added to."""
         self._rows[_row_key(row)] = row
         if len(self._rows) > self._rows_max:
             oldest = next(iter(self._rows))
@@ -55,7 +57,10 @@ class ActionAggregator:
 
 
 def merge_actions(actions: Iterable[Action]) -> list[Action]:
-    """Merge the actions of several nodes, adding up aggregated rows that have the same key."""
+    """Merge the operator actions of several nodes.
+
+    Actions that count messages, such as cancels, are added up if they have the same minute, client and queue.
+    """
     rows, others = ActionAggregator(rows_max=10**9), []
     for action in actions:
         if action.did in AGGREGATED_ACTIONS:

@@ -22,13 +22,14 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring.action_aggregation import AGGREGATED_ACTIONS, ActionAggregator
 from raftq.api.monitoring.peer_client import query_peers
 
-#: Maximum number of actions that a node keeps. The same limit applies separately to aggregated rows.
+#: Maximum number of operator actions that a node keeps. Frequent actions on single messages, such as cancels, are added
+#: up per minute, and the same limit applies separately to those sums.
 ACTIONS_MAX = 1000
 #: Maximum number of queues whose last pause is kept after it has dropped out of the recent actions.
 _PAUSES_MAX = 10_000
 #: Above this number of lines, the file is rewritten with only the actions that are still in memory.
 _LINES_MAX = 5000
-#: Delay before changed aggregated rows are written to the file.
+#: Delay before the per-minute sums of frequent actions, such as cancels, are written to the file after a change.
 _FLUSH_DELAY_SECONDS = 2.0
 
 _log = structlog.get_logger("raftq.api")
@@ -41,7 +42,7 @@ class ActivityLog:
         #: Queue key -> the action that paused the queue. The most recent pause is last.
         self._pauses: dict[str, Action] = {}
         self._aggregated = ActionAggregator(ACTIONS_MAX)
-        #: Pending timer that writes the changed aggregated rows to the file.
+        #: Pending timer that writes the changed per-minute sums of actions (`_aggregated`) to the file.
         self._flush_timer: asyncio.TimerHandle | None = None
         self._file = None if folder is None else ActivityFile(folder / "activity.jsonl", self.all)
         for action in [] if self._file is None else self._file.read():
@@ -90,13 +91,14 @@ class ActivityLog:
         return list(islice(matching, limit))
 
     def last_pause(self, queue: str) -> Action | None:
-        """Return the last action on this node that paused the queue with this key. None: no such action is known."""
+        """Return the last action on this node that paused the queue with this key, or None if none is known."""
         return self._pauses.get(queue)
 
     def pauses(self, queues: Iterable[str]) -> dict[str, Action]:
-        """Return the last pause of each queue for which this node knows one.
+        """Return queue key -> the last action that paused the queue, for those of `queues` that were paused on this
+        node.
 
-        `query_last_pauses` also queries the other nodes.
+        To include the pauses made on other nodes, use `query_last_pauses`.
         """
         return {queue: self._pauses[queue] for queue in queues if queue in self._pauses}
 
@@ -148,7 +150,7 @@ class ActivityFile:
     """
 
     def __init__(self, path: Path, all_actions: Callable[[], Sequence[Action]]) -> None:
-        """all_actions: returns the actions that the file should contain when it is rewritten."""
+        """`all_actions` is a callback that returns the actions that the file should contain when it is rewritten."""
         self._path, self._all_actions = path, all_actions
         self._pending: list[Action] = []
         self._writer: asyncio.Task[None] | None = None

@@ -35,15 +35,18 @@ from raftq.queues.features.tokens import TokenRecord
 from raftq.queues.views.view import View
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
-#: How long to wait for the leader's response. Its first search through 100,000 queues takes minutes on a busy machine.
+#: How long a follower waits for the leader's diagnosis. The leader's first search through 100,000 queues takes minutes
+#: on a busy machine.
 SEARCH_TIMEOUT_SECONDS = 600.0
 #: While a follower waits for the leader's response, it checks this often whether the leader has changed.
 _LEADER_POLL_SECONDS = 1.0
 #: Maximum number of causes in one response.
 CAUSES_MAX = 10_000
-#: Number of causes that are sorted in one scan step. The sorted chunks are then merged.
+#: Number of findings that are sorted at a time, so that sorting does not block the event loop. The sorted chunks are
+#: then merged.
 _SORT_CHUNK = 500
-#: Key of the queue metadata entry that lists the muted cause types, separated by spaces.
+#: Key of the queue metadata entry that lists, separated by spaces, the types of diagnostic findings that an operator
+#: has muted for the queue.
 _MUTED_KEY = "raftq.muted"
 
 
@@ -130,7 +133,10 @@ async def query_leader(node: Node, name: str, data: bytes) -> bytes | None:
 
 
 async def find_locally(shared: MonitoringState, keys: Sequence[str] | None) -> list[Finding]:
-    """Return the unmuted causes of these queues (None: of all), computed on this node. Raises NotLeader."""
+    """Diagnose the queues with these keys on this node, and return the findings that are not muted.
+
+    If `keys` is None, diagnose all queues. Raises NotLeader.
+    """
     findings = await (shared.causes.find_all() if keys is None else shared.causes.find_for_queues(keys))
     return await shared.scanner.map_in_steps(findings, partial(_without_muted, shared.node))
 
@@ -186,16 +192,16 @@ def _sort_key(cause: Cause) -> tuple[bool, bool, bool, int | None]:
 
 
 async def current_causes(shared: MonitoringState) -> list[PastCause]:
-    """Return the current causes as rows for the cause history: from the leader, or computed locally without a leader.
+    """Return the current causes of stuck work, as entries for their history. Raises NotLeader.
 
-    Raises NotLeader.
+    They come from the leader, or are computed locally if there is no leader.
     """
     data = await query_leader(shared.node, "current-causes", b"")
     return await current_causes_locally(shared) if data is None else msgspec.msgpack.decode(data, type=list[PastCause])
 
 
 async def current_causes_locally(shared: MonitoringState) -> list[PastCause]:
-    """Return the current causes as rows for the cause history, computed on this node. Raises NotLeader."""
+    """Compute the current causes of stuck work on this node, as entries for their history. Raises NotLeader."""
     now_ms = shared.node.replica.wall_ms()
 
     def to_rows(chunk: Sequence[Finding]) -> list[PastCause]:
@@ -247,7 +253,10 @@ def _decode_labels(encoded: Sequence[Raw]) -> list[CauseLabels]:
 
 
 async def cause_labels_locally(shared: MonitoringState) -> list[CauseLabels]:
-    """Return the metric labels of all causes, computed on this node for a follower. Raises ReplicaError."""
+    """Return the Prometheus labels of all causes of stuck work, for a follower that has requested them from this node.
+
+    Raises ReplicaError.
+    """
     labels = await shared.cause_summary.get(lambda: _find_labels(shared), SEARCH_TIMEOUT_SECONDS)
     if labels is None:
         raise ChangeRefused("this node is still looking for causes")

@@ -24,11 +24,11 @@ from raftq.queues.commands import QueueSettings
 from raftq.queues.views.view import QueueInfo
 from raftq.replication.replica import NotLeader, PeerStatus
 
-#: Minimum pause between two comparisons: in seconds, and as a multiple of the last comparison's duration.
+#: Minimum pause between two polls for changed queues: in seconds, and as a multiple of the last poll's duration.
 PAUSE_SECONDS = 0.25
 _PAUSE_FACTOR = 4
-#: How long queue states stay cached after the last watcher has left, so that a reconnecting client need not wait for a
-#: full scan.
+#: How long queue states stay cached after the last client of `/v1/events` has left, so that a reconnecting client need
+#: not wait for a scan of all queues.
 _CACHE_SECONDS = 300.0
 
 _log = structlog.get_logger("raftq.api")
@@ -36,7 +36,7 @@ _log = structlog.get_logger("raftq.api")
 
 class Watcher(Protocol):
     def offer(self, event: dict[str, Any]) -> None:
-        """Receive an event. The event's `queue` field is a queue key, not yet a name."""
+        """Receive an event. Its `queue` field is still a key (`namespace/name`), not the name that the client gets."""
 
     def end(self, code: int, reason: str) -> None: ...
 
@@ -84,7 +84,8 @@ class EventSource:
         self._watchers: set[Watcher] = set()
         #: Queue key -> state at the last comparison. None before the first comparison.
         self._queues: dict[str, _QueueState] | None = None
-        #: Number of the last queue change that `_queues` includes.
+        #: The state machine numbers the changes of queues. This is the number of the last change that `_queues`
+        #: includes.
         self._last_change = 0
         self._nodes: dict[str, dict[str, Any]] = {}
         #: True once the first comparison has finished and the watchers have received the `cluster` event.
@@ -169,8 +170,8 @@ class EventSource:
                 self._publish({"event": "queue-deleted", "queue": key})
 
     async def _compare_all(self) -> None:
-        # Work on a copy: this task is cancelled if the last watcher leaves, and the next watcher needs the old states
-        # intact.
+        # Work on a copy of the old queue states, because the comparison removes them one by one. If this task is
+        # cancelled because the last client leaves, the next client needs the old states intact.
         previous, states = None if self._queues is None else dict(self._queues), dict[str, _QueueState]()
         cursor: str | None = None
         while True:

@@ -34,7 +34,8 @@ _FRAME_BYTES_MAX = 1024
 async def watch(ctx: RequestContext) -> Response:
     """GET /v1/events?prefix=&queues=&namespace=: Open a WebSocket, to see the changes of queues and of the cluster as
     they come."""
-    # Browsers cannot set headers on a WebSocket. `_may_see` checks the token for each event.
+    # Browsers cannot set headers on a WebSocket, so the namespace may be given in the query instead. That is safe,
+    # because `_may_see` checks for each event that the token may see the queue.
     if "namespace" in ctx.query:
         identifiers.set_namespace(ctx.query["namespace"])
     prefix, with_queues = ctx.query.get("prefix", ""), bool_parameter(ctx, "queues")
@@ -71,8 +72,8 @@ class EventSocket(WebSocket):
         self._flushed = asyncio.Event()
         self._with_queues = with_queues
         self._listing_task: asyncio.Task[None] | None = None
-        #: Partitions that the token was allowed to see. Needed for their `queue-deleted` events, because the token's
-        #: grant no longer covers them once their queue is deleted.
+        #: Keys of the partitions that the token was allowed to see. A permission on a partitioned queue covers its
+        #: partitions only while they exist. Without this record, the client would not get their `queue-deleted` events.
         self._partitions: set[str] = set()
 
     def offer(self, event: dict[str, Any]) -> None:

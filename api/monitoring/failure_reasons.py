@@ -114,7 +114,8 @@ async def count_reasons(
             _count_message(counts, message)
         return len(page)
 
-    for _ in range(0, messages_max, RECORDS_PER_STEP):  # a step reads fewer messages if they are large
+    # Read one page at a time. A page has fewer than RECORDS_PER_STEP messages if they are large.
+    for _ in range(0, messages_max, RECORDS_PER_STEP):
         step_messages = await scanner.step(count_page)
         scanned += step_messages
         if not step_messages:

@@ -18,7 +18,8 @@ from raftq.queues.views.view import View
 
 #: Maximum number of leased messages that are scanned to find the leases of the listed groups.
 _LEASED_MAX: Final = 10_000
-#: A cursor is a phase letter followed by the last group key. Blocked groups are listed first, then the others.
+#: The listing has two phases: first the blocked groups, in which no message can be leased, then the others. A cursor is
+#: the letter of its phase, followed by the last group key listed.
 _BLOCKED, _OTHERS = "b", "o"
 
 #: Group key, the group's counts, and when its next ready message was enqueued.
@@ -108,7 +109,9 @@ def _read_page(view: View, queue: str, count: int, cursor: str) -> tuple[list[_G
     for group, record in page:
         if _is_blocked(record) == (phase == _BLOCKED):
             rows.append((group, record, view.oldest_of_group(queue, group)))
-            if len(rows) >= count and group:  # a page cannot end on the empty group key, which a cursor cannot express
+            # Never end a page on the empty group key: its cursor would be just the phase letter, which means "from the
+            # beginning".
+            if len(rows) >= count and group:
                 return rows, phase + group
     if len(page) == RECORDS_PER_STEP:
         return rows, phase + page[-1][0]

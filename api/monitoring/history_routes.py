@@ -28,7 +28,8 @@ from raftq.api.request.reads import (
 )
 
 _MS_MAX = 10**13
-#: Number of a queue's recent actions that are searched for pause and resume marks.
+#: Number of recent operator actions on a queue that are searched for pauses and resumes, to show them in the queue's
+#: history.
 _ACTIONS_MAX = 200
 
 
@@ -47,7 +48,8 @@ class HistoryResponse(ResponseStruct):
     acked: list[Count | None]
     failed: list[Count | None]
     dead_lettered: list[Count | None]
-    #: Only with `range`: the time between two values, and the events within the range.
+    #: Only present if the query has `range`: the time between two values, and the events in that period, such as leader
+    #: changes and pauses.
     step_seconds: Count | UnsetType = UNSET
     marks: list[HistoryMark] | UnsetType = UNSET
 
@@ -97,7 +99,7 @@ def _respond(ctx: RequestContext, samples: Samples, **extra: Any) -> Response:
 
 
 def _pause_mark(action: Action) -> HistoryMark | None:
-    """Return a history mark if the action paused or resumed a queue, else None."""
+    """If the operator action paused or resumed a queue, return it as an event to show in the history, else None."""
     if "paused" not in action.changes:
         return None
     return HistoryMark(action.at_ms, "pause" if action.changes["paused"] else "resume", by=action.by)
@@ -134,7 +136,10 @@ def _time_parameter_ms(ctx: RequestContext, name: str, default: int) -> int:
 
 
 def _node_action(mark: HistoryMark) -> Action | None:
-    """Convert a leader change or a node's restart to an activity row that has no actor."""
+    """Convert a leader change or a node's restart to an entry of the log of operator actions, with "-" as the operator.
+
+    Return None for any other event.
+    """
     if mark.node is None:
         return None
     did, changes = ("became leader", {"before": mark.before}) if mark.kind == "leader" else ("started", {})

@@ -93,7 +93,9 @@ async def read_story(ctx: RequestContext) -> Response:
             break
         end, location = view.outcome(position), (key, position)
         if (moved := view.moved_to(position)) is not None:
-            if end is None:  # with no stored outcome in this queue, the client needs `read` on the destination queue
+            # The message has moved to another queue. If its old queue has kept no record of the outcome, the client
+            # needs the `read` permission on the new queue.
+            if end is None:
                 auth.require(ctx, "read", identifiers.queue_name(moved[0]))
             location = moved
         live = await job_status.find(ctx, *location)
@@ -105,7 +107,7 @@ async def read_story(ctx: RequestContext) -> Response:
 
 
 def _may_read(ctx: RequestContext, key: str) -> bool:
-    """Return whether the client may read the queue. A client that may not must not learn that the queue exists."""
+    """Return whether the client may read the queue. If it may not, the caller must not reveal that the queue exists."""
     namespace, name = identifiers.split_key(key)
     if namespace != identifiers.namespace():
         return False
@@ -119,7 +121,8 @@ def _live_history(
     record, dead = view.history(position), extension.dead
     entries = record.entries
     if dead is not None and not any(isinstance(entry, Move) for entry in entries):
-        entries = [Move(dead), *entries]  # the message moved before the cluster recorded message histories
+        # The message became a dead letter before the cluster recorded message histories, so add that move here.
+        entries = [Move(dead), *entries]
     events = _to_events(entries, key, position, live.enqueued_at_ms, extension.sender)
     queue, now_id = identifiers.queue_name(key), identifiers.message_id(*position)
     if live.leased_at_ms is not None:

@@ -41,7 +41,7 @@ STATES = ("ready", "delayed", "leased", "any")
 _MESSAGES_PER_QUEUE_MAX = 1000
 #: A page ends after reading this many records, even if it has no matches: for one queue, and for a whole namespace.
 _QUEUE_PAGE_RECORDS_MAX, _NAMESPACE_PAGE_RECORDS_MAX = 200 * RECORDS_PER_STEP, 50 * RECORDS_PER_STEP
-#: Bytes of a large message that are searched in one step. A step takes 5 ms at worst.
+#: Bytes of a large message that are searched before yielding to the event loop. That takes 5 ms at worst.
 _STEP_BYTES = 512 * 1024
 
 _State = MessageState | Literal["any"]
@@ -86,7 +86,8 @@ async def peek(ctx: RequestContext) -> Response:
         raise problems.invalid("query.state", f"give one of {', '.join(STATES)}")
     limit = int_parameter(ctx, "limit", 10, minimum=1, maximum=PAGE_MAX)
     page, cursor = _Page(ctx, limit, _QUEUE_PAGE_RECORDS_MAX), ctx.query.get("cursor")
-    # A small, unfiltered page is read in one step. Not so for leased messages: a queue may have too many leases.
+    # A small page without search conditions is read without yielding to the event loop, so it shows one point in time.
+    # Leased messages are an exception, because a queue may have too many leases to read at once.
     is_atomic = limit <= RECORDS_PER_STEP and page.matches_all and state != "leased"
     bytes_max = PAGE_BYTES_MAX if is_atomic else view.PAGE_BYTES_MAX
     result: list[_Hit] = []
@@ -111,14 +112,14 @@ async def peek(ctx: RequestContext) -> Response:
 
 
 async def _scan(ctx: RequestContext, reads: Iterator[int]) -> None:
-    """Run the generator `reads` in scan steps.
+    """Run the generator `reads` to its end, yielding to the event loop after about every RECORDS_PER_STEP records.
 
-    Each item is the number of records just read; a large message counts as several. Raises Problem 429, and
-    ConnectionResetError if the client has disconnected.
+    The generator yields the number of records that it has just read; a large message counts as several. Raises Problem
+    429, and ConnectionResetError if the client has disconnected.
     """
 
     def step() -> bool:
-        """Read one step's worth of records. Return False when `reads` is exhausted."""
+        """Advance `reads` until it has read RECORDS_PER_STEP records. Return False when `reads` is exhausted."""
         left = RECORDS_PER_STEP
         while left > 0:
             if (read := next(reads, None)) is None:
@@ -199,7 +200,10 @@ class _Page:
         return min(self._messages_left, self._bytes_left, self._records_left) <= 0
 
     def charge(self, records: int) -> int:
-        """Subtract `records` from the page's read budget. Return `records`, for the caller to yield to the scan."""
+        """Subtract `records` from the number of records that this page may still read.
+
+        Return `records`, so that the caller can yield it to `_scan`, which decides when to let the event loop run.
+        """
         self._records_left -= records
         return records
 
@@ -213,7 +217,9 @@ class _Page:
         """
         view = self._ctx.node.replica.stale()
         scanned, cursor = view.peek(queue, state, min(RECORDS_PER_STEP, self._messages_left), cursor, bytes_max)
-        number = view.number_of(queue)  # read it now: matching may take several steps, in which the queue can change
+        # Read the queue's number now. Matching may yield to the event loop, and the queue can be purged or deleted
+        # meanwhile.
+        number = view.number_of(queue)
         hits = []
         for message in scanned:
             if self.matches_all or (yield from self._matcher.matches(number, message)):
@@ -310,7 +316,7 @@ class _Matcher:
     def matches(self, queue_number: int, peeked: PeekedMessage) -> Generator[int, None, bool]:
         """Return whether the message matches, ignoring the case of ASCII letters.
 
-        Yield RECORDS_PER_STEP between the chunks of a large message, which ends the scan step.
+        Between the chunks of a large message, yield RECORDS_PER_STEP, which makes `_scan` let the event loop run.
         """
         if self._normalized_reason is not None and self._normalized_reason != failure_reasons.normalize(
             failure_reasons.failure_reason(peeked) or ""

@@ -54,7 +54,7 @@ LIMITS = (
     "idle_seconds_max",
 )
 
-#: (label values, value)
+#: One sample of a metric: (the values of its labels, its value).
 Sample = tuple[tuple[str, ...], Any]
 
 
@@ -271,7 +271,7 @@ def _queue_families() -> Iterator[Family]:
 
 
 def _causes(scrape: Scrape) -> Iterator[Sample]:
-    """Yield the number of causes of each type, with 0 for types that have none."""
+    """Yield the number of current causes of stuck work for each type and level, with 0 for types that have none."""
     if scrape.causes is not None:
         counts = dict.fromkeys(((kind, template.level) for kind, template in TEMPLATES.items()), 0)
         yield from {**counts, **scrape.causes}.items()

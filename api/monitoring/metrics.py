@@ -35,9 +35,9 @@ from raftq.replication.replica import NotLeader, Replica
 
 #: Maximum number of queues in one response of `/metrics/detailed`.
 QUEUES_MAX = 10_000
-#: How long a scrape waits for a search for causes. After that, it reports the causes of the previous scrape.
+#: How long a scrape waits for the diagnosis of why work is stuck. After that, it reports the previous diagnosis.
 _CAUSES_TIMEOUT_SECONDS = 0.25
-#: Number of output lines that are rendered in one scan step.
+#: Number of output lines that are rendered before yielding to the event loop.
 _LINES_PER_STEP = 1_000
 _TYPE_AND_LEVEL = attrgetter("type", "level")
 
@@ -63,7 +63,8 @@ async def _render(shared: MonitoringState) -> bytes:
     return await shared.scanner.step(partial(metric_families.render, shared, counts))
 
 
-# `/metrics/detailed` formats its text itself, because prometheus-client cannot render in steps.
+# `/metrics/detailed` formats its text itself, because prometheus-client renders everything in one call, which would
+# block the event loop.
 
 
 class _Row(NamedTuple):
@@ -77,7 +78,8 @@ DETAILED = (
     *((total_name(total), "counter", text) for total, text in QUEUE_TOTALS.items()),
     (OLDEST[0], "gauge", OLDEST[1]),
 )
-#: Metrics that follow the per-queue counts in the output. Causes also have the labels `type` and `level`.
+#: (name, kind, help) of the two metrics that follow the per-queue counts in the output. The metric for causes of stuck
+#: work has the labels `type` and `level` in addition to `queue`.
 CAUSES = (metric_families.CAUSES[0], "gauge", metric_families.CAUSES[1])
 TRUNCATED = ("raftq_detailed_cut", "gauge", f"1 when the answer has only the first {QUEUES_MAX:,} queues.")
 
@@ -147,7 +149,8 @@ def _filter_causes(key_prefix: str, queues: Container[str], causes: Iterable[Cau
     """Return the causes that concern `queues`, which are names within the namespace that `key_prefix` selects."""
     in_namespace = [cause for cause in causes if cause.queue is not None and cause.queue.startswith(key_prefix)]
     names = ((cause, identifiers.queue_name(cause.queue or "")) for cause in in_namespace)
-    # A cause may concern a partitioned queue as a whole, of which `queues` has only the partitions.
+    # A finding may concern a partitioned queue as a whole, but `queues` lists only its partitions (`name.0`, `name.1`,
+    # ...). So also look for the first partition.
     return [cause for cause, name in names if name in queues or f"{name}.0" in queues]
 
 
@@ -170,7 +173,7 @@ def _read_one_queue(replica: Replica[View], queue: str, prefix: str) -> list[_Ro
 
 
 async def _read_queues(replica: Replica[View], scanner: Scanner, prefix: str) -> tuple[list[_Row], bool]:
-    """Return the rows of up to `QUEUES_MAX` queues, and whether there are more queues."""
+    """Return the metric values of up to `QUEUES_MAX` queues, one `_Row` for each, and whether there are more queues."""
     rows: list[_Row] = []
     cursor: str | None = None
     while len(rows) < QUEUES_MAX:

@@ -21,8 +21,8 @@ from raftq.api.request.context import RequestContext
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import ChangeRefused, ReplicaError
 
-#: Payload of the `node` request from nodes that tolerate unknown fields in the response. Older nodes send an empty
-#: payload, and ignore the payload that they receive.
+#: Payload of the peer request `node`, with which the sender says that it tolerates unknown fields in the response.
+#: Nodes of older versions send an empty payload, and ignore the payload that they receive.
 _ALL_FIELDS = b"all"
 
 

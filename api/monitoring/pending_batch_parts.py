@@ -15,16 +15,17 @@ from raftq.api.request.reads import requested_view
 from raftq.api.routes.messages import job_status
 from raftq.queues.features.batches import part_reads
 
-#: Maximum number of parts in a response.
+#: Maximum number of unfinished jobs of a batch that one response lists.
 _PARTS_MAX: Final = 10
-#: Limits of one request: queues scanned, records scanned in total, and records scanned per step.
+#: Limits of one request: queues scanned, records scanned in total, and records scanned before yielding to the event
+#: loop.
 _QUEUES_MAX: Final = 100
 RECORDS_MAX: Final = 20_000
 _STEP_RECORDS: Final = 200
 
 
 class PendingPart(ResponseStruct):
-    """A part of a batch that has not completed."""
+    """A job of a batch that has not completed."""
 
     queue: str
     id: str
@@ -41,11 +42,12 @@ class PendingPart(ResponseStruct):
 
 
 class PendingParts(ResponseStruct):
-    """Up to 10 parts that have not completed: leased parts first, then dead letters."""
+    """Up to 10 jobs of a batch that have not completed: leased jobs first, then dead letters."""
 
     parts: list[PendingPart]
-    #: false: there may be more parts, also in queues that the token has no scope on. If true, any other parts that the
-    #: batch counts in `left` are chained after other messages, and were not sent yet.
+    #: Whether the list is complete. If false, there may be more unfinished jobs, also in queues that the token has no
+    #: permission on. If true, any other jobs that the batch counts in `left` are follow-ups that will be sent only
+    #: after another message completes.
     complete: bool
 
 
@@ -85,7 +87,7 @@ def _is_visible(ctx: RequestContext, queue: str) -> bool:
 async def _scan_queue(
     ctx: RequestContext, batch: int, queue: str, records_max: int
 ) -> tuple[list[part_reads.PendingPart], bool]:
-    """Return the first pending parts of the batch in one queue, and whether the scan reached the end of the queue."""
+    """Return the batch's first unfinished jobs in one queue, and whether the scan reached the end of the queue."""
     candidates: list[part_reads.PendingPart] = []
 
     def read(cursor: bytes | None) -> tuple[list[part_reads.PendingPart], bytes | None]:
@@ -103,7 +105,7 @@ async def _scan_queue(
 
 
 async def _describe_part(ctx: RequestContext, part: part_reads.PendingPart) -> PendingPart | None:
-    """Build the response entry for a pending part. Return None if the part has completed since the scan."""
+    """Build the response entry for an unfinished job of a batch. Return None if it has completed since the scan."""
     if ctx.node.replica.stale().key_of(part.position[0]) != part.queue:
         return None
     message = await job_status.find(ctx, part.queue, part.position)

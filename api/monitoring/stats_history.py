@@ -27,7 +27,8 @@ from raftq.replication.replica import NotLeader
 MINUTE_MS = 60_000
 QUEUE_RESOLUTION = Resolution(MINUTE_MS, 15 * MINUTE_MS)
 CLUSTER_RESOLUTION = Resolution(5_000, 5 * MINUTE_MS)
-#: Sample this long after a step begins. Otherwise a timer that fires early would write two rows for one step.
+#: Take each sample this long after its sampling interval begins. Otherwise a timer that fires early would take a second
+#: sample in the previous interval.
 _SAMPLE_OFFSET_MS = 500
 #: Interval for polling whether the node has caught up with the leader.
 _CATCH_UP_POLL_SECONDS = 0.2
@@ -59,9 +60,9 @@ class HistoryMark(ResponseStruct):
 class SavedHistory(msgspec.Struct):
     """Contents of the history file."""
 
-    #: (start, end) in milliseconds of each period in which a node ran on this data folder.
+    #: (start, end) in milliseconds of each period in which the node was running with this data directory.
     runs: list[tuple[int, int]]
-    #: Index of the last log entry that the saved rows include.
+    #: Index of the last log entry whose effects the saved samples include.
     index: int
     leader: str | None
     #: Node id -> number of times that the node has started.
@@ -74,7 +75,7 @@ class SavedHistory(msgspec.Struct):
 class Samples(NamedTuple):
     until_ms: int
     step_ms: int
-    #: Field name -> one value for each step up to `until_ms`. None means unknown.
+    #: Field name -> one value for each interval of `step_ms`, up to `until_ms`. None means unknown.
     values: dict[str, list[int | None]]
 
 
@@ -101,11 +102,13 @@ class StatsHistory:
         #: Queue key -> time series. The most recently changed queue is last.
         self._series: OrderedDict[str, Series] = OrderedDict(saved.queues if saved else ())
         self._cluster_series = saved.sums if saved else None
-        #: Number of the last queue change that was sampled. 0 before the first sample.
+        #: The state machine numbers the changes of queues. This is the number of the last change that was sampled, or 0
+        #: before the first sample.
         self._last_change = 0
         #: Applied log index at the last sample of the queues.
         self._sampled_index = saved.index if saved else 0
-        #: Periods of earlier runs on this data folder, and the times of the first and last sample of this run.
+        #: (start, end) of each earlier period in which the node was running, and the times of the first and the last
+        #: sample since this start.
         self._runs = saved.runs if saved else []
         self._since_ms: int | None = None
         self._until_ms = 0
@@ -122,10 +125,10 @@ class StatsHistory:
         self._next_save_ms = 0
 
     def start(self) -> None:
-        """Sample the cluster totals now and at every step, and the queues at the beginning of each minute.
+        """Sample the cluster totals now and then every 5 seconds, and the queues at the beginning of each minute.
 
-        Steps are in cluster time, which may run at half speed. Sampling begins only when the node has caught up after
-        its start.
+        These intervals follow the cluster's shared clock, which runs at half speed while it is ahead of the nodes'
+        clocks. Sampling begins only when the node has caught up with the leader after its start.
         """
         if not self._has_caught_up():
             self._timer = asyncio.get_running_loop().call_later(_CATCH_UP_POLL_SECONDS, self.start)
@@ -175,7 +178,7 @@ class StatsHistory:
         self._next_save_ms = self._until_ms + max(MINUTE_MS, size * 1000 // _WRITE_BYTES_PER_SECOND)
 
     async def sample_queues(self) -> None:
-        """Add a row to each queue that changed since the last call. Raises NotLeader."""
+        """Add a sample to the time series of each queue that changed since the last call. Raises NotLeader."""
         minute = self._node.replica.wall_ms() // MINUTE_MS
         view = self._node.replica.stale()
         index, (newest, keys) = view.index, view.changes(self._last_change)
@@ -193,7 +196,10 @@ class StatsHistory:
         self._last_change, self._sampled_index = newest, index
 
     def sample_cluster(self) -> None:
-        """Add a row to the cluster's series, and add a mark for each node that has restarted. Raises NotLeader."""
+        """Add a sample to the time series of the cluster totals, and record an event for each node that has restarted.
+
+        Raises NotLeader.
+        """
         now_ms, sums = self._node.replica.wall_ms(), self._node.replica.stale().sums()
         values = [sums[name] for name in _COUNTER_INDEX]
         series = self._cluster_series or empty_series(0, _series_totals(values))
@@ -238,7 +244,9 @@ class StatsHistory:
         series = self._series.get(key)
         if series is None or series.created_index != created_index:
             replica, growth = self._node.replica, dict[str, int]()
-            if self._last_change:  # the first sample after a start is only a baseline, and counts no growth
+            # For a new series, count the events of the last minute. Skip this in the first sampling after the node's
+            # start (`_last_change` is 0), which only sets the baseline.
+            if self._last_change:
                 growth, _ = replica.stale().growth(key, MINUTE_MS, replica.wall_ms())
             series = empty_series(
                 created_index,
@@ -282,7 +290,10 @@ class StatsHistory:
         return Samples(until * step_ms, step_ms, values)
 
     def _steps_down(self, small_ms: int, step: int) -> int:
-        """Return for how many consecutive steps, up to `step`, the node was down. 0 if it was running at `step`."""
+        """Return for how many consecutive sampling intervals, up to the interval number `step`, the node was down.
+
+        Intervals are `small_ms` long, and are numbered from 1970. Return 0 if the node was running during `step`.
+        """
         last_up = 0
         for since_ms, until_ms in self._runs:
             if since_ms // small_ms <= step <= until_ms // small_ms:

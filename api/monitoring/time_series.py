@@ -1,7 +1,8 @@
 """A compact time series of one queue's statistics over a day: fine resolution for the last hour, coarse before that.
 
-A series has a row only for steps in which its queue changed. Invariant: a series is immutable, and an update returns a
-new series. So a thread can write it to disk while sampling continues.
+Time is divided into sampling intervals, called steps. A series has a sample, called a row, only for steps in which its
+queue changed. Invariant: a series is immutable, and an update returns a new series. So a thread can write it to disk
+while sampling continues.
 """
 
 from __future__ import annotations
@@ -17,14 +18,14 @@ import msgspec
 
 HOUR_MS = 3_600_000
 DAY_MS = 24 * HOUR_MS
-#: The fields of a row: the number of messages in three states at the end of a step, then four counts of events within
-#: the step.
+#: The fields of one sample: the number of messages in three states at the end of the sampling interval, then four
+#: counts of events within that interval.
 FIELDS = ("ready", "leased", "delayed", "enqueued", "acked", "failed", "dead_lettered")
 _STATE_FIELDS = 3
 _COUNTER_FIELDS = len(FIELDS) - _STATE_FIELDS
 _ROW_WIDTH = 1 + len(FIELDS)
 
-#: The step's number (counted from 1970), followed by the values of FIELDS.
+#: One sample: the number of its sampling interval (counted from 1970), followed by the values of FIELDS.
 Row = tuple[int, ...]
 #: The values of FIELDS for one period. None means that the node was down.
 Values = list[int | None]
@@ -35,7 +36,7 @@ _decode = msgspec.msgpack.Decoder(list[int]).decode
 
 
 class Resolution(NamedTuple):
-    """Length of a step in milliseconds: `small_ms` within the last hour, `large_ms` for older data."""
+    """Length of a sampling interval in milliseconds: `small_ms` within the last hour, `large_ms` for older data."""
 
     small_ms: int
     large_ms: int
@@ -48,33 +49,41 @@ class Resolution(NamedTuple):
 class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
     #: Log index at which the queue was created. Distinguishes it from an earlier queue with the same name.
     created_index: int
-    #: Running totals of the four event counters at the last row, packed. The next row stores the increase.
+    #: Running totals of the four event counters (enqueued, acked, failed, dead-lettered) at the last sample, packed as
+    #: 64-bit integers. The next sample stores the increase since these totals.
     totals: bytes
-    #: Step number of the last row.
+    #: Number of the sampling interval of the last sample, counted from 1970.
     last_step: int = 0
-    #: Rows of the last hour as concatenated msgpack integers. Each row has the steps since the previous row, then the
-    #: fields.
+    #: The samples of the last hour as concatenated msgpack integers. Each sample has the number of sampling intervals
+    #: since the previous sample, then the values of FIELDS.
     rows: bytes = b""
     row_count: int = 0
-    #: Rows from before the last hour, compressed. Their step numbers are also in units of small steps.
+    #: The samples from before the last hour, compressed. Although they are coarser, their times are also counted in
+    #: intervals of `Resolution.small_ms`.
     old_rows: bytes = b""
 
     def with_row(self, resolution: Resolution, step: int, states: Sequence[int], totals: Sequence[int]) -> Series:
-        """Return a copy of the series with one more row."""
+        """Return a copy of the series with a new sample for the sampling interval number `step`.
+
+        `states` has the ready, leased and delayed counts, and `totals` has the running totals of the four event
+        counters.
+        """
         previous, step = _totals.unpack(self.totals), max(step, self.last_step)
         counts = [max(now - then, 0) for now, then in zip(totals, previous, strict=True)]
-        # Downsampling is slower than appending, so `created_index` staggers it across the queues.
+        # Old samples are merged once in each coarse interval, which is slower than appending. Offsetting the time by
+        # `created_index`, which differs between queues, keeps the queues from all merging at the same moment.
         is_due = (step + self.created_index) // resolution.ratio != (
             self.last_step + self.created_index
         ) // resolution.ratio
         base = self._downsampled(resolution, step) if is_due else self
         row = _encode_items((step - base.last_step, *states, *counts))
-        # Totals never decrease: a node that has just started may still lack entries that it had applied before.
+        # Never let the stored totals decrease. The given totals can be lower on a node that has just restarted, and has
+        # not yet reapplied all log entries that it had applied before.
         new_totals = _totals.pack(*map(max, totals, previous))
         return Series(self.created_index, new_totals, step, base.rows + row, base.row_count + 1, base.old_rows)
 
     def _downsampled(self, resolution: Resolution, now: int) -> Series:
-        """Return a copy of the series in which rows older than an hour are merged into large steps."""
+        """Return a copy of the series in which samples older than an hour are merged into intervals of `large_ms`."""
         rows = self._decode_recent()
         cutoff = (now - HOUR_MS // resolution.small_ms) // resolution.ratio * resolution.ratio
         old_count = sum(row[0] <= cutoff for row in rows)
@@ -91,7 +100,7 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
             recent[-1][0] if recent else 0,
             _encode_items([*chain(*_delta_encode(recent))]),
             len(recent),
-            # transposed, so that the values of each field are adjacent
+            # Transpose the samples before compressing, so that the values of each field are adjacent.
             zlib.compress(_encode([*chain(*zip(*_delta_encode([*old.values()]), strict=True))]), 1),
         )
 
@@ -110,11 +119,11 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
         )
 
     def resample(self, stride: int, until: int, count: int, steps_down: Callable[[int], int]) -> list[Values]:
-        """Return the values of `count` periods of `stride` small steps each. The last period ends with the step
-        `until`.
+        """Return the values of `count` periods, each `stride` sampling intervals long.
 
-        steps_down: returns for how many steps, up to a given step, the node was down. Events that were counted after a
-        downtime are spread evenly over that downtime.
+        The last period ends with the interval number `until`. `steps_down` takes an interval number, and returns for
+        how many intervals up to it the node was down. Events that were counted after a downtime are spread evenly over
+        that downtime.
         """
         begin, rows = until - count * stride, self._decode_recent()
         if not rows or rows[0][0] > begin:
@@ -139,7 +148,7 @@ class Series(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def empty_series(created_index: int, totals: Sequence[int]) -> Series:
-    """Return a series without rows."""
+    """Return a series without samples, whose event counts start from `totals`."""
     return Series(created_index, _totals.pack(*totals))
 
 
@@ -157,20 +166,21 @@ def _encode_items(numbers: Sequence[int]) -> bytes:
 
 
 def _delta_encode(rows: Sequence[Row]) -> list[Row]:
-    """Replace each row's step number with the number of steps since the previous row."""
+    """Replace each sample's time (an interval number) with the number of intervals since the previous sample."""
     return [(row[0] - previous, *row[1:]) for row, previous in zip(rows, [0, *(row[0] for row in rows)], strict=False)]
 
 
 def _delta_decode(rows: Iterable[Row]) -> list[Row]:
-    """Restore absolute step numbers: the inverse of `_delta_encode`."""
+    """Restore each sample's absolute time (an interval number): the inverse of `_delta_encode`."""
     deltas = list(rows)
     return [(step, *row[1:]) for row, step in zip(deltas, accumulate(row[0] for row in deltas), strict=True)]
 
 
 def _merge_periods(rows: Iterable[Row], stride: int) -> dict[int, Row]:
-    """Merge rows into one row per period of `stride` steps, keyed by the period's last step.
+    """Merge samples into one sample for each period of `stride` sampling intervals, keyed by the period's last
+    interval.
 
-    A merged row has the latest state counts and the sums of the event counts.
+    A merged sample has the latest ready, leased and delayed counts, and the sums of the event counts.
     """
     periods: dict[int, Row] = {}
     for row in rows:

@@ -120,13 +120,13 @@ def _without_queue(row: QueueConsumer) -> Consumer:
 
 
 class _WorkerTable:
-    """Merges the nodes' request records and the stored leases into one row per queue and worker.
+    """Merges the nodes' records of lease requests, and the current leases, into one entry for each queue and worker.
 
-    Partitions count as their parent queue.
+    A partition counts as the partitioned queue that it belongs to.
     """
 
     def __init__(self, ctx: RequestContext, visible: Mapping[str, str] = {}) -> None:
-        """visible: key -> name of queues that the client is already known to have access to."""
+        """`visible` maps key -> name for the queues that the client is already known to have access to."""
         self._ctx = ctx
         #: Cache of queue key -> queue name, or None if the queue was deleted or the client may not see it.
         self._names: dict[str, str | None] = {**visible}
@@ -170,7 +170,8 @@ class _WorkerTable:
             row = self._row(queue, lease.worker)
             row.holds += lease.messages
             row.holds_since_ms = min(row.holds_since_ms or lease.since_ms, lease.since_ms)
-            # A lease proves a request, even if the nodes no longer have a record of that request.
+            # A lease proves that the worker requested messages when the lease began, even if no node has a record of
+            # that request any more.
             row.leased, row.asked_at_ms = max(row.leased, row.holds), max(row.asked_at_ms, lease.since_ms)
             if may_be_silent and not row.waiting:
                 row.silent = row.silent or is_silent(lease, row.asked_at_ms, now_ms)

@@ -212,7 +212,8 @@ def problem_types(route: Route) -> list[str]:
         types += ["no-leader"] + ([] if route.proxied else ["not-leader"])
     if route.leader:
         types += ["overloaded", "outcome-unknown", "conflict"]
-    if "limit" in route.query or "prefix" in route.query:  # A listing route scans many records, and scans are limited.
+    # A route that lists records can be refused with 429, because the number of concurrent scans is limited.
+    if "limit" in route.query or "prefix" in route.query:
         types.append("overloaded")
     return sorted(set(types), key=list(problems.KINDS).index)
 

@@ -124,8 +124,8 @@ QUERY: dict[str, Any] = {
     },
 }
 
-#: Runtime expressions for `LINKS` below, the OpenAPI links: operation id -> response status -> link name -> (next
-#: operation, its parameters, its body).
+#: OpenAPI runtime expressions, for use in `LINKS` below. `LINKS` says which operations can follow a response: operation
+#: id -> response status -> link name -> (next operation id, its parameters, its request body or None).
 _QUEUE = {"queue": "$request.path.queue"}
 _TOPIC = {"topic": "$request.path.topic"}
 _SUBSCRIPTION = _TOPIC | _QUEUE

@@ -38,8 +38,9 @@ Kind = Literal["queue", "topic", "schedule", "token", "node"]
 
 
 class RouteActivity(NamedTuple):
-    """What the activity log records for a successful request to a route: `RouteActivity("messages
-    deleted", "queue")`.
+    """What the log of operator actions records for a successful request to a route.
+
+    An example is `RouteActivity("messages deleted", "queue")`.
     """
 
     action: str
@@ -50,17 +51,20 @@ class RouteActivity(NamedTuple):
 
 
 class RequestActivity(NamedTuple):
-    """What the activity log records for one request, where that differs from the `RouteActivity` of its route."""
+    """What the log of operator actions records for one request, where that differs from the default of its route."""
 
-    #: The action to record. None: the action of the route. Empty: record nothing.
+    #: The action to record, such as "paused". None means the route's default action, and "" means record nothing.
     action: str | None = None
     changes: Mapping[str, Any] = {}
-    #: Name of the affected resource. None: the first path parameter.
+    #: Name of the affected queue or other resource. None means the name in the request's first path parameter.
     name: str | None = None
 
 
 def activity_for_messages(messages: int) -> RequestActivity:
-    """Build the activity entry for a request that deletes or moves messages. It has no action if `messages` is 0."""
+    """Build the operator log entry for a request that deleted or moved this many messages.
+
+    With 0, nothing is logged.
+    """
     return RequestActivity(None if messages else "", {"messages": messages})
 
 

@@ -138,10 +138,10 @@ def require(ctx: RequestContext, scope: Scope | None, name: str) -> None:
 
 
 def lacks_partition(ctx: RequestContext, scope: Scope, queues: Iterable[str]) -> bool:
-    """Return whether the token may lack `scope` on one of the queues only because this node's tables are stale.
+    """Return whether the token may lack the permission `scope` on one of the queues only because this node is behind.
 
-    This is the case if the name looks like a partition of a permitted queue, but this node does not know that
-    partition.
+    This is the case if the name looks like a partition (`jobs.3`) of a queue that the token has the permission on, but
+    this node does not know that partition yet.
     """
     token = ctx.token
     return token is not None and any(

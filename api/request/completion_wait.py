@@ -17,9 +17,11 @@ async def wait(
     poll_seconds: float,
     is_live: Callable[[MessagePosition], bool],
 ) -> None:
-    """Wait until `is_live(position)` returns False, for at most `wait_seconds`. Raises Problem.
+    """Wait until the message or batch at `position` completes, for at most `wait_seconds`. Raises Problem.
 
-    The wait also polls every `poll_seconds`, because a completion that arrives within a snapshot sends no notification.
+    It has completed when `is_live(position)` returns False. Applying the completing log entry wakes this wait. The wait
+    also polls every `poll_seconds`, because a follower that receives the completion as part of a snapshot applies no
+    such entry.
     """
     now = asyncio.get_running_loop().time
     waits, deadline = ctx.shared.admission.long_polls, now() + wait_seconds

@@ -61,11 +61,12 @@ class Connection(asyncio.Protocol):
 
     def __init__(self, connections: OpenConnections, address: str, *, spare: bool) -> None:
         self._registry = connections
-        #: aiohttp's protocol object. None until a request falls back from the fast path to aiohttp.
+        #: aiohttp's protocol object. None until a request arrives that `fast_parser` cannot parse.
         self._http: HttpProtocol | None = None
         #: IP address of the client, or its /64 network for IPv6.
         self.address = address
-        #: The client that admission control charges requests to: the id of a token, or an address.
+        #: The client whose limits on requests and memory this connection's requests count against: the id of a token,
+        #: or an address.
         self.client = address
         #: True if the connection was accepted beyond the connection limit. It then serves only health checks.
         self.over_limit = spare
@@ -81,14 +82,16 @@ class Connection(asyncio.Protocol):
         self._on_timeout: Callable[[Connection], None] = Connection._on_head_timeout
         #: True while a request is being handled.
         self._request_in_flight = False
-        #: The task that serves the latest fast path request.
+        #: The task that serves the latest request that `fast_parser` has parsed.
         self.task: asyncio.Task[None] | None = None
-        #: A fast path request whose head is complete, but whose small body has arrived only in part.
+        #: The bytes of a request for `fast_parser` whose headers are complete, but whose small body has arrived only in
+        #: part.
         self._partial_request = b""
         #: Backpressure: whether the write buffer is full, and the future that `write` awaits until it has drained.
         self.writing_paused = False
         self._drained: asyncio.Future[None] | None = None
-        #: The first bytes of the next request for aiohttp, up to the maximum size of a head. Used to check that size.
+        #: The first bytes of the next request that aiohttp parses, up to the size limit for request line and headers.
+        #: They are kept to enforce that limit.
         self._head = b""
         #: Body stream of the request that aiohttp parsed last, while it may still be arriving.
         self._body: StreamReader | None = None
@@ -120,16 +123,17 @@ class Connection(asyncio.Protocol):
         if self._http is None:
             self.transport = None
             self.resume_writing()
-        # Deferred: aiohttp fails if it learns of the loss before it has started a request from this loop iteration.
+        # Tell aiohttp only in the next loop iteration. If it received a request in this iteration, it fails when it
+        # learns of the lost connection before it has started that request.
         else:
             self._registry.loop.call_soon(self._registry.shared.throttle.call, partial(self._detach_aiohttp, exc))
 
     def _detach_aiohttp(self, exc: Exception | None) -> None:
-        """Tell aiohttp that the connection is lost, and drop the reference to its protocol to break the reference
-        cycle.
+        """Tell aiohttp that the connection is lost, and drop the reference to its protocol object.
 
-        Otherwise, when thousands of clients disconnect at once, garbage collection would pause the node for longer than
-        the election timeout.
+        This breaks the reference cycle between the two objects, so that they are freed at once. Otherwise, when
+        thousands of clients disconnect at once, garbage collection would pause the node for longer than the election
+        timeout.
         """
         cast("HttpProtocol", self._http).connection_lost(exc)
         self.transport = self._http = None
@@ -221,9 +225,9 @@ class Connection(asyncio.Protocol):
     # The fast path
 
     def _try_fast_path(self, data: bytes) -> None:
-        """Serve the request in `data` on the fast path, waiting for at most one more read.
+        """Parse the request in `data` with `fast_parser`, and serve it, waiting for at most one more read for its body.
 
-        Otherwise fall back to aiohttp.
+        If that is not possible, hand the connection over to aiohttp.
         """
         part, self._partial_request = self._partial_request, b""
         data = part + data
@@ -273,9 +277,10 @@ class Connection(asyncio.Protocol):
     # The fallback to aiohttp
 
     def _fall_back_to_aiohttp(self, data: bytes) -> None:
-        """Hand the connection over to aiohttp as soon as the loop throttle allows.
+        """Hand the connection over to aiohttp, which then parses `data` and all later requests.
 
-        Until then, incoming bytes are buffered as if a request were in flight.
+        If many clients connect at once, `LoopThrottle` may defer this to a later iteration of the event loop. Until
+        then, incoming bytes are buffered as if a request were in flight.
         """
         self.deadline, self._request_in_flight, self._pipelined = inf, True, data
         self._registry.shared.throttle.call(self._attach_aiohttp)
@@ -294,7 +299,7 @@ class Connection(asyncio.Protocol):
         self._http.data_received(data)
 
     def _check_head(self, data: bytes) -> None:
-        """Refuse a request early if its head does not end within the size limit. `data` may include more than the head.
+        """Refuse a request early if its headers do not end within the size limit. `data` may also include the body.
 
         `begin_request` checks the exact size later. aiohttp itself refuses bytes that do not begin like a request.
         """
@@ -349,7 +354,7 @@ class Connection(asyncio.Protocol):
         self._set_timeout(self._registry.limits.keepalive_seconds, Connection._on_idle_timeout)
         if self._pipelined:
             # If aiohttp has already buffered the next request, it starts that request within two loop iterations. Wait
-            # three iterations, so that the pipelined bytes stay behind it.
+            # three iterations, so that the later requests in `_pipelined` do not overtake it.
             loop = self._registry.loop
             loop.call_soon(loop.call_soon, loop.call_soon, self._process_pipelined)
 

@@ -33,7 +33,7 @@ from raftq.replication.replica import ReplicaError
 
 T = TypeVar("T")
 
-#: Request bodies that count as empty, in JSON and msgpack.
+#: Request bodies that count as empty: no bytes, `{}` and `null` in JSON, and the same two values in msgpack.
 _EMPTY = (b"", b"{}", b"null", b"\x80", b"\xc0")
 #: Maximum number of parameters in a query.
 _QUERY_FIELDS_MAX = 20
@@ -60,10 +60,11 @@ class RequestContext:
     redirected = False
     #: True once a command of this request was committed and has changed something.
     changed = False
-    #: What to record in the activity log. None: record the route's default action, if `changed` is true.
+    #: What to record in the log of operator actions. If None, the route's default action is recorded, provided that
+    #: `changed` is true.
     activity: RequestActivity | None = None
-    #: How long commands and reads wait for a leader before a retry (see `leader_retries.py`). 0: retry once without
-    #: waiting. None: never retry.
+    #: How long a command or read that failed with NotLeader waits for a leader before it is retried (see
+    #: `leader_retries.py`). 0 means retry once without waiting, and None means never retry.
     leader_wait_seconds: float | None = 0.0
     #: The request body. Valid once `received` is true.
     body = b""
@@ -72,7 +73,8 @@ class RequestContext:
     _held_bytes = 0
     #: Size so far of a response that is built incrementally (see `hold_response_bytes`).
     _response_bytes = 0
-    #: Weight of the admission permit that this request holds. 0 if it holds none.
+    #: How many units of the limit on requests in flight this request occupies: more for a larger body, and 0 if it is
+    #: not admitted or has released its permit.
     _permit_weight = 0
 
     def __init__(self, shared: SharedState, connection: ClientConnection, request: Request) -> None:
@@ -82,7 +84,8 @@ class RequestContext:
         self.node = shared.node
         self.request = request
         self.connection = connection
-        #: The client that admission control charges the request to: the id of its token, or its address.
+        #: The client whose limits on requests and memory this request counts against: the id of its token, or its
+        #: address.
         self.client = connection.client
         #: The raw path and query. A target that does not start with `/` is `*`, or the absolute URL that a forward
         #: proxy may send.
@@ -139,8 +142,8 @@ class RequestContext:
     async def run_handler(self, handler: Handler) -> Response:
         """Run the route's handler and return its response.
 
-        Errors propagate, with one exception: once a command has changed something, an error that would claim that
-        nothing was applied is replaced by `outcome-unknown`.
+        Errors propagate, with one exception. If the request has already committed a change, an error that would tell
+        the client that nothing was applied is replaced by the problem `outcome-unknown`.
         """
         try:
             return await handler(self)
@@ -151,7 +154,10 @@ class RequestContext:
             raise problems.partially_applied(problem) from error
 
     async def acquire_permit(self) -> None:
-        """Acquire a permit from admission control, which may involve waiting. Raises Problem 429."""
+        """Admit the request under the node's limit on requests in flight, which may involve waiting.
+
+        Raises Problem 429.
+        """
         self._permit_weight = await self.shared.admission.requests.begin(self.client, len(self.body))
         if not self._permit_weight:
             self.body = b""  # free the memory now, because the 429 response may be delayed
@@ -159,9 +165,10 @@ class RequestContext:
             raise self.limit_problem(REQUESTS_LIMIT, detail, retry_after=1)
 
     def release_permit(self) -> bool:
-        """Release the admission permit, because the request has completed or begins a long wait.
+        """Stop counting the request against the limit on requests in flight, because it has completed or begins a long
+        wait.
 
-        Return whether the request held a permit.
+        Return whether the request was counted, that is, whether it held a permit.
         """
         weight, self._permit_weight = self._permit_weight, 0
         if weight:
@@ -169,7 +176,10 @@ class RequestContext:
         return bool(weight)
 
     def suspended(self) -> AbstractContextManager[None]:
-        """Keep the permit during the `with` block, but count as idle, so that waiting requests can be admitted."""
+        """Count the request as idle during the `with` block, so that queued requests can start.
+
+        The request keeps its permit, so it still counts against the limit on requests in flight.
+        """
         return self.shared.admission.requests.suspended(self.client, self._permit_weight)
 
     def limit_problem(self, limit: str, detail: str, kind: str = "overloaded", **fields: Any) -> Problem:
@@ -269,7 +279,7 @@ class RequestContext:
             self.adjust_held_bytes(self._held_bytes, 0)
 
     def finish(self) -> None:
-        """Release the permit and the memory budget, because the request has completed."""
+        """Release the request's share of the limits on requests in flight and on memory, because it has completed."""
         self.release_permit()
         if self._held_bytes:
             self.release_held_bytes()

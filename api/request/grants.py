@@ -8,7 +8,8 @@ from raftq.queues.commands import Grant, Scope
 from raftq.queues.features.tokens import TokenRecord
 from raftq.replication.replica import NotLeader
 
-#: The wildcard: every namespace in a token, every name in a grant, or any suffix at the end of a name.
+#: The wildcard in a token's permissions. As a namespace it means every namespace, as a name it means every name, and at
+#: the end of a name it matches any suffix.
 ALL = "*"
 
 
@@ -45,7 +46,8 @@ def is_valid(node: Node, token: TokenRecord) -> bool:
     try:
         stored = node.replica.stale().token(token.id)
     except NotLeader:
-        return True  # A snapshot is replacing the tables. The caller checks again later.
+        # The token cannot be looked up while a snapshot replaces the tables. The caller checks again later.
+        return True
     return stored is not None and stored.digest == token.digest and not has_expired(node, token)
 
 

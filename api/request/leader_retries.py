@@ -24,7 +24,7 @@ _PAUSE_SECONDS = 0.01
 
 
 async def run_with_retry(ctx: RequestContext, operation: Callable[[], Awaitable[T]]) -> T:
-    """Run `operation` and return its result. After NotLeader, continue with `retry`, and raise what it raises."""
+    """Run `operation` and return its result. If it raises NotLeader, pass it to `retry`, whose errors propagate."""
     try:
         return await operation()
     except NotLeader as error:
@@ -56,11 +56,13 @@ async def _wait_for_leader(ctx: RequestContext, deadline: float) -> bool:
     loop, waits, replica = asyncio.get_running_loop(), ctx.shared.admission.long_polls, ctx.node.replica
     if loop.time() >= deadline or not waits.try_acquire(ctx.client):
         return False
-    # a partly applied request keeps its permit: it must not get 429
+    # While waiting, stop counting against the limit on requests in flight. A request that has already changed something
+    # is an exception, because it could be refused with 429 when it is admitted again.
     had_permit = not ctx.changed and ctx.release_permit()
     try:
         async with asyncio.timeout_at(deadline):
-            await asyncio.sleep(_PAUSE_SECONDS)  # a deposed leader may not know yet that it is deposed
+            # Pause before retrying, because a deposed leader may not know yet that it is deposed.
+            await asyncio.sleep(_PAUSE_SECONDS)
             while not replica.accepts_commands() and not ctx.node.stopping:
                 await ctx.shared.leader_changed.next()
             if ctx.disconnected:

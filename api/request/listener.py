@@ -20,7 +20,8 @@ HEALTH_CHECK_CONNECTIONS = 64
 _BACKLOG = 1024
 #: Maximum number of connections accepted in one iteration of the event loop.
 _ACCEPTS_PER_ITERATION = 64
-#: Pause between two TLS handshakes. Each takes up to a millisecond of the event loop, and is free for the client.
+#: Pause between two TLS handshakes, which limits their rate. Each handshake blocks the event loop for up to a
+#: millisecond, but costs the client nothing.
 _HANDSHAKE_SECONDS = 0.001
 #: How long accepting pauses after it has failed, typically because the process ran out of file descriptors.
 _PAUSE_SECONDS = 0.1

@@ -53,13 +53,17 @@ class OpenConnections:
             "max_field_size": limits.head_bytes,
             "max_headers": limits.head_bytes,
         }
-        #: A request head up to this size can exceed no limit except the number of headers.
+        #: If request line and headers together are at most this large, they can exceed no limit except that on the
+        #: number of headers.
         self.fast_path_head_bytes = min(limits.target_bytes, limits.field_bytes, limits.head_bytes)
-        #: A request head up to this size can exceed no limit at all, since each header takes at least 5 bytes.
+        #: If request line and headers together are at most this large, they can exceed no limit at all. Each header
+        #: takes at least 5 bytes, so there cannot be too many.
         self.small_head_bytes = min(self.fast_path_head_bytes, 5 * limits.fields)
         #: A request body up to this size is within the limits of all routes.
         self.small_body_bytes = min(SMALL_BYTES, limits.request_bytes, limits.batch_bytes, limits.body_bytes)
-        #: A head that does not end within this many bytes is too large, even allowing for its separators.
+        #: If the headers do not end within this many bytes, the request exceeds `limits.head_bytes`. That limit
+        #: excludes separators, so allow 4 bytes for each header (`: ` and CRLF), and 64 for the rest of the request
+        #: line.
         self.head_bytes_max = limits.head_bytes + 4 * limits.fields + 64
         self.count_by_address: Counter[str] = Counter()
         self.all: set[OpenConnection] = set()

@@ -97,10 +97,11 @@ def read_before_change(ctx: RequestContext, read: Callable[[View], T]) -> T | No
 
 
 async def confirm_version(ctx: RequestContext, min_version: int) -> None:
-    """Refresh the cached machine version, so that it is below `min_version` only if the cluster's version is.
+    """Refresh the cached version of the cluster's state machine, if it is below `min_version`.
 
-    A follower that is catching up has a lower version than the cluster, down to 1 if its data folder was empty. Raises
-    like `reads.linearizable_view`.
+    Afterwards, the cached version is below `min_version` only if the cluster's version really is. The local tables may
+    not be enough for this: a follower that is catching up has a lower version than the cluster, down to 1 if it started
+    with an empty data directory. Raises like `reads.linearizable_view`.
     """
     shared = ctx.shared
     if shared.version < min_version:
@@ -110,7 +111,7 @@ async def confirm_version(ctx: RequestContext, min_version: int) -> None:
 
 
 def downgrade_command(ctx: RequestContext, command: Any) -> Any:
-    """Return the command, or its older base command if the cluster's machine version does not support it yet.
+    """Return the command, or an older equivalent if the cluster's state machine version does not support it yet.
 
     Raises Problem 409 if the command has no older equivalent. Call `confirm_version` first.
     """
@@ -127,11 +128,12 @@ def downgrade_command(ctx: RequestContext, command: Any) -> Any:
 async def _commit_large(
     ctx: RequestContext, command: commands.QueueCommand, commit: Callable[[], Awaitable[Committed]]
 ) -> Committed:
-    """Commit a large command when `LargeCommandGate` lets it pass.
+    """Commit a large command when it is its turn: `LargeCommandGate` lets one large command at a time into the log.
 
-    A client that times out sends its request again. So the log must get neither commands that no client waits for, nor
-    the messages of a retried request a second time: under load, the nodes would do nothing else. Raises ReplicaError,
-    or ConnectionResetError if the client disconnected before its turn.
+    A client that times out sends its request again. Under load, the nodes could end up doing nothing but replicate such
+    repeats. So a command is not proposed if its client has disconnected. And if an earlier attempt was committed, a
+    copy without messages is proposed instead, which gets the cached reply. Raises ReplicaError, or ConnectionResetError
+    if the client disconnected before its turn.
     """
     probe = _reply_cache_probe(command)
 
@@ -160,10 +162,10 @@ def _reply_cache_probe(command: commands.QueueCommand) -> commands.Enqueue | com
 
 
 def check_version(ctx: RequestContext, min_version: int, feature: str) -> None:
-    """Raises Problem 409 while the cluster's machine version is below `min_version`.
+    """Raises Problem 409 while the version of the cluster's state machine is below `min_version`.
 
-    Call `confirm_version` first, unless the route has `catches_up`. `feature` names, in the plural, what needs that
-    version.
+    Call `confirm_version` first, unless the route has `catches_up`, so that a follower is already up to date. `feature`
+    is a plural for the error message, such as "Muted causes".
     """
     if ctx.node.replica.stale().version < min_version:
         detail = (

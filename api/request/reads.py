@@ -54,7 +54,8 @@ async def up_to_date_view(ctx: RequestContext) -> View:
 async def catch_up_for_targets(ctx: RequestContext, queues: Iterable[str]) -> None:
     """Catch up with the leader if one of the queues may be a partition that this follower does not know yet.
 
-    Call this before checking the `produce` scope on the queues. Raises like `up_to_date_view`.
+    Call this before checking the token's `produce` permission on the queues, because a permission on a partitioned
+    queue covers only the partitions that the node knows. Raises like `up_to_date_view`.
     """
     if auth.lacks_partition(ctx, "produce", queues):
         await up_to_date_view(ctx)
@@ -109,7 +110,7 @@ def name_parameter(ctx: RequestContext, parameter: str) -> str | None:
     """Return a query parameter that is a queue name or a prefix of one, or None. Raises Problem 422."""
     text = ctx.query.get(parameter)
     if text:
-        # `.` and `..` are invalid names, but valid prefixes of names.
+        # `.` and `..` are invalid names, but valid prefixes of names, so append a character before validating them.
         identifiers.queue_key(f"{text}_" if text in (".", "..") else text, f"query.{parameter}")
     return text or None
 
@@ -150,6 +151,7 @@ def seconds_parameter(ctx: RequestContext, name: str, *, minimum: float, maximum
 def _parse_decimal(text: str) -> str | float:
     """Parse a plain decimal number as a float, and return any other text unchanged.
 
-    Programs send any number of decimals, and never use the point as a thousands separator.
+    This bypasses the parser for durations that people type, in which a point could be a thousands separator. Query
+    parameters come from programs, which send any number of decimals and never use such a separator.
     """
     return float(text) if re.fullmatch(r"\d+\.\d+", text) else text

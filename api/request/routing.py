@@ -79,15 +79,15 @@ class Route:
     large_body: bool = False
     #: True if the route is served even while the node is stopping or has too many connections.
     always_served: bool = False
-    #: True if the route bypasses admission control, because clients use it to find the leader or check the node's
-    #: health.
+    #: True if the route is exempt from the limit on requests in flight, because clients use it to find the leader or
+    #: check the node's health.
     skips_admission: bool = False
-    #: What the activity log records for a successful request. None if the route changes nothing.
+    #: What the log of operator actions records for a successful request. None if it records nothing.
     activity: RouteActivity | None = None
     #: The route's group in the OpenAPI document. The operation id consists of the tag and the handler's name.
     tag: str = ""
-    #: True if the handler bases decisions on the tables, so a follower first applies all acknowledged changes. Set
-    #: automatically for definitions: PUT and PATCH with the scope `admin`.
+    #: True if the handler bases decisions on the local state, so a follower first applies all changes that the leader
+    #: has acknowledged. Set automatically for PUT and PATCH routes that need the `admin` permission.
     catches_up: bool = False
     #: True if every request to this route is passed to the audit log, not only the refused ones.
     audited: bool = field(init=False)
@@ -109,7 +109,10 @@ class Route:
 
 
 class RequestPlan(NamedTuple):
-    """What a request head determines: route, formats and namespace. Cached for each `fast_parser.CommonHead`."""
+    """What the request line and headers determine: route, formats and namespace.
+
+    Requests with the same `fast_parser.CommonHead` share one cached plan.
+    """
 
     route: Route
     #: The decoded path parameters, in order.
@@ -127,7 +130,8 @@ class RequestPlan(NamedTuple):
 def plan_request(request: Request, route: Route, parameters: list[str]) -> RequestPlan:
     """Build the plan of a request from its route and headers. Raises Problem 422 for an invalid or misspelt header."""
     headers = request.headers
-    if not isinstance(request, BufferedRequest):  # the fast path accepts no unknown Raftq- headers
+    # A `BufferedRequest` needs no check, because `fast_parser` leaves requests with unknown Raftq- headers to aiohttp.
+    if not isinstance(request, BufferedRequest):
         identifiers.check_headers(headers)
     if headers.get(FORWARD, "proxy") != "proxy":
         raise Problem("invalid", f"{FORWARD} can only be proxy: send that, or leave the header out.")

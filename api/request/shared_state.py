@@ -54,10 +54,11 @@ class SharedState:
     def __init__(self, node: Node, add_action: Callable[[Action], None]) -> None:
         """`add_action` stores an operator's action in the activity log."""
         self.node = node
-        #: The cluster's machine version when it was last read. It never decreases.
+        #: The version of the cluster's state machine when it was last read, which decides which commands may be
+        #: proposed. It never decreases.
         self.version = 1
-        #: The term in which this node was elected leader, until it has applied the entries of earlier terms. Otherwise
-        #: 0.
+        #: The term in which this node was elected leader, as long as it may not have applied all entries of earlier
+        #: terms yet. 0 once it has, and on a follower.
         self.elected_term = 0
         self.counters = ApiCounters()
         self.admission = Admission(node.limits)

@@ -1,8 +1,8 @@
-"""Propagates the tracing context of the request that creates a batch to the batch's follow-up messages.
+"""Propagates the tracing context of the request that creates a batch of jobs to the batch's follow-up messages.
 
-The trace is not part of the batch's definition: a job that is retried has another span, and must still get the same
-batch. The state machine compares whole commands, so a repeated request is proposed with the trace that the batch has
-stored.
+Creating a batch again with the same definition returns the existing batch. The trace must not count as part of that
+definition, because a retried job has another span and must still get the same batch. But the state machine compares
+whole commands, including the trace. So a repeated request is proposed with the trace that the batch has stored.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from raftq.queues import commands, message_format
 from raftq.queues.features.batches.part_reads import flatten_follow_ups
 from raftq.requests import TRACE_FIELDS
 
-#: Traces are ignored until every node has this machine version, because older nodes would refuse a repeated request.
+#: Traces are ignored until the cluster's state machine has this version, which means that every node supports them. An
+#: older node would refuse a repeated request to create a batch that was stored with a trace.
 TRACE_VERSION = 11
 
 
@@ -31,7 +32,11 @@ def requested_trace(ctx: RequestContext, payload: BatchRequest) -> dict[str, Any
 
 
 async def stored_trace(ctx: RequestContext, key: str, untraced: Sequence[commands.FollowUp]) -> dict[str, Any]:
-    """Return the trace that was added to the batch with this key. Empty if there is none, or no such batch."""
+    """Return the tracing context stored in the follow-up messages of the batch with this key.
+
+    `untraced` has the follow-ups of the request, without an added trace. The result is empty if the batch has no trace,
+    or does not exist.
+    """
     for message, stored_message in zip(
         flatten_follow_ups(untraced), (await up_to_date_view(ctx)).follow_ups(key), strict=False
     ):

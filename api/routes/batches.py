@@ -95,9 +95,11 @@ async def _create(
 
 
 async def _encoded_bodies(ctx: RequestContext, key: str, then: list[commands.FollowUp]) -> list[str | None]:
-    """Return, in base64, the stored follow-up bodies that a client codec has encoded, so the client can compare them.
+    """Return, in base64, those follow-up bodies of the existing batch that a client-side codec has encoded.
 
-    The list is empty unless the request has encoded bodies for the same queues. It reveals no plain body.
+    The node cannot tell whether two encoded bodies have the same content, so the client must compare them. A body that
+    is not encoded gives None, so that no plain body is revealed. The list is empty unless the request (`then`) also has
+    encoded bodies, and names the same queues.
     """
     requested = list(flatten_follow_ups(then))
     if not any(map(_encoded_body, requested)):

@@ -55,7 +55,7 @@ async def describe(ctx: RequestContext) -> Response:
     own = advertised_urls.own_urls(status)
     urls = [advertised_urls.url_for_client(peer.api_url, own, host) for peer in status.peers]
     nodes = [
-        # `stopping` must be a boolean: released clients cannot decode null there.
+        # Convert None to False for `stopping`, because clients of earlier releases cannot decode null there.
         response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
@@ -109,9 +109,10 @@ def _checked_address(text: str) -> str:
 
 
 async def _change_cluster(ctx: RequestContext, change: Callable[[], Awaitable[T]]) -> T:
-    """Run a change of membership or leadership.
+    """Run a change of membership or leadership, and return its result.
 
-    Raises ReplicaError, or Problem 503 if the outcome is unknown: such a change has no request id for a safe retry.
+    Raises ReplicaError, or Problem 503 if the outcome is unknown. That Problem tells the client to check the cluster
+    first, because such a change has no request id that would make a retry safe.
     """
     try:
         return await leader_retries.run_with_retry(ctx, change)
@@ -193,8 +194,8 @@ async def readiness(ctx: RequestContext) -> Response:
     if not status.ready:
         leader = f"the leader {status.leader} is not confirmed" if status.leader else "there is no leader"
         raise Problem("no-leader", f"Not ready: {leader} in term {status.term}. Retry.", retry_after=1)
-    # A learner is not ready: until it votes, the cluster may tolerate no failure, and Kubernetes must not stop another
-    # node.
+    # A learner does not count as ready, so that Kubernetes does not go on to stop another node. Until the learner
+    # votes, the cluster may not survive the loss of one more node.
     if not any(peer.voter for peer in status.peers if peer.id == status.node_id):
         raise Problem("catching-up", "Not ready: this node does not vote before it has all data. Retry.", retry_after=1)
     return Response(b"ready\n", content_type=TEXT)

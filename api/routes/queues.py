@@ -52,8 +52,11 @@ async def define(ctx: RequestContext) -> Response:
     try:
         return await _define(ctx, _with_options(ctx, command, options), resumes=resumes)
     except problems.Problem as problem:
-        if if_missing and problem.kind == "conflict":  # the queue exists with another number of partitions
-            with suppress(problems.Problem):  # 404: the queue does not exist, so the conflict is with another queue
+        # With `if_missing`, a conflict usually means that the queue exists with another number of partitions. Return
+        # that queue.
+        if if_missing and problem.kind == "conflict":
+            # If the read gets 404, the conflict is with another queue, so raise the original error.
+            with suppress(problems.Problem):
                 return await read(ctx)
         raise
 
@@ -61,7 +64,11 @@ async def define(ctx: RequestContext) -> Response:
 def _with_options(
     ctx: RequestContext, command: commands.DefineQueue, options: Mapping[str, int | None]
 ) -> commands.DefineQueue:
-    """Return a command that also sets the queue options, unless none is set and the cluster is too old to have any."""
+    """Return a variant of the command that also sets `options`, the newer queue settings such as `rate_limit`.
+
+    Return the command unchanged if `options` is empty, or if it sets no value and the cluster's version has no such
+    settings to clear.
+    """
     for name, option in OPTIONS.items():
         if options.get(name) and option.since > commands.DefineQueueWithOptions.since:
             check_version(ctx, option.since, option.feature_name)
@@ -73,10 +80,10 @@ def _with_options(
 
 
 async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes: bool = False) -> Response:
-    """Define the queue, and create its dead-letter queue.
+    """Propose the queue definition, create its dead-letter queue if that is missing, and return the response.
 
-    The first dead letter would create that queue too, but a client that reads it earlier expects an empty queue, not
-    404. With `resumes`, also lift an operator's pause, which the definition alone would keep.
+    The first dead letter would create the dead-letter queue too, but a client that reads it earlier expects an empty
+    queue, not 404. With `resumes`, also lift a pause made with the pause route, which the definition alone would keep.
     """
     queue = command.queue
     previous = read_before_change(ctx, lambda view: view.queue(queue))
@@ -111,11 +118,11 @@ async def _define(ctx: RequestContext, command: commands.DefineQueue, *, resumes
 def settings_activity(
     previous: QueueInfo | None, after: QueueSettings, options: Mapping[str, int], *, created: bool
 ) -> RequestActivity:
-    """Build the activity entry for a definition. It often has no action, since many programs define their queues at
-    each start.
+    """Build the entry for the log of operator actions after a queue was defined.
 
-    `previous` is the queue before the change. It is None if this node did not know the queue yet, and then only a pause
-    counts as a change.
+    If no setting changed, the entry's action is "", and nothing is logged. That is common, since many programs define
+    their queues at each start. `previous` is the queue before the change. It is None if this node did not know the
+    queue yet, and then only a pause counts as a change.
     """
     old = QueueSettings() if created else replace(after, paused=False) if previous is None else previous.settings
     old_options = {} if created else options if previous is None else previous.options
@@ -206,7 +213,11 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
 
 
 def _options(payload: QueueRequest) -> dict[str, int | None]:
-    """Return the queue options that the request gives, in their stored names and units. None clears an option."""
+    """Return those settings of the request that are stored as queue options (`OPTIONS`), in their stored names and
+    units.
+
+    A value of None clears the option.
+    """
     values = {name: getattr(payload, option.setting) for name, option in OPTIONS.items()}
     return {name: _stored_value(OPTIONS[name], value) for name, value in values.items() if value is not UNSET}
 
@@ -248,7 +259,7 @@ _CONVERSIONS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     "dead_letter_queue": ("dead_letter_queue", _dead_letter_queue),
     "backoff": ("backoff", _backoff),
 }
-#: The request fields that are stored as queue options.
+#: The request fields that are stored separately as queue options (`OPTIONS`), and not in `QueueSettings`.
 _OPTION_SETTINGS = frozenset(option.setting for option in OPTIONS.values())
 
 

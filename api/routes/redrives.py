@@ -42,7 +42,8 @@ async def begin(ctx: RequestContext) -> Response:
     )
     view = await up_to_date_view(ctx)
     if view.partitions(queue) is not None:
-        require_unpartitioned_queue(view, queue)  # raises 409; the state machine would report a missing queue
+        # Raise 409 for a partitioned queue. The state machine would wrongly report that it does not exist.
+        require_unpartitioned_queue(view, queue)
     check_target(view, command.target)
     reply, _ = await propose(ctx, command, replies.RedriveProgress, queue)
     return ctx.respond(_to_response(reply), 202)

@@ -42,7 +42,8 @@ from raftq.queues.features.schedules.schedules import (
 from raftq.queues.replies import ScheduleState
 from raftq.queues.views.view import View
 
-#: Maximum number of schedules whose messages one scan step converts to msgpack. Each message may have 64 KiB.
+#: Maximum number of schedules whose messages are converted to msgpack before yielding to the event loop. Each message
+#: may have 64 KiB.
 _CONVERTED_MAX = 4
 #: The settings whose changes the activity log shows. The message is omitted, because it may be large.
 _SETTINGS = ("cron", "time_zone", "interval_seconds", "queue", "topic", "missed", "paused", "repeat")
@@ -71,7 +72,8 @@ async def define(ctx: RequestContext) -> Response:
         check_version(ctx, DefineScheduleWithRepeat.since, DefineScheduleWithRepeat.feature_name)
         command = DefineScheduleWithRepeat(key, schedule, next_ms, payload.repeat)
     reply, _ = await propose(ctx, command, replies.ScheduleDefined, schedule.topic or key)
-    # the definition kept an operator's pause
+    # The reply `ScheduleChanged` means that the definition has kept a pause made with the pause route. If the request
+    # says `paused: false`, end that pause with a second command.
     if isinstance(reply, replies.ScheduleChanged) and payload.paused is False:
         reply, _ = await propose(ctx, ResumeSchedule(key, schedule.times, next_ms), replies.ScheduleChanged, key)
     response = _definition_response(ctx, command, reply)
@@ -140,7 +142,11 @@ async def _set_paused(ctx: RequestContext, *, paused: bool) -> Response:
 
 
 def _change_activity(previous: response_schemas.Schedule, updated: response_schemas.Schedule) -> RequestActivity:
-    """Build the activity entry for redefining a schedule. It often has no action: programs do this at each start."""
+    """Build the entry for the log of operator actions after a schedule was redefined.
+
+    If nothing changed, the entry's action is "", and nothing is logged. That is common, since programs define their
+    schedules at each start.
+    """
     if updated == previous:
         return RequestActivity("")
     changes = {name: getattr(updated, name) for name in _SETTINGS if getattr(updated, name) != getattr(previous, name)}
@@ -264,14 +270,17 @@ async def run(ctx: RequestContext) -> Response:
     payload = await ctx.decode(request_schemas.RUN)
     request = request_key(payload.request_id, payload.request_seconds)
     if request is not None:
-        request.id = f"{name}\0{request.id}"  # request ids are stored per queue, which other schedules may share
+        # Prefix the request id with the schedule's name. Request ids are stored per target queue, and other schedules
+        # may send to the same queue.
+        request.id = f"{name}\0{request.id}"
     record = (await linearizable_view(ctx)).schedule(key)
     if record is None:
         raise problems.unknown("schedule", key)
     schedule = record.definition
     target = schedule.queue or schedule.topic or ""
     auth.require(ctx, "produce", identifiers.queue_name(target))
-    # A manual run is not a numbered tick, so it gets no `tick` attribute. The name needs no JSON escapes.
+    # Add the attributes that a scheduled firing adds, except its number `tick`, which a manual run does not have. The
+    # name contains no character that needs escaping in JSON.
     extra_attributes = b'"schedule":"%b","tick_at_ms":%d' % (name.encode(), ctx.node.replica.wall_ms())
     parts = [
         msgspec.structs.replace(

@@ -24,7 +24,7 @@ from raftq.queues.views.view import QueueCounters, QueueInfo, View
 
 #: The periods in seconds over which rates are measured, in the order of the fields of `Rates`.
 PERIODS = (10, 60)
-#: Number of a queue's most recent actions that are searched for pauses, for its history.
+#: Number of recent operator actions on a queue that are searched for pauses, to show them in the queue's history.
 _ACTIONS_MAX = 200
 
 
@@ -96,7 +96,7 @@ def _rate(view: View, key: str | None, seconds: int, now_ms: int) -> response_sc
 
 
 def age_seconds(since_ms: int | None, now_ms: int) -> float | None:
-    """Return the seconds since `since_ms`. `now_ms` is cluster time, so all nodes show about the same age."""
+    """Return the seconds since `since_ms`. `now_ms` is from the cluster's shared clock, so all nodes roughly agree."""
     return None if since_ms is None else max(0, now_ms - since_ms) / 1000
 
 

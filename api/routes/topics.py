@@ -90,7 +90,8 @@ async def subscribe(ctx: RequestContext) -> Response:
     """PUT /v1/topics/{topic}/subscriptions/{queue}: Subscribe a queue, or change the filter of its subscription.
     A queue that does not exist is created."""
     topic, queue = _topic(ctx), _queue(ctx)
-    # Publishing needs no permission on the subscribed queues, so subscribing a queue requires `produce` on it.
+    # Require `produce` on the queue. Publishing checks no permission on the subscribed queues, so a token could
+    # otherwise write to any queue by subscribing it.
     auth.require(ctx, "produce", ctx.parameters[1])
     payload = await ctx.decode(request_schemas.SUBSCRIPTION)
     if payload.filter is UNSET:
@@ -115,7 +116,7 @@ def filter_text(ctx: RequestContext, payload: request_schemas.Filter) -> bytes:
     """Validate a message filter and return its stored form. Raises Problem 409 or 422."""
     try:
         parsed = filters.parse(msgspec.json.encode(payload))
-    except (TypeError, ValueError) as error:  # msgpack has types that JSON lacks
+    except (TypeError, ValueError) as error:  # a filter sent as msgpack may have values that JSON cannot encode
         raise problems.invalid("filter", str(error)) from None
     check_version(ctx, parsed.since, "Some conditions of this filter")
     return parsed.text

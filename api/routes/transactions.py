@@ -42,7 +42,8 @@ _PROBLEM_TYPES = {
 class _PlannedOperation(NamedTuple):
     """One operation of the transaction request, translated into commands."""
 
-    #: Usually one command. Receipts of several queues give several commands, and then the transaction is refused.
+    #: Usually one command. If the operation's receipts belong to several queues, there is one command for each, and the
+    #: state machine then refuses the transaction.
     commands: Sequence[Operation]
     #: The receipts as the client sent them. Empty for an enqueue.
     receipts: Sequence[str]
@@ -81,10 +82,10 @@ async def transact(ctx: RequestContext) -> Response:
 
 
 def _request_key(ctx: RequestContext, payload: request_schemas.TransactionRequest) -> commands.RequestKey | None:
-    """Return the idempotency key of the transaction, or None. Raises Problem 422.
+    """Return the idempotency key of the transaction, or None if it has no request id. Raises Problem 422.
 
-    If tokens are required, the key also depends on the queues and on the operations on each. So a client never gets the
-    cached reply to a request that it has no permission to send.
+    If tokens are required, the key also includes a hash of the queues and of the operation types on each. So a client
+    that reuses another client's request id never gets the cached reply to operations that it has no permission for.
     """
     request = request_key(payload.request_id, payload.request_seconds)
     if request is None or not ctx.node.tokens_required:
@@ -105,7 +106,10 @@ def _kind_of(
 
 
 def _lacks_partition(ctx: RequestContext, operations: list[request_schemas.OperationRequest]) -> bool:
-    """Return whether a follower has to catch up before it checks the grants: a partitioned queue may be new."""
+    """Return whether an operation may name a partition that this follower does not know yet.
+
+    The follower must then catch up before it checks the token, whose permissions cover only known partitions.
+    """
     referenced = {(kind, payload.queue) for kind, payload in map(_kind_of, operations)}
     return any(auth.lacks_partition(ctx, _scope_of(kind), [queue]) for kind, queue in referenced)
 

@@ -119,10 +119,10 @@ def seeded_uuid(seed: str) -> str:
 
 
 def sequence_number(queue_number: int, number: int) -> str:
-    """Return the 20-digit SequenceNumber of a FIFO message. It increases with each message of a queue, even across
-    purges and when the queue is created again.
+    """Return the 20-digit SequenceNumber of a FIFO message: the queue number times 10^10, plus the message's number.
 
-    In a restored cluster, message numbers have up to 16 digits, and carry over into the digits of the queue number.
+    It increases with each message of a queue, even across purges and when the queue is created again. In a cluster
+    restored from a backup, message numbers have up to 16 digits, and so carry over into the digits of the queue number.
     """
     return f"{queue_number * 10**10 + number:020d}"
 
@@ -136,7 +136,8 @@ class ReceiptHandle(Struct, gc=False):
     #: Position of the message in its queue, to find the message after its lease has expired.
     priority: int
     number: int
-    #: Delivery count of the message, including this delivery. 0 in a handle from before machine version 10.
+    #: Delivery count of the message, including this delivery. 0 if the handle was issued before the cluster's state
+    #: machine had version 10.
     deliveries: int = 0
 
     def __str__(self) -> str:

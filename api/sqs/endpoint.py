@@ -218,7 +218,8 @@ async def handle(ctx: RequestContext) -> Response:
                     return Response(b"<UnknownOperationException/>", 404, _XML)
                 if is_get or not has_target:
                     return Problem("not-found", f"There is nothing at {path[:200]}.").response()
-                protocol = _JsonProtocol(ctx, target)  # curl labels every body as a form by default, even JSON
+                # The body is JSON after all: curl sends the content type of a form by default, even for JSON.
+                protocol = _JsonProtocol(ctx, target)
         operation = protocol.operations.get(protocol.operation)
         at_queue = isinstance(protocol, _QueryProtocol) and path.count("/") == 2
         if operation is None or (at_queue and protocol.operation in _ACCOUNT_OPERATIONS):
@@ -232,7 +233,8 @@ async def handle(ctx: RequestContext) -> Response:
             await leader_retries.retry(ctx, partial(_local_view, ctx), error)
         region = DEFAULT_REGION if signed is None else signed.scope.region
         request = SqsRequest(ctx, region, reads_xml=isinstance(protocol, _QueryProtocol))
-        # management operations decide from the tables, so a follower must catch up first
+        # Operations that change queues or topics (those with `audit`) base decisions on the local state, so a follower
+        # must first catch up with the leader.
         if operation.audit is not None:
             await up_to_date_view(ctx)
         result = await operation.handler(request, decoded)
@@ -274,7 +276,8 @@ def _refuse_cross_site(ctx: RequestContext, signed: signature.Signature | None) 
     if signed is None:
         raise SqsError("MissingAuthenticationTokenException", "Sign a GET, or send a POST.")
     headers = ctx.request.headers
-    # Browsers omit Sec-Fetch-Site for addresses that are neither local nor HTTPS, so a browser without it is refused.
+    # Browsers omit Sec-Fetch-Site for addresses that are neither local nor HTTPS. So a request from a browser
+    # (User-Agent `Mozilla/`) without that header may come from another site, and is refused.
     site = headers.get(FETCH_SITE, "unknown" if "Mozilla/" in headers.get(hdrs.USER_AGENT, "") else "none")
     if site not in ("none", "same-origin"):
         detail = "A web page of another site may have sent this. Require tokens, or send it without a browser."

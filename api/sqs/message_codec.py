@@ -46,20 +46,22 @@ class SqsExtras(msgspec.Struct, omit_defaults=True, gc=False):
     types: dict[str, str] = {}
     dedup_id: str = ""
     trace: str = ""
-    #: Topic and subject of an SNS message that was published before machine version 7.
+    #: Topic and subject of an SNS message that was published before the cluster's state machine had version 7. Newer
+    #: messages have them in `Notification`.
     topic: str = ""
     subject: str = ""
 
 
 class Notification(msgspec.Struct, omit_defaults=True, gc=False):
-    """The data for an SNS envelope, stored as JSON in the attribute `AWS.sns`.
+    """The data from which the JSON envelope of an SNS message is built, stored as JSON in the attribute `AWS.sns`.
 
-    Copies for raw delivery do not have it.
+    A subscription with RawMessageDelivery gets no envelope, so its copy of the message lacks this attribute.
     """
 
     topic: str
     subject: str
-    #: SNS message id and publish time. Both are unset if the message was published before machine version 7.
+    #: SNS message id and publish time. Both are unset if the message was published before the cluster's state machine
+    #: had version 7.
     id: str = ""
     published_ms: int = 0
 

@@ -94,7 +94,7 @@ async def cancel_message_move_task(
         raise SqsError("InvalidParameterValueException", "Value for parameter TaskHandle is invalid.") from None
     key = await _resolve_source(request, handle.sourceArn, "admin")
     redrive = (await request.linearizable_view()).redrive(key)
-    # task handles from version 0.3 have the start time as their id
+    # Also accept the redrive's start time as the task id, because the task handles that raftq 0.3 issued contain that.
     if redrive is None or handle.taskId not in (_task_id(key, redrive), str(redrive.begun_ms)):
         raise SqsError("ResourceNotFoundException", "Task does not exist.")
     if redrive.state != "running":

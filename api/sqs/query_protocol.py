@@ -58,7 +58,9 @@ def decode(pairs: Iterable[tuple[str, str]], kind: type[T], *, nested: bool = Fa
         branch = tree
         for step in path:
             child = branch.setdefault(step, {})
-            branch = child if isinstance(child, dict) else {}  # both `a` and `a.1` were sent
+            # If the form has both `a` and `a.1`, then `a` is already a string. Ignore `a.1` by storing it in a
+            # throwaway dict.
+            branch = child if isinstance(child, dict) else {}
         branch[last] = text
     return msgspec.convert(_decode_value(tree, inspect.type_info(kind), nested), kind, strict=False)
 

@@ -86,8 +86,8 @@ _FIFO_DEFAULTS: Final = {
     "DeduplicationScope": "queue",
     "FifoThroughputLimit": "perQueue",
 }
-#: Retention reported for a queue without one. raftq keeps such messages forever, but tools compare with this AWS
-#: default.
+#: MessageRetentionPeriod, in seconds, that is reported for a queue without a retention. raftq keeps the messages of
+#: such a queue forever, but tools expect to read this AWS default of 4 days.
 _DEFAULT_RETENTION: Final = "345600"
 
 
@@ -210,8 +210,8 @@ def describe(name: str, info: QueueInfo, metadata: Mapping[str, str], region: st
     if settings.dead_letter_queue is not None:
         target = aws_identifiers.queue_arn(region, identifiers.queue_name(settings.dead_letter_queue))
         stored_arn = msgspec.json.decode(stored_policy)["deadLetterTargetArn"] if stored_policy else target
-        # Return the ARN as the client wrote it, even with another account or region: tools compare the policy with
-        # their own.
+        # Return the ARN as the client wrote it, even with another account or region. Tools compare the returned policy
+        # with the one that they sent, and would otherwise see a difference.
         target = stored_arn if aws_identifiers.is_same_queue(stored_arn, target) else target
         policy = {"deadLetterTargetArn": target, "maxReceiveCount": settings.failures_max()}
         attributes["RedrivePolicy"] = msgspec.json.encode(policy).decode()

@@ -1,6 +1,7 @@
 """The route that restores a queue's metadata ("notes" in the HTTP API) from a backup.
 
-After that, only SQS operations and the muting of causes change the metadata.
+Apart from this route, the metadata changes only through SQS operations, and when an operator mutes findings of
+`raftq why` for the queue.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ _ENTRIES_MAX: Final = 256
 
 
 class QueueNotes(msgspec.Struct, forbid_unknown_fields=True):
-    """Metadata that is stored with a queue: its SQS attributes and tags, and its muted causes."""
+    """Metadata that is stored with a queue: its SQS attributes and tags, and the findings of `raftq why` that are
+    muted.
+    """
 
     notes: dict[str, str]
 

@@ -82,8 +82,11 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
 
 
 def _needs_current_attributes(view: View, key: str, params: shapes.ReceiveMessageRequest) -> bool:
-    """Return whether stale queue attributes in this view could make a receive wait for the wrong time, or release its
-    messages at once. False for a queue with ready messages and a visibility timeout.
+    """Return whether a follower must catch up with the leader before it uses the queue's attributes for a receive.
+
+    Stale attributes could make the receive wait for the wrong time, or release its messages at once because the
+    visibility timeout seems to be 0. Neither can happen if the queue has ready messages and a visibility timeout above
+    0.
     """
     settings = view.settings(key)
     if settings is None or (params.VisibilityTimeout is None and not settings.lease_ms):
@@ -159,10 +162,13 @@ def _to_message(
         message.body,
         _select_attributes(message.attributes, attribute_names) if message.attributes else {},
     )
-    if request.reads_xml:  # replace characters before computing checksums, which must match what the client parses
+    # Replace the characters that XML cannot represent before computing checksums, because the checksums must match the
+    # text that the client parses.
+    if request.reads_xml:
         body = query_protocol.replace_invalid(body)
         attributes = {query_protocol.replace_invalid(name): _xml_safe(value) for name, value in attributes.items()}
-    # Older nodes cannot parse a receipt handle that includes the delivery count.
+    # Leave the delivery count out of the receipt handle (0) until all nodes are upgraded, because older nodes cannot
+    # parse a handle that includes it.
     deliveries = delivery.deliveries if request.ctx.node.replica.stale().version >= commands.ExtendLate.since else 0
     handle = ReceiptHandle(
         identifiers.receipt(reply, slot), reply.queue_number, delivery.priority, delivery.number, deliveries
@@ -184,9 +190,11 @@ def _xml_safe(value: shapes.MessageAttributeValue) -> shapes.MessageAttributeVal
 
 
 def _has_raw_delivery(request: SqsRequest, topic: str, dead: DeadLetter | None) -> bool:
-    """Return whether the queue has raw delivery for this topic. For a dead letter, check its source queue.
+    """Return whether the queue's subscription to this SNS topic has RawMessageDelivery, that is, wants no JSON
+    envelope.
 
-    Needed for messages published before machine version 7, when raw delivery was not yet decided at publish time.
+    For a dead letter, check its source queue. This is needed only for messages that were published before the cluster's
+    state machine had version 7. For newer messages, it was decided at publish time.
     """
     queue = request.ctx.queue if dead is None else dead.queue
     return raw_delivery_key(topic) in request.ctx.node.replica.stale().metadata(queue)
@@ -371,8 +379,8 @@ async def _change_visibility(
 
         def make(number: int, slots: list[commands.Slots], seconds: int = seconds) -> commands.Extend | commands.Nack:
             if not seconds:
-                # Make the nack idempotent: otherwise a retry would fail if another consumer has leased the message by
-                # then.
+                # A timeout of 0 is a nack. Give it an idempotency key, because a retry of the request would otherwise
+                # fail if another consumer has leased the message by then.
                 nack_key = idempotency_key and replace(idempotency_key, id=f"{idempotency_key.id} {number}")
                 return commands.NackToTail(key, number, slots, 0, nack_key)
             if name.endswith(FIFO_SUFFIX):

@@ -22,7 +22,8 @@ TARGET_HEADER: Final = "X-Amz-Target"
 _INVOCATION_HEADER: Final = "amz-sdk-invocation-id"
 #: Name of the invocation header in the PHP SDK and in older Java SDKs.
 _OLD_INVOCATION_HEADER: Final = "aws-sdk-invocation-id"
-#: How long retries are deduplicated. botocore tries up to 5 times, and waits 60 s for each response.
+#: How long the SDK's retries of a request are deduplicated. botocore tries up to 5 times, and waits 60 s for each
+#: response, which makes 300 s.
 _RETRY_WINDOW_MS: Final = 300_000
 
 

@@ -101,7 +101,8 @@ async def _enqueue(request: SqsRequest, key: str, prepared: Sequence[_PreparedMe
     view, sent = None, []
     for entry, (queue_number, priority, number, duplicate) in zip(prepared, reply.messages(), strict=True):
         enqueued_at_ms = None
-        # a duplicate must get the original's id, which contains the original enqueue time
+        # A duplicate or a retry must get the SQS message id of the original message. That id contains the original's
+        # enqueue time, so look that time up.
         if duplicate or reply.repeated:
             view = view or await request.linearizable_view()
             enqueued_at_ms = view.enqueued_before_ms(command, (queue_number, priority, number), entry.options.dedup_id)

@@ -99,7 +99,7 @@ def parse(ctx: RequestContext) -> Signature | None:
     return Signature(scope, time, signed, signature, query, expires_seconds)
 
 
-@lru_cache(256)  # a client sends the same text for a day
+@lru_cache(256)  # cached, because a client sends the same credential and header names for a day
 def _parse_authorization(text: str) -> tuple[str, str] | None:
     """Return the credential and the signed headers that an Authorization header names before the signature."""
     match = _AUTHORIZATION.fullmatch(text)
@@ -129,7 +129,7 @@ async def identify(ctx: RequestContext, signature: Signature | None) -> TokenRec
     if token is None and not ctx.node.leads():
         token = (await replica.read()).token(
             signature.scope.key_id
-        )  # it may be so new that this node did not know it yet
+        )  # the token may be so new that this follower had not applied it yet
     if token is None or grants.has_expired(ctx.node, token):
         raise SqsError("InvalidClientTokenId", "The access key id is not that of a valid token.")
     return token

@@ -18,23 +18,28 @@ from raftq.queues.commands import Lease
 from raftq.queues.views.next_lease_estimate import Lookahead
 from raftq.replication.stage_metrics import Histogram
 
-#: A client may acquire more of a budget only while it holds less than this multiple of the free remainder.
+#: A client may acquire more of a `Budget` only while its own share is less than this multiple of the amount that is
+#: still free. So one client can take at most 7/8 of the budget.
 SHARE_FACTOR = 7
-#: A request weighs 1, plus 1 for every this many bytes of its body.
+#: Against the limit on requests in flight, a request counts as 1, plus 1 for every this many bytes of its body. That
+#: number is its weight.
 BYTES_PER_WEIGHT = 2048
-#: The weight of one request is capped at the request budget divided by this, however large its body is.
+#: However large its body is, one request counts as at most 1/MAX_WEIGHT_DIVISOR of the limit on requests in flight.
 MAX_WEIGHT_DIVISOR = 16
-#: While several clients are active, only the request budget divided by this runs concurrently. Other requests wait.
+#: While several clients are active, only 1/CONCURRENCY_DIVISOR of the limit on requests in flight runs concurrently.
+#: Other admitted requests wait for their turn.
 CONCURRENCY_DIVISOR = 5
-#: A client whose active requests weigh less than this is admitted without waiting.
+#: A client's request starts without waiting for its turn if the client's running requests have a total weight below
+#: this. A small request weighs 1.
 LIGHT_CLIENT_WEIGHT = 8
-#: After this many consecutive requests from one client, it counts as the only client, and no request is held back.
+#: After this many consecutive requests from one client, that client counts as the only one, and no request waits for
+#: its turn.
 SOLE_CLIENT_REQUESTS = 1_000
 #: A command above this size gets its own log entry, and occupies the disk longer than hundreds of small commands.
 LARGE_BYTES = 512 * 1024
 PAUSE_SECONDS_MAX = 1.0
-#: A refusal costs the node half as much as a request. So 429 responses beyond this rate are delayed, by at most
-#: REFUSAL_SECONDS_MAX, which throttles clients that retry immediately.
+#: Refusing a request still costs the node half as much as serving it. So 429 responses beyond this rate are delayed, by
+#: at most REFUSAL_SECONDS_MAX, which throttles clients that retry immediately.
 REFUSALS_PER_SECOND = 400
 REFUSAL_SECONDS_MAX = 5.0
 
@@ -92,17 +97,20 @@ class FairRequestBudget(Budget):
     def __init__(self, total: int) -> None:
         super().__init__(total)
         self._max_weight, self._concurrency = max(total // MAX_WEIGHT_DIVISOR, 1), max(total // CONCURRENCY_DIVISOR, 1)
-        #: Weight of the requests that hold a permit but are queued or suspended, in total and for each client.
+        #: Total weight of the requests that count against the budget but are not running, because they wait for their
+        #: turn or are suspended: for all clients, and for each client.
         self._idle = 0
         self._idle_by_client: defaultdict[str, int] = defaultdict(int)
-        #: Client -> its queued requests. The first client in the dict is served next.
+        #: Client -> its waiting requests, each as (future that starts it, its weight). The first client in the dict is
+        #: served next.
         self._wait_queues: dict[str, deque[tuple[asyncio.Future[None], int]]] = {}
         self._last_client, self._consecutive = "", 0
 
     async def begin(self, client: str, body_bytes: int) -> int:
-        """Acquire a permit, waiting for the client's turn if necessary.
+        """Admit a request, waiting for the client's turn if necessary.
 
-        Return the request's weight, which must be passed to `end`, or 0 if the request must be refused.
+        Return the request's weight (the units of the budget that it takes), which must be passed to `end`. Return 0 if
+        the request must be refused.
         """
         size = min(1 + body_bytes // BYTES_PER_WEIGHT, self._max_weight)
         if not self.try_acquire(client, size):
@@ -132,16 +140,16 @@ class FairRequestBudget(Budget):
             raise
 
     def end(self, client: str, size: int) -> None:
-        """Release a request's permit, and admit queued requests."""
+        """Return a finished request's weight (`size`) to the budget, and start waiting requests."""
         self.release(client, size)
         if self._wait_queues:
             self._dispatch(client)
 
     @contextmanager
     def suspended(self, client: str, size: int) -> Iterator[None]:
-        """Count a request as idle during the `with` block, so that queued requests can be admitted.
+        """Count a request as idle during the `with` block, so that waiting requests can start.
 
-        It keeps its permit.
+        Its weight (`size`) stays charged to the budget.
         """
         self._mark_idle(client, size)
         if self._wait_queues:
@@ -165,9 +173,10 @@ class FairRequestBudget(Budget):
         self._idle_by_client[client] += size
 
     def _dispatch(self, client: str) -> None:
-        """Admit queued requests: first those of `client` while it is below LIGHT_CLIENT_WEIGHT, then round robin.
+        """Start waiting requests, after a request of `client` has finished or was suspended.
 
-        The first rule matches `begin`, which would admit a new request of this client immediately.
+        First start the requests of `client` while its running requests weigh less than LIGHT_CLIENT_WEIGHT, because
+        `begin` would also start a new request of this client immediately. Then serve all clients round robin.
         """
         while client in self._wait_queues and self._active_weight(client) < LIGHT_CLIENT_WEIGHT:
             self._start_next(client)
@@ -258,9 +267,9 @@ class LeaseSizeEstimator:
     def begin(self, lease: Lease, lookahead: Lookahead, available_bytes: int) -> tuple[int, int]:
         """Return how many messages the lease is expected to take, and the expected size of its response.
 
-        The size is `available_bytes` if only some of the messages fit. It is larger if even the smallest response does
-        not fit: one message, or all messages of a retried lease. Call `end` when the lease has completed or was
-        refused.
+        If only some of the messages fit into `available_bytes`, the returned size is `available_bytes`. It exceeds
+        `available_bytes` only if even the smallest possible response does not fit. That is one message, or, for a
+        retried lease, all messages of the first attempt. Call `end` when the lease has completed or was refused.
         """
         if before := lookahead.replayed_size(lease):
             return 0, before

@@ -1,6 +1,6 @@
-"""The requests that wait for a message to complete.
+"""Tracks the requests that wait for a message to complete, for example to be acked.
 
-Each node wakes its own when it applies the completing log entry.
+Each node wakes the requests that it serves when it applies the log entry that completes the message.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from raftq.queues.records import MessagePosition
 
 class CompletionWaiters:
     def __init__(self) -> None:
-        #: Original position of a message -> the futures of the requests that wait for it to complete.
+        #: (queue number, priority, sequence number) under which a message was first enqueued -> the futures of the
+        #: requests that wait for it to complete.
         self._waiting: dict[MessagePosition, set[asyncio.Future[None]]] = {}
 
     def on_completed(self, completed: Iterable[CompletedRange]) -> None:

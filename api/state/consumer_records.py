@@ -31,9 +31,9 @@ class Consumer(msgspec.Struct, gc=False):
     worker: str
     #: Wall time in seconds of the consumer's last lease request.
     asked_at: float = 0.0
-    #: Number of its long polls that are waiting now.
+    #: Number of the consumer's long polls that are waiting now.
     waiting: int = 0
-    #: Total number of messages that it has leased.
+    #: Total number of messages that the consumer has leased.
     leased: int = 0
 
 
@@ -70,7 +70,8 @@ class ConsumerTracker:
         self._wall_ms = wall_ms
         self._file = None if folder is None else MonitoringFile(folder / "consumers.msgpack", SavedConsumers)
         self._save_task: asyncio.Task[None] | None = None
-        #: Time since which all active periods are known. All times here are wall time in seconds.
+        #: Time at which tracking began: all periods of consumer activity since then are known. All times here are wall
+        #: time in seconds.
         self.since = 0.0
         #: Queue key -> its consumers, in LRU order: the most recently polled queue is last.
         self._queues: OrderedDict[str, _QueueConsumers] = OrderedDict()

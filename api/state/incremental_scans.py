@@ -22,24 +22,27 @@ from raftq.api.state.admission import Budget
 T = TypeVar("T")
 U = TypeVar("U")
 
-#: Maximum number of records that one scan step reads.
+#: Maximum number of records that a scan reads in one step, that is, before it yields to the event loop.
 RECORDS_PER_STEP = 25
-#: Time limit of a step that processes items which are already in memory.
+#: How long `map_in_steps` processes items that are already in memory before it yields to the event loop.
 _STEP_SECONDS = 0.002
-#: Maximum number of steps for one page. After that, the page is returned even if it is not full.
+#: Maximum number of reads, of up to RECORDS_PER_STEP records each, for one page. After that, the page is returned even
+#: if it is not full.
 _STEPS_MAX = 200
-#: Throttling: the pause as a multiple of the steps' CPU time, the accumulated pause from which the scanner actually
-#: sleeps, and the maximum pause.
+#: Scans are throttled by pauses. Each read adds `_PAUSE_FACTOR` times its CPU time to the pause that is due. The
+#: scanner sleeps only once that pause has reached `_PAUSE_SECONDS`, and for at most `_PAUSE_SECONDS_MAX`.
 _PAUSE_FACTOR = 3
 _PAUSE_SECONDS = 0.006
 _PAUSE_SECONDS_MAX = 0.05
-#: After a step this long, scans pause even on an idle node, because a heartbeat may need several loop iterations.
+#: If one read has blocked the event loop for this long, scans pause even on an idle node. Merely yielding is not
+#: enough, because handling a Raft heartbeat may need several loop iterations.
 _LONG_STEP_SECONDS = 0.01
 #: The node counts as busy for this long after it has applied a log entry.
 _BUSY_SECONDS = 0.25
 #: Maximum number of concurrent requests that are scanning or waiting to scan.
 _REQUESTS_MAX = 64
-#: How long a long scan waits for the previous long scan to finish.
+#: How long a scan of all queues (see `Scanner.exclusive`) waits for the previous such scan to finish, before it is
+#: refused.
 _WAIT_SECONDS = 10.0
 
 #: Reads one page: (maximum number of records, cursor) -> (the records after the cursor, the next cursor).
@@ -60,7 +63,7 @@ class ScanRequest(Protocol):
         ...
 
     def release_permit(self) -> object:
-        """Release the request's admission permit, so that another request can start."""
+        """Stop counting the request against the limit on requests in flight, so that another request can start."""
 
     async def cancel_on_disconnect(self, work: asyncio.Future[T]) -> T:
         """Await `work` and return its result. If the client disconnects, cancel it and raise ConnectionResetError."""
@@ -92,9 +95,10 @@ class Scanner:
         self._requests = Budget(_REQUESTS_MAX)
 
     async def step(self, read: Callable[[], T]) -> T:
-        """Run `read` as one scan step, after earlier steps and any throttling pause, and return its result.
+        """Call `read` and return its result, after the earlier calls of all scans and after any throttling pause.
 
-        `read` must read at most RECORDS_PER_STEP records. It sees the tables as they are when it runs.
+        `read` blocks the event loop, so it must read at most RECORDS_PER_STEP records. It sees the tables as they are
+        when it runs.
         """
         async with self._step_lock:
             owed = self._pause_until - monotonic()
@@ -114,15 +118,16 @@ class Scanner:
     async def map_in_steps(
         self, items: Sequence[T], read: Callable[[Sequence[T]], Iterable[U]], size: int = RECORDS_PER_STEP
     ) -> list[U]:
-        """Call `read` on chunks of `size` items, in throttled steps, and return all results.
+        """Call `read` on chunks of `size` items, and return all results.
 
-        A step may cover several chunks.
+        After every `_STEP_SECONDS` of work, which may cover several chunks, this yields to the event loop and may be
+        throttled.
         """
         results: list[U] = []
         parts = iter(range(0, len(items), size))
 
         def run_step() -> bool:
-            """Process chunks for the duration of one step. Return False after the last item."""
+            """Process chunks for `_STEP_SECONDS`. Return False after the last item."""
             until = monotonic() + _STEP_SECONDS
             for start in parts:
                 results.extend(read(items[start : start + size]))
@@ -185,7 +190,7 @@ class Scanner:
 
     @contextmanager
     def permit(self, client: ScanRequest) -> Iterator[None]:
-        """Exchange the request's admission permit for a scan permit.
+        """During the `with` block, count the request against the limit on scans, instead of that on requests in flight.
 
         Raises Problem 429 if the client has too many scans.
         """

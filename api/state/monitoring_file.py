@@ -15,7 +15,8 @@ import msgspec
 import structlog
 from xxhash import xxh3_64_digest
 
-#: The file's first bytes. Increase the number when the format changes incompatibly, in either direction.
+#: The file's first bytes. Increase the number when the format changes so that old versions cannot read new files, or
+#: new versions cannot read old files.
 _MAGIC = b"raftq history 1\n"
 _CHECKSUM_BYTES = 8
 

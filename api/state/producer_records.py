@@ -16,7 +16,7 @@ _TRACKED_MAX = 2_000
 class Producer(Struct, frozen=True, array_like=True, gc=False):
     #: Key of the queue.
     queue: str
-    #: Name of the worker that sent the messages, or else of the client.
+    #: The name in the producer's `Raftq-Worker` header, or else its token id or address.
     worker: str
     #: Name of the producer's token. None if it has no token.
     token: str | None
@@ -24,7 +24,8 @@ class Producer(Struct, frozen=True, array_like=True, gc=False):
 
 class ProducerTracker:
     def __init__(self) -> None:
-        #: Producer -> minute -> number of messages. Both levels are in LRU order.
+        #: Producer -> minute (since 1970) -> number of messages. The least recently active producer, and each
+        #: producer's oldest minute, come first.
         self._sent: OrderedDict[Producer, dict[int, int]] = OrderedDict()
 
     def record(self, producer: Producer, messages: int, wall_ms: int) -> None:

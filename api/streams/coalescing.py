@@ -78,8 +78,9 @@ class CoalescedEnqueue:
             messages += [item] if item.messages is None else enqueue.checked_messages(ctx, item)
         if ctx.token is not None:
             batch_access.authorize_locally(ctx, messages)
-        # Imitate a request body with one bracket for each message, which the depth check of
-        # `message_content.pack_plain` expects.
+        # Replace the request body by the concatenated message bodies, each preceded by `{`.
+        # `message_content.pack_plain` checks the nesting depth by counting the brackets in `ctx.body`, and expects one
+        # `{` for each message, as in an HTTP request.
         ctx.body = b"{".join([b"", *(item.body for item in messages)])
         parts = split_into_parts(messages, enqueue.pack_messages(ctx, messages, first), sender_name(ctx))
         request = request_key(first.request_id, first.request_seconds)
@@ -161,8 +162,8 @@ def coalesce(ctx: OperationContext, operations: Sequence[Any]) -> CoalescedComma
     if len(leases) > 1 or len(receipts) > ctx.node.limits.lease_messages:
         return None
     coalesced = CoalescedSettlement(ctx, operations, leases)
-    # If the command is too new, the HTTP handler finds out whether the cluster's version is too low or this node is
-    # stale.
+    # If the command needs a newer state machine version than this node knows of, return None. The HTTP handler then
+    # finds out whether the cluster's version is really too low, or this node is only behind.
     return coalesced if coalesced.command.since <= ctx.shared.version else None
 
 

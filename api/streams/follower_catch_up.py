@@ -19,7 +19,10 @@ from raftq.replication.replica import NotLeader
 
 
 async def catch_up_if_refused(handshake_ctx: RequestContext, operations: Sequence[Any]) -> None:
-    """Catch up if this follower would refuse any operation. `handshake_ctx` opened the stream, and has a token."""
+    """Catch up with the leader if this follower would otherwise deny permission for one of the operations.
+
+    `handshake_ctx` is the HTTP request that opened the stream. It must have a token.
+    """
     if not handshake_ctx.node.leads() and _is_any_refused(handshake_ctx, operations):
         await try_to_catch_up(handshake_ctx)
 

@@ -103,8 +103,8 @@ class _IdOnly(msgspec.Struct, gc=False):
     id: Id
 
 
-#: Maximum number of invalid operations in a frame that get a detailed error message. Each takes 0.1 ms of the event
-#: loop.
+#: Maximum number of invalid operations in a frame that get a detailed error message. Building each such message blocks
+#: the event loop for 0.1 ms.
 EXPLAINED_MAX = 100
 #: A frame with more invalid operations than this is refused as a whole, since 8 MiB could hold millions.
 INVALID_MAX = 1024
@@ -182,9 +182,9 @@ class FrameFormat:
         raise NotImplementedError
 
     def item(self, operation_id: int | str | None, kind: bytes, body: bytes) -> bytes:
-        """Encode one item of an outgoing frame.
+        """Encode one item of an outgoing frame: a map with the keys `id` and `kind`.
 
-        `kind` is its key: answer, problem, push or ended. `body` is already encoded.
+        `kind` is `answer`, `problem`, `push` or `ended`. `body` is the value for that key, and is already encoded.
         """
         raise NotImplementedError
 

@@ -25,7 +25,10 @@ class OperationContext(RequestContext):
     __slots__ = ("_stream", "operation", "unsubscribed")
 
     def __init__(self, stream: StreamWriter, operation: Any, scope: Scope) -> None:
-        """Raises Problem 403 unless the token has the scope on the operation's queue."""
+        """Create the context of `operation`.
+
+        Raises Problem 403 unless the token has the permission `scope` on its queue.
+        """
         handshake_ctx = stream.handshake_ctx
         super().__init__(handshake_ctx.shared, handshake_ctx.connection, handshake_ctx.request)
         self.parameters = [operation.queue]

@@ -56,7 +56,8 @@ PROPOSED_BYTES_MAX = 8 * 1024 * 1024
 LEASES_MAX = 16
 #: No more operations are coalesced once their bodies exceed this size, so that the command fits well into a log entry.
 COALESCED_BYTES_MAX = 256 * 1024
-#: Cost in the `LoopThrottle` of one operation, and of each of its messages or receipts.
+#: `LoopThrottle` limits the work in each iteration of the event loop. These are the costs, as fractions of one
+#: throttled call, of dispatching one operation, and of each of its messages or receipts.
 _OPERATION_WEIGHT, _MESSAGE_WEIGHT = 0.1, 0.01
 
 _HANDLERS: dict[type[Any], Handler] = {
@@ -75,7 +76,9 @@ async def stream(ctx: RequestContext) -> Response:
     websocket.check_upgrade(ctx)
     if not ctx.node.replica.accepts_commands():
         raise problems.no_leader()
-    await confirm_version(ctx, commands.VERSION_MAX)  # enqueues must keep their order, so none can wait for this later
+    # Refresh the cached state machine version now, which may need a round trip to the leader. An enqueue cannot wait
+    # for that later, because the enqueues of a stream must keep their order.
+    await confirm_version(ctx, commands.VERSION_MAX)
     socket = await websocket.accept(ctx, ctx.node.limits.batch_bytes)
     await Stream(ctx, socket, FORMATS[protocol]).serve()
     return UpgradedResponse()
@@ -90,7 +93,8 @@ class Stream(StreamWriter):
         self._leases = asyncio.Semaphore(LEASES_MAX)
         self._proposed_bytes = 0
         self._leader = self.node.replica.status().leader
-        #: True after a leader change or an unknown outcome. No more enqueues or settlements are proposed then.
+        #: True once the stream is closing because the leader changed or a command's outcome is unknown, so that the
+        #: client must reconnect. No more enqueues or settlements are proposed then.
         self._restarting = False
         #: The operations collected for the next coalesced command, their coalescing key, their number of messages or
         #: receipts, and the size of their bodies.
@@ -191,7 +195,9 @@ class Stream(StreamWriter):
             self._propose(operations)
 
     def _propose(self, operations: Sequence[Any]) -> None:
-        if self._restarting:  # keep the order: an earlier enqueue may have been refused, and will be retried
+        # The stream is closing, and an earlier enqueue may have failed. Refuse these operations too, so that they do
+        # not overtake the client's retry of that enqueue.
+        if self._restarting:
             return self._refuse(operations, self.to_problem(NotLeader(None)))
         try:
             ctx = self._context(operations[0])
@@ -230,7 +236,8 @@ class Stream(StreamWriter):
 
     def _on_failed(self, operations: Sequence[Any], error: Exception) -> None:
         if isinstance(error, DiskReserve) and isinstance(operations[0], frames.Ack):
-            for operation in operations:  # the HTTP handler retries each ack without its large results
+            # A disk is almost full. Pass each ack to the HTTP handler, which retries it without its large results.
+            for operation in operations:
                 self._start(operation)
         else:
             self._refuse(operations, self.to_problem(error))

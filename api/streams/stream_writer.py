@@ -34,14 +34,15 @@ class StreamWriter(WebSocket):
         self.waiting: dict[Callable[[], object], RequestContext] = {}
         #: Number of operations that were read and whose responses have not been written to the socket yet.
         self.in_flight = 0
-        #: Completed whenever responses were written, so that a reader paused by backpressure can continue.
+        #: Future that is completed whenever responses were written, so that the reading task, if backpressure has
+        #: paused it, can continue.
         self.drained: asyncio.Future[None] | None = None
         #: Encoded responses and pushes for the next frame, and how many of them are responses.
         self._buffer: list[bytes] = []
         self._buffered_responses = 0
         #: Futures that are completed when `_buffer` has been written to the socket.
         self._flush_waiters: list[asyncio.Future[None]] = []
-        #: Completed when there is something to send, to wake the writer task.
+        #: Future that is completed when there is something to send, to wake the writer task.
         self._data_ready: asyncio.Future[None] | None = None
 
     def end(self, code: int, reason: str) -> None:

@@ -28,7 +28,8 @@ SUBSCRIPTIONS_MAX = 64
 PUSH_BYTES_MAX = 1024 * 1024
 #: Timeout of one long poll of a subscription. After it, the next long poll begins.
 WAIT_SECONDS = 60.0
-#: Maximum number of pushed receipts tracked for each subscription, to return their credit when they are settled.
+#: Maximum number of unsettled receipts that are remembered for each subscription. They are needed to give the
+#: subscription one credit (prefetch slot) back when a pushed message is settled.
 PUSHED_MAX = CREDIT_MAX
 
 
@@ -37,9 +38,9 @@ class Subscription:
 
     def __init__(self, ctx: OperationContext, subscription_id: int | str, credit: int) -> None:
         self.ctx, self.id, self.credit = ctx, subscription_id, credit
-        #: Completed when the subscription gets credit.
+        #: Future that is completed when the subscription gets credit, that is, may push more messages.
         self.credit_added: asyncio.Future[None] | None = None
-        #: Completed when the pause after a failed lease is over.
+        #: Future that is completed when the pause after a failed lease is over.
         self.backoff_over: asyncio.Future[None] | None = None
         self.task: asyncio.Task[None] | None = None
 
@@ -116,7 +117,9 @@ class Subscriptions:
         return subscription
 
     def on_settled(self, settlement: Settlement) -> None:
-        """Return one credit to its subscription for each pushed message that this operation has settled."""
+        """Give one credit (room for one more push) back to the subscription of each message that this operation
+        settled.
+        """
         if not self._pushed or type(settlement) is Extend:
             return
         for receipt in settlement.receipts:
@@ -139,7 +142,7 @@ class Subscriptions:
                     continue
                 try:
                     await self._lease_and_push(subscription)
-                # retry; if the leader has changed, the stream closes anyway
+                # Retry after a pause. If the leader has changed, the stream is closing, which ends this loop.
                 except (NotLeader, Overloaded, OutcomeUnknown) as error:
                     await subscription.wait(problems.from_replica_error(error).retry_after or 1)
                 except Problem as refusal:
@@ -190,7 +193,9 @@ class Subscriptions:
         item = stream.format.item(
             subscription.id, b"push", (await leases.lease_response(ctx, committed, lookahead=lookahead)).body
         )
-        committed.details = None  # free the messages, or a slow client would keep them in memory twice
+        # Drop the messages, which `item` now contains in encoded form. Otherwise they would be in memory twice while a
+        # slow client reads.
+        committed.details = None
         try:
             await stream.deliver(item)
         except ConnectionError:

@@ -25,7 +25,8 @@ from raftq.api.streams.frames import FORMATS
 
 #: A client that was silent for this long gets a ping, and has half this time to respond.
 HEARTBEAT_SECONDS = 20.0
-#: When a WebSocket closes: the timeout for operations in flight, and then again for the client's close frame.
+#: Timeout that applies twice when a WebSocket closes: first to the operations in flight, then to the wait for the
+#: client's close frame.
 CLOSE_TIMEOUT_SECONDS = 2.0
 #: Maximum length of the reason in a close frame.
 _REASON_BYTES_MAX = 120
@@ -102,8 +103,8 @@ class WebSocket:
     def __init__(self, ctx: RequestContext, socket: WebSocketResponse) -> None:
         self.socket = socket
         self.open_sockets, self._counters = ctx.shared.websockets, ctx.shared.counters
-        #: The WebSocket closes when this token is revoked or expires. None if no token is required, or the leader
-        #: checks it.
+        #: The token that the WebSocket was opened with. The WebSocket closes when it is revoked or expires. None if no
+        #: token is required.
         self.token = ctx.token
         #: True once the WebSocket has begun to close. It then accepts no more operations.
         self.ending = False

@@ -94,7 +94,8 @@ const MARK_LABELS = {
  * recent: returns the points sampled in the browser.
  * url: returns the URL of the node's history, or null.
  * coversSameQueues: returns whether the node's history counts the same queues as the page.
- * isPaused: the history is reloaded when its result or the leader changes.
+ * isPaused: returns whether the queue that the charts show is paused. The history is reloaded when this or the
+ *   cluster's leader changes, so that the charts mark the pause, resume or new leader at once.
  */
 const charts = (recent, url, { coversSameQueues = () => true, isPaused = () => false }) => {
   let range = sessionStorage.getItem(RANGE_STORAGE_KEY) ?? "1 h";

@@ -13,14 +13,15 @@ from raftq.queues.replies import BatchState
 
 
 def find(batch: BatchState, dead_letter_queues: Sequence[str], now_ms: int) -> Iterator[Finding]:
-    """Yield the causes that apply to the batch.
+    """Yield the reasons (causes) why the batch of jobs is stuck, has failed, or is about to fail.
 
     dead_letter_queues: keys of the queues that contain the batch's dead letters.
     """
     if batch.state == "failed":
         yield _failed_cause(batch, now_ms)
         return
-    if dead_letter_queues:  # can be empty although the batch has dead letters, if they were just purged
+    # This list can be empty although the batch still counts dead letters, if they were just purged.
+    if dead_letter_queues:
         yield _waiting_cause(batch, dead_letter_queues)
     if batch.fails_ms is not None and 2 * now_ms >= batch.created_ms + batch.fails_ms:
         yield _open_cause(batch, batch.fails_ms, now_ms)

@@ -25,11 +25,13 @@ from raftq.api.monitoring.causes.cause_types import Cause, Finding
 from raftq.api.state.monitoring_file import MonitoringFile
 from raftq.replication.replica import ReplicaError
 
-#: Maximum number of causes in the history.
+#: Maximum number of entries in the history of causes (reasons why work was stuck).
 CAUSES_MAX: Final = 1_000
-#: Maximum number of causes of one type that get a row of their own. One more row summarises the rest.
+#: Maximum number of causes of stuck work of one type, such as `no-consumer`, that get their own entry in the history.
+#: One more entry summarises the rest.
 ROWS_PER_TYPE_MAX: Final = 10
-#: A cause that recurs within this time continues its earlier row.
+#: If a cause of stuck work recurs within this time after it ended, its earlier history entry is continued, instead of
+#: adding a new one.
 _RECURRENCE_MS: Final = 600_000
 #: A cause that disappears for less than this time, for example during a node's restart, is not counted as a new
 #: occurrence.
@@ -45,9 +47,9 @@ _SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "schedule", "batch", 
 
 
 class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """A cause with the period in which it applied.
+    """One entry of the history: a reason why work was stuck (a cause), with the period in which it applied.
 
-    Nodes store it and send it to each other, so later versions may add fields.
+    Nodes store these entries and send them to each other, so later versions may add fields.
     """
 
     type: str
@@ -60,9 +62,9 @@ class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
     #: When the cause was last observed.
     until_ms: int
     is_over: bool = False
-    #: Number of occurrences that this row combines.
+    #: How often the cause has occurred. Occurrences in quick succession share this one history entry.
     times: int = 1
-    #: Number of other causes of the same type that this row summarises.
+    #: Number of other causes of the same type, such as in other queues, that this history entry also stands for.
     others: int = 0
 
     @property
@@ -72,9 +74,9 @@ class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 def to_past_cause(finding: Finding, now_ms: int) -> PastCause | None:
-    """Convert a finding to a history row.
+    """Convert a current diagnostic finding to an entry of the history.
 
-    Return None for an operator's pause, because the activity log already records it.
+    Return None for a pause made by an operator, because the log of operator actions already records it.
     """
     cause = finding.cause
     if cause.type == "paused" or (cause.type == "timed-pause" and cause.worker is None):
@@ -96,13 +98,13 @@ def _subject(cause: Cause) -> tuple[SubjectKind, str]:
     for kind in _SUBJECT_KINDS:
         if (name := getattr(cause, kind)) is not None:
             return kind, name
-    return "node", "all"  # a cause about cluster time, which names no node
+    return "node", "all"  # only a finding about the cluster's shared clock names no queue, schedule, batch or node
 
 
 def condense(causes: Iterable[PastCause]) -> list[PastCause]:
-    """Return the oldest causes of each type, and one summary row for the rest of that type.
+    """Shorten a list of history entries: keep the oldest of each type, and merge the rest into one summary entry.
 
-    The input may contain summary rows.
+    The input may already contain summary entries (those with `others`).
     """
     by_type: dict[str, list[PastCause]] = {}
     for cause in sorted(causes, key=lambda cause: (cause.others > 0, cause.since_ms, cause.name)):
@@ -131,7 +133,7 @@ class CauseHistory:
         self._node = node
         self._file = None if node.folder is None else MonitoringFile(node.folder / "causes.msgpack", SavedCauses)
         saved = None if self._file is None else self._file.read()
-        #: `identity` of a cause -> its most recent row.
+        #: `PastCause.identity` (type of problem and affected resource) -> the most recent history entry with it.
         self._latest: dict[tuple[object, ...], PastCause] = {}
         self._causes: list[PastCause] = []
         for cause in [] if saved is None else saved.causes:
@@ -140,9 +142,9 @@ class CauseHistory:
         self._task: asyncio.Task[None] | None = None
 
     def start(self, find: Callable[[], Awaitable[list[PastCause]]]) -> None:
-        """Start polling in the background.
+        """Start polling for the current causes of stuck work in the background.
 
-        find: returns the current causes, after `condense`. It may raise ReplicaError.
+        find: returns the current causes, already shortened by `condense`. It may raise ReplicaError.
         """
         self._task = asyncio.create_task(self._poll(find))
 
@@ -192,8 +194,9 @@ class CauseHistory:
             self._evict()
 
     def _evict(self) -> None:
-        """Evict the oldest cause of the most frequent type, so that causes of many queues do not push
-        out a full disk.
+        """Evict the oldest history entry of the most frequent type.
+
+        This way, a problem that affects many queues does not push a rare one, such as a full disk, out of the history.
         """
         [(most_frequent, _)] = Counter(cause.type for cause in self._causes).most_common(1)
         oldest = next(cause for cause in self._causes if cause.type == most_frequent)
@@ -222,7 +225,7 @@ class CauseHistory:
 
 
 def as_action(cause: PastCause) -> Action:
-    """Convert the cause to an activity log row that has no actor."""
+    """Convert a past cause of stuck work to an entry of the log of operator actions, with "-" as the operator."""
     changes: dict[str, Any] = {"text": cause.text, "ended_at_ms": cause.until_ms if cause.is_over else None}
     if cause.times > 1:
         changes["times"] = cause.times

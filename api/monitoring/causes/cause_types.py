@@ -55,8 +55,8 @@ class CauseTemplate(NamedTuple):
     """The texts of one cause type. Names in braces are placeholders for facts."""
 
     level: Level
-    #: The sentence, and its variant for tokens without the scope `read`, which omits group key, message id and reason.
-    #: An empty variant means that both are the same.
+    #: The sentence that describes the cause. `redacted_text` is the variant for tokens without the `read` permission,
+    #: and omits group key, message id and failure reason. If it is empty, `text` is used for those tokens too.
     text: str
     redacted_text: str
     help: str
@@ -94,13 +94,13 @@ class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
 class Finding(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A detected cause in two variants: complete for clients with the scope `read`, and redacted for other clients."""
 
-    #: Key of the queue, schedule or batch. None for a cause of the whole cluster.
+    #: Key of the affected queue, schedule or batch. None if the finding concerns a node or the whole cluster.
     key: str | None
     cause: Cause
     redacted: Cause
 
 
-#: Facts that are shown only to tokens with the scope `read`.
+#: Names of the template values that are shown only to tokens with the `read` permission.
 _SENSITIVE_FACTS: Final = ("message", "group", "reason")
 
 TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
@@ -316,9 +316,10 @@ assert set(TEMPLATES) == set(get_args(CauseType))
 def make_finding(
     kind: CauseType, key: str | None, since_ms: int | None, *, level: Level | None = None, **facts: Any
 ) -> Finding:
-    """Build a finding from the template of `kind`.
+    """Build a finding by filling in the text template of the cause type `kind`.
 
-    Every fact can be a placeholder in the texts; facts that are named like a field of `Cause` also fill that field.
+    Each keyword argument in `facts` fills the placeholder of the same name. If `Cause` has a field of that name, it
+    fills that field too.
     """
     template = TEMPLATES[kind]
     redacted_text = template.redacted_text or template.text
@@ -340,7 +341,10 @@ def make_finding(
 
 
 class _ShellQuotedFacts(dict[str, Any]):
-    """Facts quoted for use in a shell command. A missing fact becomes an upper-case placeholder, such as GROUP."""
+    """Values for a text template, quoted for use in a shell command.
+
+    A missing value becomes its name in upper case, such as GROUP, for the user to replace.
+    """
 
     def __getitem__(self, name: str) -> str:
         fact = str(super().__getitem__(name))

@@ -11,7 +11,8 @@ from raftq.api.interfaces import Node
 from raftq.api.monitoring.peer_client import query_peers
 from raftq.api.state.consumer_records import ActivePeriod, ConsumerTracker, usual_wait
 
-#: A node that has been unreachable for this long cannot have served a recent request that shows a worker to be alive.
+#: A node that has been unreachable for this long cannot have served a worker recently. So workers can be judged as
+#: alive or not without that node's records.
 LONG_SILENCE_SECONDS: Final = 300.0
 
 
@@ -21,7 +22,8 @@ class ConsumerActivity(NamedTuple):
     last_request_ms: int | None
     #: Start of the period that the nodes have records for. Earlier requests are unknown.
     known_since_ms: int
-    #: How long messages have usually waited until consumers came back for them.
+    #: The longest time that messages have so far waited for absent consumers to come back. For a worker that runs once
+    #: an hour, this is an hour.
     usual_wait_ms: int
     #: True if all nodes responded.
     complete: bool
@@ -76,9 +78,11 @@ async def query_consumer_activity(
 def _merge(
     per_node: Sequence[NodeActivity], keys: Sequence[str], complete: bool, has_recent_requests: bool
 ) -> ConsumerActivity:
-    """Merge the nodes' records of one queue.
+    """Merge the nodes' records of the lease requests for one queue.
 
-    has_recent_requests: the records include all requests of the last minutes.
+    keys: the key of the queue and, for a partition, also the key of its partitioned queue. `complete` is true if all
+    nodes responded. `has_recent_requests` is true if every node that may have served requests in the last minutes
+    responded.
     """
     visits = [visit for activity in per_node for key in keys for visit in activity.visits.get(key, ())]
     workers: dict[str, int] = {}

@@ -15,7 +15,7 @@ from raftq.api.state.incremental_scans import Scanner
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.view import View
 
-#: Pause before a changed queue is counted again, as a multiple of the last count's duration.
+#: Pause before the failure reasons in a changed queue are counted again, as a multiple of the last count's duration.
 _PAUSE_FACTOR: Final = 50
 
 

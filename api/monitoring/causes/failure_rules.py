@@ -1,7 +1,8 @@
 """Diagnostic rules for failing jobs: report a queue in which all jobs fail, or else the workers that fail alone.
 
-Bad messages are neither. So the rules count only messages that had never failed before, and compare a worker with the
-other workers of its queue.
+The input is streaks: runs of consecutive jobs without an ack, for a queue and for each of its workers. A few bad
+messages that fail again and again must not be blamed on the queue or on a worker. So the rules count only messages that
+had never failed before, and compare a worker with the other workers of its queue.
 """
 
 from __future__ import annotations
@@ -28,18 +29,21 @@ from raftq.queues.views.failure_streaks import (
     Streak,
 )
 
-#: A streak is reported once it has this many new messages.
+#: A streak (a run of consecutive jobs without an ack) is reported once it includes this many messages that had never
+#: failed before.
 _MESSAGES_MIN: Final = 5
-#: How many of the new messages must have failed. A circuit breaker lets four fail, and releases the rest.
+#: How many of those messages must really have failed, and not only been released. The number is low because a worker's
+#: circuit breaker lets only four jobs fail, and releases the rest.
 _FAILED_MIN: Final = 3
-#: With fewer failures, the releases may be intended. Such a streak needs this many of them, for this long.
+#: If fewer than `_FAILED_MIN` messages failed, the worker may be releasing messages on purpose. Such a run of jobs
+#: without an ack is reported only once it has this many releases, and has lasted this long.
 _RELEASES_MIN: Final = 50
 _RELEASES_SPAN_MS_MIN: Final = 60_000
-#: Without further jobs, a streak is reported for twice its longest gap, and at least for this time. The longer time
-#: applies to a queue that still has messages, which may be waiting for their retries.
+#: After its last job, a run of failed jobs is still reported for twice the longest gap between its jobs, and at least
+#: for this time. The longer time applies to a queue that still has messages, which may be waiting for their retries.
 _LINGER_MS, _LINGER_LONG_MS = 60_000, 300_000
-#: A worker is blamed only if the other workers have acked this many jobs during its streak, and the streak is less
-#: likely than `_CHANCE_MAX` at their failure rate.
+#: A worker is blamed for a run of failed jobs only if the other workers have acked this many jobs meanwhile, and if the
+#: probability of such a run, at the failure rate of the others, is below `_CHANCE_MAX`.
 _OTHERS_ACKED_MIN: Final = 5
 _CHANCE_MAX: Final = 1e-4
 
@@ -49,7 +53,8 @@ class FailureFacts(NamedTuple):
     now_ms: int
     #: Number of ready and delayed messages.
     waiting: int
-    #: Returns the nack reason of a waiting message, or "". Called only if this node has missed a streak's beginning.
+    #: Returns the nack reason stored with a waiting message, or "". Called only if the failures may have begun before
+    #: this node started, so that the node has not seen their reason.
     stored_reason: Callable[[], str]
 
 
@@ -91,7 +96,9 @@ def _is_reportable(streak: Streak, now_ms: int, linger_ms_min: int, linger_ms_ma
 
 
 def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
-    """Return whether other workers did so well during a worker's streak that bad messages cannot explain it."""
+    """Return whether the other workers did so well during one worker's run of failed jobs (`streak`) that bad messages
+    cannot explain that run.
+    """
     acked, failed = streak.acked_meanwhile, queue.failed_between_acks - streak.failed_before
     failure_rate = (failed + 1) / (failed + acked + 2)
     return acked >= max(_OTHERS_ACKED_MIN, failed) and failure_rate ** len(streak.new_messages) < _CHANCE_MAX
@@ -100,7 +107,8 @@ def _others_succeed(queue: QueueStreaks, streak: Streak) -> bool:
 def _failing_queue_cause(facts: FailureFacts, streak: Streak) -> Finding:
     count = sum(item.last_ms >= streak.since_ms for item in facts.streaks.workers.values())
     workers = f", on {'at least ' if count >= WORKERS_MAX else ''}{format_count(count, 'worker', 'workers')}"
-    # A node that started while a circuit breaker was open sees only releases. The earlier failures are in the tables.
+    # A worker whose circuit breaker is open only releases messages, without a reason. A node that started during that
+    # time has not seen the failures that opened the breaker, so read their reason from a stored message.
     stored_reason = facts.stored_reason() if streak.is_partial and not streak.reason else ""
     return _make_finding(
         "failing-queue",

@@ -22,7 +22,7 @@ _AGE_SECONDS_MAX = 120.0
 
 
 class CauseLabels(NamedTuple):
-    """The metric labels of a cause: no texts and no facts."""
+    """The Prometheus labels of one cause of stuck work. Unlike `Cause`, they include no texts or details."""
 
     #: Key of the queue. None for causes that are not about a queue.
     queue: str | None

@@ -1,7 +1,8 @@
-"""Translates causes for nodes up to version 0.4.0, which refuse a response that has a type of cause they do not know.
+"""Translates causes of stuck work for nodes up to version 0.4.0, which refuse a response with an unknown cause type.
 
-Newer nodes add `ALL_TYPES` to the names of their requests for causes. An older leader refuses those names, so a newer
-follower then searches locally, and also finds the causes that the leader does not know.
+Newer nodes append the suffix `ALL_TYPES` to the names of their peer requests for causes, to show that they need no
+translation. An older leader refuses those names. The newer follower then runs the diagnosis itself, and so also finds
+the cause types that the leader does not know.
 """
 
 from __future__ import annotations

@@ -19,11 +19,12 @@ from raftq.queues.active_leases import ActiveLease
 
 #: Minimum time without a sign of life before a worker is reported as silent, however short its lease is.
 SILENT_MS: Final = 300_000
-#: A lease is slow if it lasts `_SLOW_FACTOR` times the average, and at least `_SLOW_MS_MIN[detailed]`. The minimum is
-#: lower when a client queries one queue.
+#: A lease is slow if it has lasted `_SLOW_FACTOR` times the queue's average, and at least `_SLOW_MS_MIN`. That minimum
+#: is lower when a client queries one queue (key True) than for the list of all queues (key False).
 _SLOW_FACTOR: Final = 10
 _SLOW_MS_MIN: Final = {False: SILENT_MS, True: 60_000}
-#: If a lease's start and the worker's last sign of life are closer than this, the text names only one time.
+#: The report about a silent worker names the start of its lease, and the time of its last sign of life. If they are
+#: closer than this, the report omits the second time.
 _SAME_TIME_MS: Final = 60_000
 
 
@@ -96,7 +97,8 @@ def find(
 
 
 def _is_slow(lease: ActiveLease, workload: Workload, now_ms: int, *, detailed: bool) -> bool:
-    # without an average to compare with, hours per message may be normal
+    # Without an average lease duration to compare with, even hours per message may be normal. So report such a lease
+    # only if the client queries this one queue (`detailed`).
     if workload.average_lease_ms is None and not detailed:
         return False
     return now_ms - lease.since_ms >= max(_SLOW_MS_MIN[detailed], _SLOW_FACTOR * (workload.average_lease_ms or 0))
@@ -125,7 +127,7 @@ def _long_lease_cause(queue: str, lease: ActiveLease, workload: Workload, now_ms
 
 def is_silent(lease: ActiveLease, last_request_ms: int, now_ms: int) -> bool:
     """Return whether the lease's worker is overdue with a sign of life: an extend, or a request for messages."""
-    # Clients extend a lease when a third of it has passed, so an extend is overdue after half.
+    # Clients extend a lease when a third of its duration has passed, so an extend is overdue after half of it.
     timeout_ms = max(SILENT_MS, (lease.deadline_ms - lease.seen_ms) // 2)
     return now_ms - max(lease.seen_ms, last_request_ms) >= timeout_ms
 

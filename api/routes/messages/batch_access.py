@@ -1,8 +1,8 @@
-"""Authorizes adding parts to a batch, which needs `produce` on the batch, or being a worker of the batch.
+"""Authorizes adding jobs to a batch, which needs the `produce` permission on the batch, or being a worker of the batch.
 
-A worker of the batch is a token with `consume` on a queue that holds or has held a part. Such a token can already delay
-the batch and write its results. Every route that accepts `batch` or `then` checks its messages here, if the request has
-a token.
+A worker of the batch is a token with `consume` on a queue that holds or has held one of the batch's jobs. Such a token
+can already delay the batch and write its results. Every route that accepts `batch` or `then` checks its messages here,
+if the request has a token.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from raftq.queues.views.view import View
 async def authorize(ctx: RequestContext, messages: Iterable[MessageRequest]) -> None:
     """Raises Problem 403 unless the token may add these messages to their batches.
 
-    A follower first catches up, since it may not know the batch or its parts yet. Also raises like `up_to_date_view`.
+    A follower first catches up with the leader, since it may not know the batch or its jobs yet. Also raises like
+    `up_to_date_view`.
     """
     if batches := _without_grant(ctx, messages):
         _require_worker(ctx, await up_to_date_view(ctx), batches)
@@ -63,7 +64,8 @@ def _require_worker(ctx: RequestContext, view: View, batches: list[str]) -> None
     for batch in batches:
         queues = view.part_queues(identifiers.queue_key(batch))
         if queues is None:
-            # a batch from before the upgrade, when any producer could add parts: its workers must keep working
+            # This batch was created by an older version, which did not record the queues of its jobs, and let any
+            # producer add jobs. Allow the request, so that the batch's workers keep working after the upgrade.
             continue
         for queue in queues:
             if queue not in refused and grants.allows(

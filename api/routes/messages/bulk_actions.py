@@ -36,10 +36,12 @@ _STATUS: dict[int, Literal["done", "gone", "leased", "stays"]] = {
 #: Maximum number of message ids in the response of `leases/end`.
 IDS_MAX: Final = 1_000
 
-#: Maximum total size of the stored blocks that one command reads to find its messages. A restarted node reads them in
-#: one step, which takes 10 ms. A larger request is split into several commands.
+#: Maximum total size of the storage records, each holding many messages, that one command reads to find its messages. A
+#: node that has just restarted must read them all without a pause, which takes 10 ms. A larger request is split into
+#: several commands.
 _READ_BYTES_MAX: Final = 16 * 1024 * 1024
-#: Maximum number of messages in one command. Moving a message out of a fair queue takes about 0.1 ms.
+#: Maximum number of messages in one command, which bounds the time to apply it. Moving one message out of a queue that
+#: serves its groups round robin (`fair`) takes about 0.1 ms.
 _MESSAGES_MAX: Final = 200
 
 #: Takes a queue number and a leased message, and returns whether to end that lease.
@@ -100,7 +102,10 @@ async def _run_bulk_action(
 
 
 def check_target(view: View, target: str | None) -> None:
-    """Raises Problem 422 if the redrive target is partitioned. The state machine would report it as a missing queue."""
+    """Raises Problem 422 if the target of a redrive is a partitioned queue, and not one of its partitions.
+
+    Without this check, the state machine would wrongly report that the queue does not exist.
+    """
     if target is not None and (count := view.partitions(target)) is not None:
         name = identifiers.queue_name(target)
         raise problems.invalid("to", f"{name} has {count} partitions: name one of them, as {name}.0")
@@ -133,16 +138,19 @@ async def _propose_in_chunks(ctx: RequestContext, full_command: commands.ManageM
         command = replace(full_command, messages=rest[:count], request=request)
         reply, _ = await propose(ctx, command, replies.Managed, full_command.queue)
         results += reply.results
-        rest = rest[len(reply.results) :]  # a cached reply to this request id may cover more or fewer messages
+        # Advance by the length of the reply, not by `count`. For a retried request id, the cached reply may cover more
+        # or fewer messages.
+        rest = rest[len(reply.results) :]
         if full_command.request is not None:
             request = commands.RequestKey(f"{full_command.request.id}\0{len(results)}", full_command.request.keep_ms)
     return results
 
 
 async def _record_sizes(ctx: RequestContext, queue: str, positions: list[MessagePosition]) -> list[int]:
-    """Return, for each message, the size of the record that a node must read to find it.
+    """Return, for each message, the size of the storage record that a node must read to find it.
 
-    All sizes are 0 if the whole queue is small enough to be read in one step.
+    All sizes are 0 if the whole queue is smaller than `_READ_BYTES_MAX`, because the command then needs no split by
+    size.
     """
     view = ctx.node.replica.stale()
     info = view.queue(queue)

@@ -37,7 +37,9 @@ async def read_many(ctx: RequestContext) -> Response:
         left = deadline - asyncio.get_running_loop().time()
         if left <= 0:
             break
-        await asyncio.sleep(0)  # always yield: if all jobs have completed, nothing else in this loop would
+        # Always yield to the event loop. If all jobs have already completed, this loop has no other await, and would
+        # block it.
+        await asyncio.sleep(0)
         view = ctx.node.replica.stale()
         if _belongs_to(view, ctx.queue, position) and job_status.is_live(ctx, position):
             poll_seconds = job_status.poll_interval_seconds(view, view.partition(ctx.queue, position[0]))

@@ -82,7 +82,8 @@ async def take_one(ctx: RequestContext) -> Response:
 def _refuse_cross_site_get(ctx: RequestContext) -> None:
     """Raises Problem 403 for a GET that a browser sent for another site's page, or as a prefetch.
 
-    For images, links and scripts, a browser sends GET without `Origin`. Only browsers send the headers checked here.
+    Such a GET would consume a message. A browser sends no `Origin` header for images, links and scripts, so other
+    headers are checked here, which only browsers send.
     """
     headers = ctx.request.headers
     if headers.get(FETCH_SITE) in auth.OTHER_SITES or "prefetch" in headers.get("Sec-Purpose", ""):

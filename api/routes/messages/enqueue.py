@@ -18,7 +18,8 @@ from raftq.api.routes.messages.enqueue_blobs import sender_name, split_into_part
 from raftq.queues import replies
 from raftq.queues.commands import EnqueuePart
 
-#: Bytes of a request that are packed before yielding to the event loop. Such a step takes 10 ms at worst.
+#: Bytes of a request whose messages are encoded for storage before yielding to the event loop. That takes 10 ms at
+#: worst.
 _STEP_BYTES = 1024 * 1024
 
 
@@ -50,9 +51,10 @@ async def enqueue(ctx: RequestContext) -> Response:
 
 
 async def build_parts(ctx: RequestContext, payload: PublishRequest) -> list[EnqueuePart]:
-    """Validate and pack the request's messages into the parts of an enqueue command. Raises Problem 413 or 422.
+    """Validate the request's messages, and encode them for an enqueue command. Raises Problem 413 or 422.
 
-    A large request is processed in steps that yield to the event loop.
+    Each returned `EnqueuePart` has messages with the same priority and delay. For a large request, this yields to the
+    event loop regularly.
     """
     messages: list[MessageRequest] = [payload] if payload.messages is None else checked_messages(ctx, payload)
     if len(ctx.body) > _STEP_BYTES:
@@ -105,7 +107,10 @@ def pack_messages(ctx: RequestContext, messages: list[MessageRequest], request: 
 def _pack_individually(
     ctx: RequestContext, messages: list[MessageRequest], request: PublishRequest, first: int = 0
 ) -> list[bytes]:
-    """Pack each message separately, which is the slow path. `first` is the index of `messages[0]` in the request."""
+    """Encode each message for storage separately, which is slower than `message_content.pack_plain`.
+
+    `first` is the index of `messages[0]` in the request, for error messages.
+    """
     is_bulk, limits = request.messages is not None, ctx.node.limits
     return [
         message_content.pack(message, ctx.content_type, f"messages[{position}]." if is_bulk else "", limits)

@@ -1,5 +1,6 @@
-"""Splits the messages of an enqueue into the parts of its command: blobs of bounded size, each with one priority and
-delay.
+"""Splits the messages of an enqueue into `EnqueuePart`s, the form in which the enqueue command carries them.
+
+Each part has messages with one priority and one delay, packed into a byte string (blob) of bounded size.
 """
 
 from __future__ import annotations
@@ -16,15 +17,16 @@ from raftq.queues.commands import EnqueuePart
 from raftq.queues.features import message_history
 from raftq.queues.features.unique_jobs import HELD_PREFIX, PREFIXES
 
-#: Overhead in bytes for each message in a blob, and for the blob itself.
+#: Framing overhead in bytes when messages are packed into one byte string (blob): for each message, and for the blob
+#: itself.
 _MESSAGE_BYTES = 4
 _BLOB_BYTES = 4
 
 
 def sender_name(ctx: RequestContext) -> str | None:
-    """Return the token name to store as the sender of the messages.
+    """Return the name of the request's token, to store as the sender of the messages.
 
-    None without a token, or if the cluster is too old.
+    Return None if the request has no token, or if the cluster's state machine version cannot store senders yet.
     """
     if ctx.token is None:
         return None
@@ -37,10 +39,10 @@ def sender_name(ctx: RequestContext) -> str | None:
 def split_into_parts(
     messages: Sequence[MessageRequest], packed: Sequence[bytes], sender: str | None
 ) -> list[EnqueuePart]:
-    """Split the messages into the parts of an enqueue command. Raises Problem 422 for an invalid dedup id or replace
-    key.
+    """Split the messages into `EnqueuePart`s, each with one priority and one delay, and of bounded size.
 
-    `packed` has the storage format of each of the `messages`. `sender` comes from `sender_name`.
+    `packed` has each of the `messages` in its storage format. `sender` comes from `sender_name`. Raises Problem 422 for
+    an invalid dedup id or replace key.
     """
     if sender is not None:
         packed = message_format.with_sender(packed, sender)
@@ -103,9 +105,9 @@ def _has_duplicates(ids: list[str | None]) -> bool:
 
 
 def _split(group: list[int], packed: Sequence[bytes]) -> list[list[int]]:
-    """Split a group of message indexes into blobs of at most BLOB_BYTES_MAX.
+    """Split a list of message indexes into lists whose messages together take at most BLOB_BYTES_MAX when packed.
 
-    A larger message gets a blob of its own.
+    A larger message gets a list of its own.
     """
     blobs: list[list[int]] = [[]]
     size = _BLOB_BYTES

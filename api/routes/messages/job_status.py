@@ -21,9 +21,11 @@ from raftq.queues import commands, replies
 from raftq.queues.records import MessagePosition
 from raftq.queues.views.view import MessageOutcome, PeekedMessage, View
 
-#: Maximum search attempts, both for the lease that holds a message and for a message that moves during the search.
+#: Maximum number of iterations of two loops: the scan through a queue's leases for the one that holds a message, and
+#: the lookup of a message that keeps moving between queues.
 _SEARCHES_MAX: Final = 10
-#: Poll interval while a request waits for a message to complete. A completion within a snapshot sends no notification.
+#: Poll interval while a request waits for a message to complete. Polling is needed because a follower that receives the
+#: completion as part of a snapshot does not wake the request.
 _POLL_SECONDS: Final = 5.0
 #: Poll interval for a queue without `result_seconds`, which stores no outcomes and so sends no notifications.
 _POLL_WITHOUT_RESULTS_SECONDS: Final = 1.0
@@ -32,9 +34,9 @@ RESULT_DROPPED_REASON: Final = "the result was not kept: a disk was almost full"
 
 
 async def find(ctx: RequestContext, queue: str, position: MessagePosition) -> PeekedMessage | None:
-    """Return a live message of an unpartitioned queue or partition, or None.
+    """Return the message at `position` if it is still in the queue (ready, delayed or leased), or else None.
 
-    The queue number in `position` is ignored.
+    `queue` is the key of an unpartitioned queue or of one partition. The queue number in `position` is ignored.
     """
     replica = ctx.node.replica
     message, lease_id = replica.stale().search(queue, *position[1:])
@@ -79,7 +81,9 @@ async def _wait_for_status(ctx: RequestContext) -> MessageStatus:
     wait_seconds = seconds_parameter(ctx, "wait", minimum=0, maximum=ctx.node.limits.wait_seconds) or 0.0
     view = await requested_view(ctx)
     key, position = _locate(ctx, view)
-    if "wait" not in ctx.query:  # clients of older versions poll without `wait` until they get 404
+    # Without `wait`, a completed message gets 404 instead of its outcome, because clients of older versions poll until
+    # they get 404.
+    if "wait" not in ctx.query:
         live = await find(ctx, key, position)
         if live is None:
             raise problems.unknown_message(": ask with ?wait=0")
@@ -182,7 +186,9 @@ async def cancel(ctx: RequestContext) -> Response:
         raise Problem("conflict", "The work on this message is done already.")
     if end is not None and end.state == "dead" and end.position is None:
         return ctx.respond(CancelResponse("dead"))
-    if end is not None and end.position is not None:  # it was redriven, or is a dead letter that could be redriven
+    # The message has moved to another queue, by a redrive or as a dead letter. Cancel it there, since even a dead
+    # letter could be redriven and delivered again.
+    if end is not None and end.position is not None:
         key, *new_position = end.position
         auth.require(ctx, "consume", identifiers.queue_name(key))
         position = require_queue(view, key).number, new_position[0], new_position[1]

@@ -21,11 +21,11 @@ from raftq.api.routes.messages.value_conversion import DEPTH_MAX
 from raftq.api.state.loop_throttle import Steps, run_in_steps
 from raftq.queues import message_format
 
-#: Bytes of JSON text that one step converts. A step takes 10 ms at worst.
+#: Bytes of JSON text that are converted before yielding to the event loop. That takes 10 ms at worst.
 STEP_BYTES = 128 * 1024
 
-#: Number of dicts over which the keys of a large object are sharded, and the number of keys in a dict above which
-#: freeing that dict is followed by a yield.
+#: The keys of a large JSON object are spread over `_SHARDS` dicts. After freeing a dict with more than `_KEYS_PER_STEP`
+#: keys, the conversion yields to the event loop.
 _SHARDS, _KEYS_PER_STEP = 64, 1000
 
 #: Pattern for the characters of a JSON string, without the closing quote.
@@ -58,8 +58,11 @@ class BodyConverter:
         self._bytes = 0
 
     async def convert(self, data: bytes) -> dict[str, Any] | None:
-        """Return the body fields of a large packed message, or None if `message_content.content_fields` is to convert
-        it.
+        """Return the response fields `body` and `encoding` of a large stored message, converted without blocking the
+        loop.
+
+        Return None if the message is small or needs no conversion. `message_content.content_fields` then builds these
+        fields.
         """
         self._bytes += len(data)
         if self._bytes <= STEP_BYTES:
@@ -87,11 +90,14 @@ class _DuplicateKeyTracker:
     """Finds duplicate keys in a large JSON object. As in JSON decoders, the last value of a key wins."""
 
     def __init__(self) -> None:
-        #: Key -> index of its chunk in the output, sharded because resizing one dict of a million keys takes too long.
+        #: Object key -> index of the element of the output list that contains it. The keys are spread over several
+        #: dicts, because resizing one dict of a million keys would block the event loop too long.
         self._index_by_key: list[dict[str, int]] = [{} for _ in range(_SHARDS)]
-        #: Index of a chunk in the output -> (number of its keys, index after its values).
+        #: Index in the output list at which a run of keys and values begins -> (number of its keys, index at which it
+        #: ends).
         self._chunks: dict[int, tuple[int, int]] = {}
-        #: Index of a chunk in the output -> its keys that occur again later.
+        #: Index in the output list at which a run of keys and values begins -> those of its keys that occur again
+        #: later.
         self._overwritten: dict[int, set[str]] = {}
 
     def add(self, keys: Collection[str], index: int, end: int) -> None:
@@ -193,10 +199,10 @@ def _match_end(pattern: re.Pattern[bytes], text: bytes, offset: int) -> int:
 
 
 def _next_split(text: bytes, offset: int) -> Steps[int]:
-    """Return the offset at which the next step ends: the last comma between children within STEP_BYTES.
+    """Return the offset at which the next chunk to convert ends: the last comma between elements within STEP_BYTES.
 
-    If there is no such comma, return the offset of the bracket that closes the container, or that opens a child larger
-    than a step.
+    If there is no such comma, return the offset of the bracket that closes the array or object, or that opens an
+    element larger than STEP_BYTES.
     """
     if (
         _NESTED.search(text, offset, offset + STEP_BYTES) is None

@@ -14,7 +14,7 @@ import msgspec
 from raftq import encoding
 from raftq.api.state.loop_throttle import Steps
 
-#: Bytes of msgpack that one step converts. A step takes 10 ms at worst.
+#: Bytes of msgpack that are converted before yielding to the event loop. That takes 10 ms at worst.
 STEP_BYTES = 64 * 1024
 
 #: Decoder that finds the end of a msgpack value without building the value.
@@ -126,7 +126,9 @@ def _convert_scalar(data: bytes, output: list[bytes]) -> Steps[None]:
 
 
 def _children_in_step(data: bytes, offset: int, count: int, *, is_map: bool) -> tuple[int, int]:
-    """Return how many children, up to `count`, fit into one step, and the offset after the last of them."""
+    """Return how many of the next array elements or map entries, up to `count`, fit into STEP_BYTES, and their end
+    offset.
+    """
     while True:
         end = _values_end(data, offset, 2 * count if is_map else count, STEP_BYTES)
         if end is not None:

@@ -41,9 +41,13 @@ async def lease(ctx: RequestContext) -> Response:
     committed = await acquire(ctx, command, remaining_wait_seconds(ctx, payload.wait_seconds), lookahead)
     if committed is None or not committed.reply.ranges:
         return await lease_response(ctx, committed)
-    if not lookahead.leasable:  # the lease was a long poll, so the queue may have changed meanwhile
+    # No message was ready at first, so the request has waited. The queue may have changed meanwhile, so read its state
+    # again.
+    if not lookahead.leasable:
         if command.request is not None and ctx.node.replica.status().applied_index < committed.index:
-            await try_to_catch_up(ctx)  # a lease with a request id is proposed even for a queue unknown here
+            # This follower may not know the queue yet: a lease with a request id is proposed without that check. So
+            # catch up before reading the queue's state.
+            await try_to_catch_up(ctx)
         with suppress(NotLeader):  # a snapshot is replacing the tables
             lookahead = ctx.node.replica.stale().lookahead(queue)
     if lookahead.partitions is None:
@@ -83,8 +87,9 @@ async def acquire(
 
 
 async def _wait(ctx: RequestContext, command: commands.WorkerLease, wait_seconds: float) -> Committed | None:
-    """Run the long poll. The request releases its admission permit, and counts against the budget of long polls
-    instead.
+    """Wait for messages (long poll), and lease them. Return None on timeout.
+
+    While it waits, the request counts against the limit on long polls, instead of the limit on requests in flight.
     """
     waits = ctx.shared.admission.long_polls
     if wait_seconds and not waits.try_acquire(ctx.client):
@@ -96,7 +101,7 @@ async def _wait(ctx: RequestContext, command: commands.WorkerLease, wait_seconds
     waiter, ctx.arrived_at = Waiter(command, ctx.node.replica.stale().version), 0.0
     with ctx.on_disconnect(waiter.abandon):
         try:
-            if ctx.disconnected:  # it disconnected before the callback was registered
+            if ctx.disconnected:  # the client disconnected before the callback was registered
                 waiter.abandon()
             return await _poll(ctx, command, waiter, wait_seconds)
         finally:
@@ -157,7 +162,8 @@ async def _poll(
 ) -> Committed | None:
     """Wait until a message is ready, and lease it. Return None on timeout.
 
-    An empty response relies on a linearizable read. That needs no log entry, and a deposed leader cannot complete it.
+    Before it reports that there is no message, it confirms this with a linearizable read. Such a read needs no log
+    entry, and a deposed leader cannot complete it, so stale state never causes an empty response.
     """
     queue, replica = command.queue, ctx.node.replica
     now = asyncio.get_running_loop().time
@@ -187,8 +193,8 @@ async def _poll(
         if now() >= deadline:
             if command.request is None or not info.leased:
                 return None
-            # After a lost connection, an earlier attempt with this request id may have got messages: fetch its cached
-            # reply.
+            # This may be a retry after a lost connection, and the earlier attempt with this request id may have leased
+            # messages. Fetch the cached reply of that attempt, without leasing anything new.
             return await _propose_lease(ctx, replace(command, replay_only=True), lookahead)
         # There is no await between this check and the wait, so no wake-up can be lost.
         if not replica.stale().lookahead(queue).ready_for(command):
@@ -196,9 +202,10 @@ async def _poll(
 
 
 async def _propose_lease(ctx: RequestContext, command: commands.WorkerLease, lookahead: Lookahead) -> Committed:
-    """Propose the lease, with its expected response size charged to the client's memory budget.
+    """Propose the lease command, and return its committed result.
 
-    Raises Problem 429 if the client has too many unread responses, and ConnectionResetError if it has disconnected.
+    The expected size of the response is first charged to the client's memory budget. Raises Problem 429 if the client
+    has too many unread responses, and ConnectionResetError if it has disconnected.
     """
     if ctx.disconnected:
         raise ConnectionResetError("the client closed the connection")
@@ -237,7 +244,8 @@ def _hold_bytes(
         ctx.hold_bytes(size)
     elif not available_bytes:
         raise ctx.memory_limit_problem()
-    # Allow twice the estimate: other leases may take the expected messages first, and leave larger messages.
+    # Let the lease return up to twice the estimated size, because other leases may take the expected messages first,
+    # and the messages behind those may be larger.
     maximum = min(max(2 * size, ctx.node.limits.body_bytes), available_bytes)
     if command.max > 1 and command.max_bytes > maximum:
         command = replace(command, max_bytes=maximum)
@@ -268,7 +276,8 @@ async def lease_response(
     With `lookahead`, the response also reports the queue's limits.
     """
     max_leased = None if lookahead is None else lookahead.max_leased
-    # `rate_limited` is set for `max_leased` too, because that field stops released clients from prefetching.
+    # Also set `rate_limited` for a queue with `max_leased`. Clients of earlier releases know only `rate_limited`, and
+    # it stops them from prefetching messages.
     is_limited = lookahead is not None and (lookahead.has_rate or max_leased is not None)
     leases = [
         (lease_result.reply, lease_result.details)

@@ -78,8 +78,8 @@ def pack_plain(
         return None
     if not bytes([message[_PLAIN_HEAD_BYTES] for message in packed]).translate(None, _SCALAR_BEGINS):
         return packed
-    # Each message object accounts for one bracket. With at most DEPTH_MAX further brackets, no body is nested too
-    # deeply.
+    # Each message's own JSON object contributes one opening bracket to the request. If the request has at most
+    # DEPTH_MAX opening brackets beyond those, no body can be nested too deeply.
     if request.count(b"[") + request.count(b"{") <= len(messages) + DEPTH_MAX:
         return packed
     return None if any(message.count(b"[") + message.count(b"{") > DEPTH_MAX for message in packed) else packed

@@ -71,7 +71,8 @@ def publish_command(
 
 
 def _options(ctx: RequestContext, messages: Sequence[MessageRequest]) -> list[AppliedOption]:
-    # Keep this check cheap, since most requests have no options. A generator would take twice as long as this list.
+    # Keep this check cheap, since most requests have no options. `any` over a generator would take twice as long as
+    # over this list.
     has_options = [
         item.batch is not None or item.then or item.dedup_until is not None or item.expires_seconds is not None
         for item in messages
@@ -128,9 +129,9 @@ def _expiry_option(_ctx: RequestContext, message: MessageRequest, _field: str) -
 
 
 def dedup_until_option(_ctx: RequestContext, message: MessageRequest, field: str) -> HoldsId | None:
-    """Validate `dedup_until` and return its option, or None.
+    """Validate the message's `dedup_until`, and return the command option for it, or None if it is not set.
 
-    `split_into_parts` adds the matching prefix to the dedup id.
+    The option does not carry the value: `split_into_parts` encodes the value as a prefix of the dedup id.
     """
     if message.dedup_until is None:
         return None
@@ -147,9 +148,9 @@ _OPTION_BUILDERS: tuple[_OptionBuilder, ...] = (_batch_option, _expiry_option, d
 
 
 def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str) -> None:
-    """Raises Problem 422 if a message has one of these options.
+    """Raises Problem 422 if one of the messages sets one of the fields named in `options`.
 
-    `field` is the format of a message's path in the request.
+    `field` is a format string for the message's path in the error, such as `messages[{}].`.
     """
     for position, message in enumerate(messages):
         for name in options:
@@ -158,7 +159,10 @@ def refuse_options(messages: Sequence[MessageRequest], field: str, *options: str
 
 
 async def confirm_version_for(ctx: RequestContext, messages: Sequence[FollowUpRequest]) -> None:
-    """Call `confirm_version` if any of these follow-ups, at any depth, has `when`. Raises like `confirm_version`."""
+    """Refresh the cached state machine version if any of these follow-up messages, at any depth, has the field `when`.
+
+    Only newer versions support that field. Raises like `confirm_version`.
+    """
     pending = list(messages)
     for message in pending:
         if message.when is not None:

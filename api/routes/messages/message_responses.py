@@ -48,7 +48,7 @@ def peeked_message(
 
 
 def scheduled_message(part: EnqueuePart, response_type: str) -> ScheduledMessage:
-    """Return the message of a schedule for the response. `part` contains that single message."""
+    """Return the message of a schedule for the response. `part` is the stored form of that single message."""
     [data] = message_format.unpack(part.blob)
     fields = message_content.content_fields(data, response_type)
     del fields["dead_letter"]
@@ -89,15 +89,16 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
 def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
     """Fast path: return the JSON of the leased messages as fragments to join, with a comma before each message.
 
-    Messages that the lease no longer holds are skipped. A large body is a fragment of its own, so that it is copied
-    only once, by the final join.
+    Messages that the lease no longer holds (None) are skipped. A large body is a fragment of its own, so that it is
+    copied only once, by the final join.
 
-    Most messages of a lease differ only in sequence number, slot and body. With the rest encoded once in a template,
-    100 messages take 90 us instead of 600 us.
+    Most messages of a lease differ only in their sequence number, their index within the lease (slot), and their body.
+    With the rest encoded once in a template, 100 messages take 90 us instead of 600 us.
     """
     fragments: list[bytes | memoryview] = []
     last, template, plain, redelivered = None, b"", b"", False
-    head = message_format.PLAIN_JSON  # header of the previous message, which most messages of a lease share
+    # The bytes that precede the body in the previous stored message. Most messages of a lease have the same ones.
+    head = message_format.PLAIN_JSON
     for slot, message in enumerate(messages):
         if message is None:
             continue
@@ -127,15 +128,17 @@ def _content_json(message: Delivery) -> bytes:
     return msgspec.json.encode(_content_fields(message, JSON))[1:-1]
 
 
-#: Sentinel header that no packed message starts with.
+#: A byte that no stored message starts with. `leased_json` uses it as the prefix of a message that has more than a
+#: plain JSON body.
 _NO_HEAD = b"\xff"
 #: Above this size, copying a body into the template is slower than joining it as a separate fragment.
 _LARGE_BYTES = 16 * 1024
 #: The JSON content fields of a message that has only a body, with a `%b` placeholder for that body.
 _PLAIN_CONTENT = _content_json(Delivery(0, 0, 0, 0, 0, message_format.PLAIN_JSON + b"%b"))
 _NUMBER: Any = Raw(b"%d")
-#: A comma and the JSON of a leased message, with `%` placeholders. The values shared by many messages are filled in
-#: first; sequence number, slot and content follow in a second pass.
+#: A comma and the JSON of a leased message, with `%` placeholders that are filled in two passes. The first pass fills
+#: in the values that many messages of a lease share. The second fills in each message's sequence number, its index
+#: within the lease, and its content.
 _TEMPLATE = b"," + msgspec.json.encode(
     LeasedMessage(
         "%d-%d-%%d",

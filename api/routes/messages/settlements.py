@@ -183,10 +183,11 @@ async def _settle(
 async def settle(
     ctx: RequestContext, receipts: list[str], factory: SettleFactory, *, retryable: bool = False
 ) -> tuple[Sequence[int], int, list[str]]:
-    """Settle distinct receipts. Raises ReplicaError or Problem.
+    """Propose the ack, nack, release, reject or extend that `factory` builds for these distinct receipts.
 
     Return `replies.DONE` or `GONE` for each receipt, the new lease deadline, and the receipts of cancelled messages.
-    `retryable` means that the request has a request id, under which the reply of only one command can be cached.
+    `retryable` means that the request has a request id. A queue caches only one reply for each request id, so the
+    receipts must then belong to one queue or its partitions. Raises ReplicaError or Problem.
     """
     queues = identifiers.parse_receipts(receipts)
     if len(queues) == 1:
@@ -231,7 +232,11 @@ def _propose(ctx: RequestContext, command: Any) -> Awaitable[SettleOutcome]:
 
 
 async def _propose_results(ctx: RequestContext, command: commands.AckWithResults) -> SettleOutcome:
-    """Propose an ack with results. If a disk is almost full, drop the large results, unless a batch needs them."""
+    """Propose an ack that carries job results.
+
+    If it is refused because a disk is almost full, propose it again without the large results. If one of the jobs
+    belongs to a batch, which needs their results, raise DiskReserve instead.
+    """
     try:
         return await propose(ctx, command, replies.Settled, command.queue)
     except DiskReserve:

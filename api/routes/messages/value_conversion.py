@@ -26,10 +26,10 @@ from raftq.queues import message_format
 
 #: Maximum depth of nested arrays and objects. JSON parsers, including Python's, fail beyond some depth.
 DEPTH_MAX = 64
-#: Bytes that are checked before yielding to the event loop. Such a step takes 5 ms at worst.
+#: Bytes that are checked before yielding to the event loop. That takes 5 ms at worst.
 STEP_BYTES = 128 * 1024
 
-#: The fixed cost of converting one value, expressed as extra bytes towards STEP_BYTES.
+#: Each value counts as this many extra bytes towards STEP_BYTES, because converting even a tiny value takes time.
 _VALUE_OVERHEAD_BYTES = 128
 #: The msgpack type bytes of bin 8, bin 16 and bin 32.
 _BIN = b"\xc4\xc5\xc6"
@@ -78,9 +78,9 @@ async def convert_in_steps(operations: Iterable[Any], content_type: str) -> None
 
 
 async def _maybe_yield(size: int) -> int:
-    """Yield to the event loop if `size`, the bytes since the last yield plus the next value, exceeds one step.
+    """Yield to the event loop if `size`, the bytes since the last yield including the next value, exceeds STEP_BYTES.
 
-    Return the new running total.
+    Return the new number of bytes since the last yield.
     """
     if size <= STEP_BYTES:
         return size + _VALUE_OVERHEAD_BYTES
@@ -110,7 +110,7 @@ def _conversion_result(raw: msgspec.Raw, steps: Steps[tuple[bytes, int]]) -> tup
 
 def convert_body(message: MessageRequest, content_type: str, field: str) -> tuple[bytes, int]:
     """Return the message body in its stored form, and its kind (JSON or binary). Raises Problem 422."""
-    # an already converted binary body may be empty
+    # Empty bytes mean that the body is missing, unless it was already converted: a binary body may be empty.
     if not len(message.body) and not isinstance(message.body, _ConvertedValue):
         raise problems.invalid(f"{field}body", "is missing: give any JSON value, also null")
     try:
@@ -200,7 +200,8 @@ def _is_deep(text: bytes) -> Steps[bool]:
     while offset < len(text):
         if offset:
             yield
-        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:  # at a string that is longer than one step
+        # No progress means that a string begins here and is longer than STEP_BYTES. Skip it in chunks.
+        if (end := _match_end(_OUTSIDE_STRING, text, offset)) == offset:
             end = _match_end(_INSIDE_STRING, text, offset + 1)
             while text[end] != ord('"'):
                 yield

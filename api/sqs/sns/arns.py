@@ -79,7 +79,7 @@ def check_combined_length(topic: TopicKey, queue: str) -> None:
 def subscription_arn(region: str, view: View, topic: TopicKey, queue: QueueKey) -> str:
     """Return the ARN of the queue's subscription to the topic.
 
-    If there is none, use a subscription that has the queue as its dead-letter queue.
+    If the queue is not subscribed, return the ARN of a subscription that has the queue as its dead-letter queue.
     """
     subscription, name = view.subscription(topic, queue), identifiers.queue_name(queue)
     if subscription is None:

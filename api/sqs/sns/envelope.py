@@ -34,7 +34,8 @@ def build_envelope(
     fields: dict[str, Any] = {
         "Type": "Notification",
         "MessageId": notification.id,
-        # Increases in queue order, but differs from the SequenceNumber that the queue itself reports.
+        # The queue's own SequenceNumber with the first digit replaced by 1. It increases in queue order, but differs
+        # from the number that the queue itself reports.
         "SequenceNumber": f"1{aws_identifiers.sequence_number(*numbers)[1:]}" if is_fifo else None,
         "TopicArn": aws_identifiers.topic_arn(request.region, notification.topic),
         "Subject": notification.subject,

@@ -1,7 +1,8 @@
 """The SNS operations Publish and PublishBatch.
 
-Each message is stored with one extra, last attribute, from which its SNS envelope is built when it is received. Raw
-delivery is decided at publish time: the state machine removes that attribute from the copies for raw subscriptions.
+Each message is stored with one extra, last attribute, from which its SNS envelope (a JSON wrapper) is built when it is
+received. A subscription with RawMessageDelivery wants no envelope, so at publish time the state machine removes that
+attribute from the subscription's copy.
 """
 
 from __future__ import annotations
@@ -143,7 +144,8 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
             _message_text(item),
             message_attributes.validate(item.MessageAttributes, f"{entry}messageAttributes"),
         )
-        # AWS refuses a dedup id for a standard topic. Here it is ignored: such a topic never drops a message.
+        # Only a FIFO topic deduplicates. AWS refuses a dedup id for a standard topic, but raftq accepts the id and
+        # never drops a message because of it.
         dedup_id = _dedup_id(item, metadata) if topic.endswith(FIFO_SUFFIX) else None
         visible_dedup_id = dedup_id or item.MessageDeduplicationId or ""
         extras, name, subject = (
@@ -182,7 +184,8 @@ async def _publish(request: SqsRequest, topic: str, messages: Sequence[_Message]
     _, committed = await propose(request.ctx, command, replies.Published, topic)
     if not topic.endswith(FIFO_SUFFIX):
         return [(message_id, None) for message_id in ids]
-    # a restored cluster skips ahead in its numbers at its first write, which this follower has not applied yet
+    # Sequence numbers are the log index plus an offset, so that a cluster restored from a backup repeats none. The
+    # first write after a restore sets that offset. If this follower has not applied that write yet, catch up.
     if view.is_skip_pending():
         view = await up_to_date_view(request.ctx)
     position = committed.index + view.skipped_numbers()
@@ -209,7 +212,7 @@ async def _view_for_publish(request: SqsRequest, topic: str, messages: Sequence[
 def _exceeded_size_limit(messages: Sequence[_Message], metadata: Metadata) -> int | None:
     """Return the topic's MaximumMessageSize if the messages together exceed it, else None.
 
-    A limit that AWS would not accept is ignored, as in earlier versions.
+    A stored limit outside the range that AWS accepts is ignored, as earlier versions of raftq did.
     """
     text = metadata.get(MAX_SIZE, "")
     if not _SIZE.fullmatch(text) or int(text) not in _SIZES:

@@ -46,7 +46,8 @@ _RAW: Final = "RawMessageDelivery"
 _FILTER: Final = "FilterPolicy"
 _SCOPE: Final = "FilterPolicyScope"
 _REDRIVE: Final = "RedrivePolicy"
-#: The retry policy of SNS. It has no effect: raftq delivers as part of the publish, or refuses the publish.
+#: The attribute for the retry policy of SNS. It has no effect, because raftq never retries: a publish either enqueues
+#: into the subscribed queues at once, or is refused.
 _DELIVERY: Final = "DeliveryPolicy"
 _ATTRIBUTE_NAMES: Final = (_RAW, _FILTER, _SCOPE, _REDRIVE, _DELIVERY)
 #: SNS protocols that raftq does not support.
@@ -122,8 +123,8 @@ async def subscribe(request: SqsRequest, params: SubscribeInput) -> SubscribeRes
         request.ctx.activity = subscription_activity(queue, "subscribed")
     else:
         current, is_durable = _read_attributes(view, topic, queue), bool(view.subscription_metadata(topic, queue))
-        # A subscription from before machine version 10 did not store these attributes, so they are set now instead of
-        # compared.
+        # A subscription made before the cluster's state machine had version 10 could not store RedrivePolicy and
+        # DeliveryPolicy. So the requested values are stored now, instead of being compared with the existing ones.
         not_stored = {
             attribute: text
             for attribute, text in wanted.items()
@@ -156,9 +157,10 @@ def _normalize(text: str) -> Any:
 
 
 def raw_delivery_key(topic: str) -> str:
-    """Return the metadata key that marks a subscription (formerly its queue) as having raw delivery from this topic.
+    """Return the metadata key whose presence means RawMessageDelivery (no SNS envelope) for messages from this topic.
 
-    topic: the topic's key or name.
+    The key is in the subscription's metadata. Older versions put it into the queue's metadata. `topic` is the topic's
+    key or name.
     """
     return f"sns.{topic.rpartition('/')[2]}"
 
@@ -174,7 +176,8 @@ def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, 
         attributes.pop(_FILTER, None)
     else:
         policy, scope = filter_policies.to_policy(subscription.filter)
-        # The filter may have been changed through raftq's own API since the policy's text was stored.
+        # Return the stored policy text only if it still matches the filter, which may have been changed through raftq's
+        # own API since. Otherwise return a policy generated from the filter.
         if not filter_policies.equals_filter(attributes.get(_FILTER, ""), scope, subscription.filter):
             attributes[_FILTER] = policy
         attributes[_SCOPE] = scope
@@ -184,7 +187,10 @@ def _read_attributes(view: View, topic: TopicKey, queue: QueueKey) -> dict[str, 
 def _validate_and_build_filter(
     request: SqsRequest, wanted: Mapping[str, str], current: Mapping[str, str], error_prefix: str
 ) -> bytes | None:
-    """Check the attributes. Return the filter, or None if it does not change. Raises SqsError and Problem."""
+    """Validate the requested subscription attributes (`wanted`), and return the message filter that they define.
+
+    Return None if they do not change the filter. Raises SqsError and Problem.
+    """
     for attribute, text in wanted.items():
         if attribute == _RAW and text.lower() not in ("true", "false"):
             raise invalid_parameter(f"{error_prefix}{_RAW}: Invalid value [{text:.100}]. Must be true or false.")
@@ -213,7 +219,8 @@ async def _put_subscription(
     }
     if _REDRIVE in wanted:
         changes |= {DEAD_LETTERS: await _resolve_dead_letter_queue(request, key, wanted[_REDRIVE], error_prefix)}
-    # Always set raw delivery for a new subscription: the queue may still have the flag from an earlier one.
+    # The new value of RawMessageDelivery, or None to leave it unchanged. Always set it for a new subscription, because
+    # the queue's metadata may still have the flag from an earlier subscription.
     raw = wanted.get(_RAW, "").lower() == "true" if is_new or _RAW in wanted else None
     if view.version < SubscribeDurable.since and not changes.get(DEAD_LETTERS):
         if raw is not None:
@@ -239,7 +246,7 @@ async def _put_subscription(
 
 
 async def _set_legacy_raw_delivery(request: SqsRequest, key: SubscriptionKey, raw: bool) -> None:
-    """Store the raw delivery flag in the queue's metadata, where it was kept before machine version 10."""
+    """Store the RawMessageDelivery flag in the queue's metadata, where state machine versions before 10 keep it."""
     check_version(request.ctx, DefineQueueWithMetadata.since, "Subscriptions of SNS")
     metadata = {raw_delivery_key(key.topic): "raw" if raw else None}
     command = DefineQueueWithMetadata(key.queue, QueueSettings(), create=False, only=[], metadata=metadata)

@@ -108,8 +108,8 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
     key = topic_key(name)
     existed = read_before_change(request.ctx, lambda view: view.topic(key) is not None)
     if request.ctx.node.replica.stale().version < AWS_VERSION and wanted.get(THROUGHPUT_SCOPE) != "MessageGroup":
-        # The cluster's machine version cannot store attributes yet. Skip them: a program that creates its topic again
-        # after the upgrade sets them.
+        # Until all nodes are upgraded, the state machine cannot store topic attributes. Create the topic without them.
+        # They are stored when a program creates the topic again after the upgrade.
         await propose(request.ctx, commands.DefineTopic(key), replies.TopicDefined, key)
     else:
         # Always store some metadata, so that a topic without attributes differs from an older topic whose attributes
@@ -123,7 +123,8 @@ async def create_topic(request: SqsRequest, params: CreateTopicInput) -> CreateT
         elif not tags.items() <= reply.metadata.items():
             raise invalid_parameter("Tags Reason: Topic already exists with different tags")
         attributes = _defaults(name) | reply.metadata
-        # On AWS, a topic that was created without this attribute equals one that was created with `false`.
+        # On AWS, a topic that was created without ContentBasedDeduplication equals one that was created with `false`.
+        # So creating it again with `false` must not fail.
         if CONTENT_DEDUP not in reply.metadata and wanted.get(CONTENT_DEDUP) == "false":
             attributes[CONTENT_DEDUP] = "false"
         if any(_normalize(text) != _normalize(attributes.get(attribute, "")) for attribute, text in wanted.items()):
