@@ -35,7 +35,10 @@ class OperationResponse(NamedTuple):
 
 
 class Client:
-    """One logical client. `ids` is shared by all clients of a run, and numbers their operations."""
+    """One client of a chaos run, which sends operations to the cluster and records them in the history.
+
+    `ids` is a counter that all clients of the run share, so that each operation gets a unique id.
+    """
 
     def __init__(
         self,
@@ -48,8 +51,10 @@ class Client:
         patience: Patience = SHORT_TIMEOUTS,
         to_followers: bool = False,
     ) -> None:
-        """folder: contains the files that the `files` workload copies. to_followers: never send requests
-        to the leader.
+        """Connect to the cluster.
+
+        `folder` contains the files that the `files` workload copies. With `to_followers`, the client avoids the leader,
+        so that followers have to forward its requests.
         """
         self.name, self.folder = name, folder
         #: Node -> URL.
@@ -156,7 +161,7 @@ async def _read(actor: Client, op: Op) -> OperationResponse:
         response = await transport.send(
             Exchange("GET", url, authorization(actor.access), None, SHORT_TIMEOUTS.attempt_seconds)
         )
-    except (NotSent, Lost) as error:  # a read without a response changed nothing
+    except (NotSent, Lost) as error:  # a read changes nothing, so even a lost response counts as "not applied"
         raise NotApplied(str(error)) from error
     finally:
         await transport.close()
@@ -176,9 +181,9 @@ async def _subscribe(actor: Client, op: Op) -> OperationResponse:
 
 
 async def _schedule(actor: Client, op: Op) -> OperationResponse:
-    """Define a schedule that enqueues into `op.queue`.
+    """Define a schedule that periodically enqueues into `op.queue`.
 
-    If the operation has no schedule, delete the schedule with that name.
+    If `op.given["schedule"]` is missing or None, delete the named schedule instead, and return its last state.
     """
     name, given = op.given["name"], op.given.get("schedule")
     if given is None:
@@ -225,7 +230,10 @@ _OPERATIONS: Final[dict[str, Callable[[Client, Op], Awaitable[OperationResponse]
 
 
 def _build_messages(messages: Sequence[Mapping[str, Any]]) -> list[NewMessage]:
-    """Build messages whose body is their key, padded with spaces to the length `bytes`."""
+    """Build the messages of an enqueue from their descriptions in the workload.
+
+    Each body is the description's unique "key", padded with spaces to the length in "bytes", if that is given.
+    """
     return [
         NewMessage(
             body=given["key"].ljust(given.get("bytes", 0)),

@@ -70,8 +70,8 @@ _SET_FIRST_ATTEMPT: Final = """UPDATE op SET first = (SELECT min(began) FROM op 
   WHERE same.request = op.request AND same.kind = op.kind AND same.queue = op.queue) WHERE request IS NOT NULL"""
 #: Query for the queues that lease only one message of a group at a time.
 STRICT_ORDER_QUEUES: Final = "SELECT queue FROM limited WHERE per_group = 1"
-#: SQL fragment that shortens a lease's duration by a safety margin, because the cluster's lease clock differs from the
-#: history's clock.
+#: SQL fragment to append to a lease's duration in seconds. It shortens the duration by 2 % and 50 ms, because the
+#: cluster measures leases with its own clock, which differs slightly from the clock of the recorded history.
 LEASE_CLOCK_MARGIN: Final = "* 0.98 - 0.05"
 _CACHE_KIB: Final = 200_000
 _LINES_PER_INSERT: Final = 20_000

@@ -55,7 +55,7 @@ class Operation(msgspec.Struct):
     receipt: str
     #: Result of the operation: done, gone or unknown.
     status: str
-    #: Sequence number of an enqueued message, or fence of a lease. Both only increase.
+    #: For an enqueue, the message's sequence number in its queue. For a lease, its fencing token. Both only increase.
     number: int
     #: Earliest time at which the lease can expire.
     ends: int

@@ -97,7 +97,9 @@ class Probes:
         return {queue: {kind: counts[kind] for kind in kinds} for queue, counts in page["queues"].items()}
 
     async def digests(self) -> dict[str, Any]:
-        """Return the digests of all nodes at one index, or {} without a leader."""
+        """Return a hash of each node's state machine tables, all taken at the same log index, or {}
+        without a leader.
+        """
         leader = await self.leader()
         return {} if leader is None else _decode(await self.get(leader, "/v1/cluster/digest", seconds=30.0)) or {}
 

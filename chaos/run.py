@@ -45,7 +45,8 @@ PAUSE_SECONDS: Final = (0.5, 2.5)
 
 _LONG_TIMEOUTS = Patience(timeout_seconds=30.0, attempt_seconds=3.0, look_seconds=0.5)
 _DEFECT = re.compile(rb"Traceback|should not have happened|never retrieved|never awaited")
-# log output during a shutdown, which a kill may cut short
+# Matches what a node logs during a shutdown: from "stopping" to "stopped", or to the next start or the end of the log
+# if the node was killed meanwhile.
 _STOP = re.compile(rb"event=stopping.*?(event=stopped|event=started|\Z)", re.DOTALL)
 _LINES_MAX = 20
 
@@ -84,7 +85,7 @@ class Runner:
         """folder: contains the files that clients copy."""
         self.plan, self._cluster, self._folder, self._history, self._log = plan, cluster, folder, history, log
         self._workload = get_workload(plan.workload, plan.messages)
-        #: Number of acknowledged messages so far, or of lines of a file.
+        #: Number of messages that clients have enqueued successfully so far. Each line of a copied file counts as one.
         self._enqueued = 0
         self._probes = Probes(cluster)
         self._operations, self._faults = itertools.count(1), itertools.count(1)
@@ -221,9 +222,10 @@ class Runner:
     async def _run_nemesis(
         self, end: float, rng: random.Random, name: str, nemesis: Nemesis, target: Target | None
     ) -> None:
-        """Inject faults repeatedly until the monotonic time `end`, or until the cluster fails to recover.
+        """Inject faults repeatedly until the monotonic time `end`.
 
-        A further fault would then exceed the failures that the cluster tolerates.
+        Stop early if the cluster has failed to recover from a fault, because one more fault would then exceed the
+        number of failures that the cluster tolerates.
         """
         await asyncio.sleep(rng.uniform(*PAUSE_SECONDS))
         while (left := end - time.monotonic()) > nemesis.seconds[0] and not self._unrecovered.is_set():

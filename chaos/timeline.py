@@ -223,7 +223,7 @@ class Timeline:
             yield current._replace(ended=self._ended)
 
     def _measure(self, limit: cluster_health.ResourceLimit) -> Callable[[int], Iterator[str]]:
-        """Return a chart with one line per node: memory, descriptors or disk."""
+        """Return a function that draws the use of one resource (memory, descriptors or disk), with a line per node."""
 
         def draw(top: int) -> Iterator[str]:
             column = limit.column

@@ -21,7 +21,7 @@ _CHUNK_BYTES = 256 * 1024
 
 
 class FileBackup:
-    """A backup that is streamed from an open snapshot file. Implements `api.ports.Backup`."""
+    """A backup that is streamed from an open snapshot file. Implements `api.interfaces.Backup`."""
 
     def __init__(self, file: BinaryIO, head: SnapshotHead) -> None:
         self._file = file
@@ -36,8 +36,8 @@ class FileBackup:
 class Backups:
     """Creates one backup at a time.
 
-    `write` writes a snapshot to a path (`RaftReplica.backup`). `spare_bytes` returns the free disk space minus the
-    reserve and the size of the tables.
+    `write` writes a snapshot to a path (`RaftReplica.backup`). `spare_bytes` returns the disk space that would be left
+    after a backup: the free space, minus the size of the data, minus the setting `disk_reserve_bytes`.
     """
 
     def __init__(

@@ -81,7 +81,7 @@ class CertificateAuthority:
     def _key_matches(self, node: str, certificate: x509.Certificate) -> bool:
         """Return whether the node's key file matches the certificate.
 
-        They differ if `issue` has replaced only one of the two files.
+        They differ if `issue` was interrupted after it had replaced only the key file.
         """
         try:
             key = load_pem_private_key(self.key_path(node).read_bytes(), None)
@@ -93,7 +93,8 @@ class CertificateAuthority:
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "raftq, an authority for tests")])
         builder = _builder("raftq, an authority for tests", name, key, CA_DAYS, authority=True)
-        # Write the key first: a certificate without its key would look like a complete CA.
+        # Write the key first. `__init__` takes an existing certificate to mean that the CA is complete, so a crash must
+        # not leave a certificate without its key.
         _replace(self.folder / "ca.key", _key_to_pem(key))
         _replace(self.certificate, builder.sign(key, SHA256()).public_bytes(Encoding.PEM))
 

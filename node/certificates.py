@@ -221,8 +221,8 @@ def _make_client_context(files: TlsFiles, mutual: bool) -> ssl.SSLContext:
     context = create_context(files.ca)
     context.minimum_version = ssl.TLSVersion.TLSv1_3 if mutual else ssl.TLSVersion.TLSv1_2
     if mutual:
-        # Peers are dialed by address, but their certificates identify them by node name
-        # (`replication.network.security`).
+        # Skip the host name check: peers are dialed by address, but their certificates contain their node name instead.
+        # `replication.network.security` verifies that name.
         context.check_hostname = False
         _load_cert_chain(context, files)
     return context

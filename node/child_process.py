@@ -23,8 +23,8 @@ def spawn(state: LocalClusterState, node: LocalNode, flags: Sequence[str]) -> su
     log = Path(node.log)
     if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
         log.replace(log.with_suffix(".log.1"))
-    # RAFTQ_CONFIG may name a file that sets `join`, so override that. A joining node's --join flag overrides RAFTQ_JOIN
-    # in turn.
+    # Set RAFTQ_JOIN=false, because the user's RAFTQ_CONFIG may name a file that sets `join`, and variables override
+    # that file. A node that should join gets the flag --join, which overrides the variable.
     environ = {name: value for name, value in os.environ.items() if name not in _WITHHELD_VARIABLES} | {
         "RAFTQ_JOIN": "false"
     }

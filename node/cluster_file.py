@@ -1,9 +1,9 @@
 """Reads and writes `cluster.json`, which lists the nodes and processes of a local cluster (`raftq up`) for scripts and
 other commands.
 
-The file is replaced atomically, so readers always find a valid one. Writers (the supervisor, `raftq kill`,
-`raftq cluster add`) do their read-modify-write under a lock, so that no update is lost. The supervisor starts and stops
-nodes to match the file.
+The file is replaced atomically, so readers always find a valid one. Writers (`raftq up`, `raftq kill`,
+`raftq cluster add`) do their read-modify-write under a lock, so that no update is lost. The `raftq up` process, called
+the supervisor, starts and stops nodes to match the file.
 """
 
 from __future__ import annotations
@@ -29,11 +29,12 @@ class LocalNode(msgspec.Struct):
     data: str
     #: Path of the node's log file. Each start appends to it.
     log: str
-    #: Set by `raftq kill`. The supervisor does not start the node until `raftq start`.
+    #: Set by `raftq kill`. The supervising `raftq up` process does not start the node again until `raftq start`.
     kept_down: bool = False
     #: True if the node was added after the cluster was created: it starts with an empty data folder and `--join`.
     joins: bool = False
-    #: True if the node is being removed. Once it is no longer a member, the supervisor stops it and deletes this entry.
+    #: True if the node is being removed. Once it is no longer a member, the supervising `raftq up` process stops it and
+    #: deletes this entry.
     leaves: bool = False
 
 

@@ -16,8 +16,8 @@ from raftq import text_files, units
 from raftq.node import addresses
 from raftq.urls import node_urls
 
-#: Upper limit of `batch_bytes_max`. A request is replicated whole, so it must be well below the maximum size of a frame
-#: between peers (`replication.network.wire`).
+#: Highest allowed value of the setting `batch_bytes_max`, the maximum request size. A request is replicated in one
+#: piece, so it must be well below the maximum size of a frame between peers (`replication.network.wire`).
 BATCH_BYTES_LIMIT = 32 << 20
 #: Lower limit of the size settings for request lines and headers. Below it, no client could send a request.
 HEAD_BYTES_MIN = 512
@@ -290,7 +290,8 @@ def _address_conflict(config: Config) -> str | None:
         return f"peer_address is {peer}, but members has {own} at {config.members[own]}: make them equal"
     if any(addresses.is_wildcard(address) for address in (peer, *config.first_members.values())):
         return "other nodes cannot dial 0.0.0.0 or [::]: name the host in members, or peer_address"
-    # port 0 means a single-node cluster, which never redirects clients to `api_url`
+    # A peer port of 0 is allowed only in a single-node cluster. Such a node never redirects clients to `api_url`, so
+    # that URL need not be one that clients can dial.
     stays_alone = addresses.split(peer)[1] == 0
     if not stays_alone and any(addresses.is_wildcard(item.partition("://")[2]) for item in url.split(",")):
         return f"clients cannot dial {url}: set api_url to the URL that they use"

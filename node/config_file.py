@@ -13,7 +13,8 @@ from raftq import text_files
 from raftq.node import addresses
 from raftq.node.exit_codes import Exit, Fatal
 
-#: If a key under [members] is at least this similar to a setting's name, it is treated as a misplaced setting.
+#: If a key under [members] is at least this similar to a setting's name (difflib's ratio, 0 to 1), it is treated as a
+#: misplaced setting.
 _SIMILARITY_MIN = 0.85
 
 

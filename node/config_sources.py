@@ -26,8 +26,8 @@ FILE_VARIABLE = "RAFTQ_CONFIG"
 _UNRELATED_VARIABLES = re.compile(
     r"RAFTQ_(URL|TOKEN|CA|NAMESPACE|([A-Z0-9_]+_)?(SERVICE_(HOST|PORT)|PORT)(_[A-Z0-9_]+)?)"
 )
-#: An unknown variable that is at least this similar to a setting's name is a typo. Other unknown variables may belong
-#: to other programs.
+#: An unknown RAFTQ_* variable that is at least this similar to a setting's name (difflib's ratio, 0 to 1) is refused as
+#: a typo. Other unknown variables are ignored, since they may belong to other programs.
 _SIMILARITY_MIN = 0.85
 
 #: An unparsed setting: (description of its source, setting name, raw value).

@@ -21,9 +21,9 @@ from raftq.storage.snapshot import SnapshotError
 
 
 def refuse_cluster_folder(folder: Path) -> None:
-    """Raise Fatal if the folder holds a whole `raftq up` cluster.
+    """Raise Fatal if the folder holds a whole `raftq up` cluster, and not the data of one node.
 
-    A node would start in it without that cluster's data.
+    That cluster's data is in subfolders, so a node started on the folder itself would begin empty.
     """
     if (folder / "cluster.json").exists() and not (folder / "data.mdb").exists():
         raise Fatal(
@@ -54,9 +54,9 @@ def _require_data_folder(folder: Path) -> None:
 
 @contextmanager
 def errors_as_fatal(folder: Path) -> Iterator[None]:
-    """Convert storage and snapshot errors within the `with` block to Fatal.
+    """Convert storage and snapshot errors within the `with` block to Fatal, which exits the process.
 
-    Storage errors are made to name `folder`.
+    `folder` is prepended to the message of a storage error that does not mention it.
     """
     try:
         yield

@@ -63,7 +63,10 @@ def read(path: Path) -> CreateToken:
 
 
 async def ensure_in_cluster(node: _Leader, command: CreateToken) -> None:
-    """Propose the token whenever this node is the leader, until the cluster has the token or has had it before."""
+    """Propose the cluster's first API token whenever this node is the leader.
+
+    Return once the token exists, or once the cluster has ignored the proposal because the token was revoked earlier.
+    """
     while (wait := await _try_propose(node, command)) is not None:
         await asyncio.sleep(wait)
 

@@ -88,8 +88,8 @@ def cluster_status(
 ) -> dict[str, Any] | None:
     """Return the node's response to GET /v1/cluster, or None if the request fails.
 
-    A node that is waiting to be added knows no tokens, and responds with 503 (401 in the first release). For such a
-    node, the result is a cluster without nodes.
+    A node that is waiting to be added has no replicated data yet, so it cannot verify API tokens, and responds with 503
+    (401 in the first release). For such a node, the result describes a cluster with an empty list of nodes.
     """
     try:
         response = request("GET", f"{api_url}/v1/cluster", seconds=seconds, credentials=credentials)

@@ -1,7 +1,8 @@
 """The identity stored in a data folder: its cluster, its node, and how often the node has started.
 
-The folder has a uuid, and each start has an id. Peers remember both, and the number of starts. So a wiped folder or an
-old copy of a folder cannot rejoin under the same name (`replication.members.roster`).
+The folder has a uuid, and each start has an id. Peers remember both, and the number of starts. A wiped folder has a new
+uuid, and an old copy of a folder lacks the latest starts, so peers recognize both and do not let them rejoin under the
+same name (`replication.members.peer_admission`).
 """
 
 from __future__ import annotations
@@ -68,10 +69,10 @@ def load(environment: Environment | FolderReader) -> Identity | None:
 
 
 def check_owner(named: dict[str, bytes], folder: Path, cluster_id: str, node_id: str) -> Identity | None:
-    """Return the identity stored in the log's `named` values, or None if there is none.
+    """Return the data folder's identity, or None if it has none, and check that it belongs to this cluster and node.
 
-    Raises Fatal(FOREIGN_DATA) if the folder belongs to another node or cluster, Fatal(CONFIG) after an interrupted
-    restore, and EnvironmentDamaged.
+    `named` is the metadata stored in the folder's Raft log, by name. Raises Fatal(FOREIGN_DATA) if the folder belongs
+    to another node or cluster, Fatal(CONFIG) after an interrupted restore, and EnvironmentDamaged.
     """
     owner = _decode(named, folder)
     if owner is None and (folder / RESTORE_MARKER).exists():

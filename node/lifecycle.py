@@ -39,7 +39,7 @@ _log = structlog.get_logger("raftq.node")
 
 
 class Node:
-    """A running node: storage, replica and HTTP API. Implements `api.ports.Node`."""
+    """A running node: storage, replica and HTTP API. Implements `api.interfaces.Node`."""
 
     def __init__(self, config: Config, environment: Environment, identity: Identity, security: Security) -> None:
         self.config, self.environment, self.security = config, environment, security
@@ -156,9 +156,10 @@ class Node:
 
 
 def _limits(config: Config, files_max: int) -> Limits:
-    """Build the API's limits from the settings.
+    """Build the API's limits from the settings. `files_max` is the process's limit of open files.
 
-    `ByteCount` values become plain integers, so that commands can contain them.
+    Sizes are converted from the `int` subclass `ByteCount` to plain `int`, so that they can be encoded in Raft
+    commands.
     """
     return Limits(
         body_bytes=int(config.body_bytes_max),

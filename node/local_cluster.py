@@ -122,7 +122,7 @@ class LocalCluster:
         self._reap(node_id)
 
     def keep_down(self, node_id: str) -> None:
-        """Mark an exited node as `kept_down` in `cluster.json`, so that the supervisor does not restart it."""
+        """Mark an exited node as `kept_down` in `cluster.json`, so that `raftq up` does not restart it."""
         with self.file.change() as state:
             if (node := state.find(node_id)) is not None:
                 node.kept_down = True
@@ -203,9 +203,9 @@ class LocalCluster:
     def wait_ready(self, seconds: float = 60.0) -> str:
         """Wait until every running node knows the leader, and return the leader.
 
-        A node that exits because it is fenced stays stopped. So does a node with a damaged or diverged data folder, as
-        long as a majority is running. Raises Fatal if a node exits for any other reason, or if there is no leader in
-        time.
+        A node that exits because the cluster has excluded it (`Exit.FENCED`) stays stopped. So does a node whose data
+        folder is damaged or has diverged from the others, as long as a majority is running. Raises Fatal if a node
+        exits for any other reason, or if there is no leader in time.
         """
         try:
             return wait_until(self._poll_leader, seconds, "a leader that every node knows")
@@ -254,7 +254,7 @@ class LocalCluster:
     def _wait_for_folder(self, node: LocalNode, seconds: float) -> None:
         """Wait until the node's data folder is unlocked.
 
-        After a supervisor was killed, its nodes take a short time to exit.
+        If an earlier `raftq up` was killed, its nodes take a short time to exit and release their locks.
         """
         try:
             wait_until(

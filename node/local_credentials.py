@@ -1,9 +1,10 @@
 """Manages the credentials of a local cluster started with `raftq up --secure`, which are stored in its subfolder
 `secure`.
 
-The folder contains a CA with the nodes' certificates, the cluster's shared secret, the id and digest of the first
-token, and a token with which the supervisor can only read the cluster's status. Invariant: only its owner can read the
-folder, and the first token itself is not stored in it. Nodes and commands are given only file names.
+The folder contains a CA with the nodes' certificates, the cluster's shared secret, the id and digest of the first API
+token, and a token with which the supervisor (the `raftq up` process) can only read the cluster's status. Invariant:
+only its owner can read the folder, and the first token itself is not stored in it. Nodes and commands are given only
+file names.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import msgspec
 from raftq.node import http_probe, secret_file
 from raftq.node.http_probe import Credentials
 
-#: The namespace to which the supervisor's token is restricted. It contains no queues.
+#: The namespace to which the API token of the supervising `raftq up` process is restricted. It contains no queues.
 _SUPERVISOR_NAMESPACE = "raftq-up"
 
 
@@ -29,8 +30,8 @@ def ca_file_path(cluster: Path) -> Path:
 class LocalCredentials:
     def __init__(self, cluster: Path) -> None:
         self.path = cluster / "secure"
-        #: The first token, until it has been shown to the user. A cluster whose first token was never shown gets a new
-        #: one.
+        #: The cluster's initial admin token, kept only until it has been shown to the user. If `raftq up` exits before
+        #: showing it, the next start generates a new one.
         self.first_token: str | None = None
         self._token_file = self.path / "supervisor.token"
         self._first_token_file = self.path / "first-token.json"
@@ -62,7 +63,7 @@ class LocalCredentials:
         return ["--tokens", *(f"--{name}={file}" for name, file in files.items())]
 
     def supervisor_credentials(self) -> Credentials:
-        """Return the token and the CA file that the supervisor uses for its requests."""
+        """Return the API token and the CA file that the supervising `raftq up` process uses for its requests."""
         return Credentials(self.first_token or self._supervisor_token(), self.path / "ca.crt")
 
     @functools.cache  # noqa: B019 - there is one of these to a process
@@ -70,7 +71,10 @@ class LocalCredentials:
         return self._token_file.read_text(encoding="utf-8").strip()
 
     def on_first_token_shown(self, api_url: str) -> None:
-        """Create the supervisor's own token, whose file also records that the first token was shown. Raises OSError."""
+        """Create a restricted API token for `raftq up` itself, and forget the admin token that the user has now seen.
+
+        The new token's file also tells later starts not to generate another admin token. Raises OSError.
+        """
         grants = [{"scope": "consume", "names": _SUPERVISOR_NAMESPACE}]
         token_request = {"name": _SUPERVISOR_NAMESPACE, "namespace": _SUPERVISOR_NAMESPACE, "grants": grants}
         body = msgspec.json.encode(token_request).decode()

@@ -36,8 +36,9 @@ from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
 
-#: GIL switch interval. Python's default of 5 ms is ten times as long as a whole replication cycle. With 0.1 ms instead
-#: of 0.5 ms, the writer thread finishes commits sooner: 1.2 times as many under load.
+#: GIL switch interval. Python's default of 5 ms is ten times as long as a whole iteration of the replication loop. The
+#: thread that writes to disk must wait for the GIL, so a shorter interval lets it finish sooner: under load, it
+#: completes 1.2 times as many commits with 0.1 ms as with 0.5 ms.
 SWITCH_SECONDS = 0.0001
 _STOP_API_SECONDS = 2.0
 
@@ -111,8 +112,8 @@ def _check_first_members(config: Config, environment: Environment) -> None:
 async def _root_cause(node: Node, error: BaseException) -> BaseException:
     """Stop the API, giving clients a short time to receive their responses, and return the root cause of a fatal error.
 
-    A corrupted key can hide a record, which looks like a failed assertion. So after an AssertionError, read all tables,
-    and return any storage error instead.
+    If a key is corrupted on disk, its record seems to be missing, which can make an assertion fail. So after an
+    AssertionError, read all tables to verify their checksums, and return any storage error instead.
     """
     with suppress(Exception):
         async with asyncio.timeout(_STOP_API_SECONDS):
@@ -129,9 +130,10 @@ def _tune_memory() -> None:
     """After startup, return freed memory (about 1 MiB) to the OS, exclude all existing objects from garbage collection,
     and make collections rare.
 
-    The hot paths create no reference cycles. The p99 latency of single enqueues from 128 connections is 36 ms with
-    Python's default thresholds, and 20 ms with these. The first two thresholds bound the number of new objects per
-    collection, since a long pause can cost a leader its leadership.
+    Rare collections are safe because the hot paths create no reference cycles. The p99 latency of single enqueues from
+    128 connections is 36 ms with Python's default thresholds, and 20 ms with these. The thresholds of the two young
+    generations still limit how many new objects one collection examines, because a long pause delays heartbeats and can
+    cost a leader its leadership.
     """
     gc.collect()
     with suppress(AttributeError):  # only glibc has malloc_trim
@@ -192,7 +194,7 @@ def _is_out_of_memory(error: BaseException | None) -> bool:
 
 
 def _error_line(config: Config, error: Exception) -> str:
-    """Format the error as one line. Errors other than Fatal are made to name the data folder."""
+    """Format the error as one line. Unless it is a Fatal or names the data folder already, prepend that folder."""
     line, folder = str(error), str(config.data)
     return line if isinstance(error, Fatal) or folder in line else f"{folder}: {line}"
 

@@ -2,9 +2,11 @@
 permanently.
 
 Recovery commits every entry in that folder, even entries that were never committed, and loses everything that the
-folder lacks. So an operator must compare the surviving folders (`inspect_folder`) and choose one. Invariant: the
-cluster gets a new id, the folder gets a new uuid, and this node is the only member. So no lost node can come back with
-conflicting data. Old receipts settle nothing, and old message ids are not reused.
+folder lacks. So an operator must compare the surviving folders (`inspect_folder`) and choose one.
+
+Invariant: the cluster gets a new id, the folder gets a new uuid, and this node is the only member. So no lost node can
+come back with conflicting data. Lease receipts from before the recovery can no longer ack or nack a message, and old
+message ids are not reused.
 """
 
 from __future__ import annotations
@@ -45,9 +47,11 @@ class FolderSummary(NamedTuple):
     committed_index: int
     #: Membership configuration at the end of the log. None means the initial members from the settings.
     configuration: Configuration | None
-    #: Lease time and wall time of the last log entry that carries them.
+    #: The two timestamps of the last log entry that has any: the cluster's monotonic clock, which measures lease
+    #: durations, and its wall clock.
     clocks: Clocks
-    #: Wall time of the last change to the data. A recovery or restore after which the node has not run does not count.
+    #: Unix time in milliseconds of the last change to the data. The log entry that a recovery or restore adds is
+    #: ignored, unless the node has run since.
     changed_ms: int
     #: Why the folder was fenced (permanently excluded from the cluster), or "" if it was not.
     fenced: str
@@ -60,15 +64,17 @@ class FolderSummary(NamedTuple):
     def last_log_position(self) -> tuple[int, int]:
         """(term, index) of the last log entry.
 
-        The folder with the highest value contains everything that is committed in any of the compared folders.
+        By Raft's election rule, the folder with the highest value contains everything that is committed in any of the
+        compared folders.
         """
         return self.last_term, self.last_index
 
     @property
     def unusable_reason(self) -> str:
-        """Why the folder should not be used for recovery, or "".
+        """Why the folder should not be used for recovery, or "" if it can be used.
 
-        An empty folder has only the first entry, whose term is 0.
+        A `last_term` of 0 means that the folder is empty: its log has only the initial entry that every log begins
+        with.
         """
         return self.fenced or ("damaged" if self.damage else "" if self.last_term else "empty")
 

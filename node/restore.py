@@ -1,8 +1,8 @@
 """Restores a backup as a new cluster, by creating the data folders of its nodes before their first start.
 
-All nodes start with identical state: the tables of the backup, and a log with one entry, which begins a new incarnation
-of the cluster. Invariant: the new cluster has a different id and different members, so that no node of the old cluster
-can take part. Old receipts settle nothing, and old message ids are not reused.
+All nodes start with identical state: the tables of the backup, and a log with one entry. That entry makes the lease
+receipts of the old cluster invalid, and ensures that its message ids are not reused. Invariant: the new cluster has a
+different id and different members, so that no node of the old cluster can take part.
 """
 
 from __future__ import annotations
@@ -92,11 +92,13 @@ def _restore_marker(folder: Path) -> Iterator[None]:
 
 
 def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
-    """Build the first log entry after a restore or recovery, which invalidates old receipts and skips old message ids.
-    `clocks` are the clocks of the previous entry: the new entry's clocks are never lower.
+    """Build the first log entry after a restore or recovery, which invalidates old lease receipts and skips old message
+    ids.
 
-    The entry itself raises the machine version to the one that can skip ids. A leader would raise it only after hearing
-    from every member, and would reuse old ids until then.
+    `clocks` are the timestamps of the previous entry. The new entry's timestamps are never lower.
+
+    `SkipIds` needs a certain version of the state machine's rules, so the entry first raises the cluster to that
+    version. A leader would raise it only after hearing from every member, and would reuse old ids until then.
     """
     now = clocks._replace(wall_ms=max(clocks.wall_ms, wall_ms))
     steps = (SetVersion(commands.SkipIds.since), Incarnate(), commands.SkipIds())
@@ -104,7 +106,9 @@ def incarnation_entry(clocks: Clocks, wall_ms: int) -> bytes:
 
 
 def is_incarnation_entry(entry: bytes) -> bool:
-    """Return whether this regular log entry was built by `incarnation_entry`."""
+    """Return whether this command entry of the log is the one that a restore or a recovery adds
+    (`incarnation_entry`).
+    """
     return entry == incarnation_entry(entries.clocks(entry, 1), 0)
 
 

@@ -65,7 +65,8 @@ def _peer_security(secret: str, peers: Certificates | None) -> PeerSecurity | No
     if not secret:
         return None if peers is None else PeerSecurity(tls=peers)
     file, setting = Path(secret), "peer_secret_file"
-    # Also accept the raw file content: the first release of raftq treated a byte-order mark as part of the secret.
+    # The first release of raftq treated a byte-order mark as part of the secret. To stay compatible with such peers,
+    # also accept the file's content with the byte-order mark (`alternate`).
     return PeerSecurity(
         secret_file.read_secret(file, setting), peers, alternate=secret_file.read(file, setting).strip()
     )

@@ -74,10 +74,11 @@ def _seconds_behind(environment: Environment) -> float:
 
 
 def incomplete_record_warning(environment: Environment) -> str | None:
-    """Return a warning if the log ended with a torn record. Call this before `identity.record_start`.
+    """Return a warning if the log ended with a partly written record, which may mean that the disk loses synced writes.
 
     There is no warning if the machine has not rebooted since the node's last start. Then only the process died during a
-    write, and the OS has kept everything that was confirmed.
+    write, and the OS has kept everything that was confirmed. Call this before `identity.record_start`, which overwrites
+    the stored boot id by which a reboot is detected.
     """
     last, torn, machine = identity.load(environment), environment.log.torn, identity.machine_boot_id()
     if torn is None or (last is not None and machine and last.machine_boot_id == machine):

@@ -9,8 +9,8 @@ from typing import Final
 
 MAP_BYTES_MAX: Final = 1 << 40
 _MAP_BYTES_MIN: Final = 1 << 30
-#: Number of maps that must fit into the address space: the node's tables, the tables of a snapshot that is being
-#: loaded, and the same size for the rest of the process.
+#: The address space must have room for this many times the size of an LMDB memory map: one map for the node's tables,
+#: one for a snapshot that is being loaded, and as much again for the rest of the process.
 _MAPS: Final = 3
 _PROT_NONE: Final = 0
 
@@ -20,7 +20,8 @@ def largest_map_bytes() -> int:
     """Return the size for all LMDB maps of this process: 1 TiB, or less if the kernel or `ulimit -v` does not allow
     that.
 
-    Many kernels for Arm boards give a process 39 bits of address space, which results in 128 GiB.
+    For example, many kernels for Arm boards give a process 39 bits of address space (512 GiB). Three maps must fit, so
+    the size is halved down to 128 GiB.
     """
     size = MAP_BYTES_MAX
     while size > _MAP_BYTES_MIN and not _fits(size):

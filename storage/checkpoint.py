@@ -25,8 +25,8 @@ class Checkpoint(msgspec.Struct):
     tables: dict[bytes, bytes | None] = {}
     #: Log segments to delete after the LMDB commit.
     segments: list[Path] = []
-    #: The disk reserve. When free disk space is low compared with it, free LMDB pages are returned to the file system.
-    #: 0 turns that off.
+    #: The disk space that the node tries to keep free (the setting `disk_reserve_bytes`). When free space gets close to
+    #: it, unused LMDB pages are returned to the file system after the commit. 0 turns that off.
     reserve_bytes: int = 0
 
 

@@ -51,8 +51,9 @@ DATA, LOCK = "data.mdb", "lock.mdb"
 #: Size of LMDB's lock file, with its default table of 126 readers.
 _LOCK_BYTES = 8192
 _NO_READER = 1 << 64
-#: Names of the LMDB tables. `log` held the Raft log in format 1, and holds the parts of large values since format 4.
-#: raftq 0.1 looks for all three tables before it reports that the format is too new.
+#: Names of the LMDB tables. `log` held the Raft log in on-disk format 1. Since format 4, it holds the page-sized pieces
+#: into which large values are split. The names must stay, because raftq 0.1 looks for exactly these tables before it
+#: gets to report that the format is too new.
 _TABLES = (b"log", b"meta", b"tables")
 
 
@@ -64,8 +65,9 @@ class Database:
         """
         self.folder = folder
         self._map_bytes, self._read_only = map_bytes or largest_map_bytes(), read_only
-        #: True if the address space forced a smaller map. The disk may then be larger than the map, and the node must
-        #: refuse messages before the map is full.
+        #: True if LMDB's memory map is smaller than usual because the process lacks address space. The map limits the
+        #: database's size and may then be smaller than the disk, so the node must refuse messages before the map is
+        #: full.
         self._is_map_reduced = map_bytes is None and self._map_bytes < MAP_BYTES_MAX
         try:
             if not read_only:
@@ -187,14 +189,18 @@ class Database:
             return self._page_bytes * sum(_pages(**txn.stat(table)) for table in (self.old_log, self.tables))
 
     def disk_bytes(self) -> int:
-        """Return the size of the file system, or the size of the memory map if that was reduced and is smaller."""
+        """Return the capacity for data: the size of the file system.
+
+        If a lack of address space forced a smaller LMDB memory map, the result is at most the size of that map.
+        """
         stat = os.statvfs(self.folder)
         size = stat.f_blocks * stat.f_frsize
         return min(size, self._map_bytes) if self._is_map_reduced else size
 
     def free_bytes(self) -> int:
-        """Return the file system's free bytes for this user, or the room left in the memory map if that was reduced and
-        has less.
+        """Return the file system's free bytes for this user.
+
+        If a lack of address space forced a smaller LMDB memory map, the result is at most the room left in that map.
         """
         stat = os.statvfs(self.folder)
         free = stat.f_bavail * stat.f_frsize
@@ -209,8 +215,8 @@ class Database:
         """Return how many bytes of free LMDB pages to give back to the file system, or 0 if more checkpoints would not
         help.
 
-        The goal is enough free disk space for a snapshot file and the tables loaded from it, plus four times the
-        reserve, below which operators are alerted.
+        The target for free disk space is twice the size of the data (for a snapshot file, and the database loaded from
+        it), plus four times `reserve_bytes`, which is the level of free space below which operators are alerted.
         """
         if not reserve_bytes or self._free_pages.is_settled:
             return 0

@@ -28,11 +28,13 @@ from raftq.storage.fsync import create_folder, sync_folder
 from raftq.storage.log import Log
 from raftq.storage.log_format import Record
 
-#: Content of the log entry that stands for all entries that a snapshot replaced: a no-op, in pysyncobj's encoding.
+#: Content of the placeholder entry that begins the log after a snapshot was installed, and stands for all entries that
+#: the snapshot replaced. It is a no-op, encoded as the Raft library pysyncobj does.
 BOUNDARY = b"\x01"
 
 
-#: Callback that validates the log's metadata (its named values) when a data folder is opened.
+#: Callback that validates the metadata stored in the log (name -> value, such as term, vote and node identity) when a
+#: data folder is opened.
 Accept = Callable[[dict[str, bytes]], object]
 
 
@@ -70,7 +72,9 @@ class Environment(Database):
             _log, names = self._prepare_log(1)
             checkpoint.write(self, Checkpoint(names))
         self._open_log()
-        if self.format in (2, 3):  # existing data stays as it is: only new segments and large values use the new format
+        # Upgrading from format 2 or 3 only changes the version number. Existing data stays as it is, and only new log
+        # segments and large values are written in the new format.
+        if self.format in (2, 3):
             checkpoint.write(self, Checkpoint({"format": u64(FORMAT_VERSION)}))
         discard(self.incoming)
         sync_folder(self.folder)
@@ -105,7 +109,8 @@ class Environment(Database):
     def _prepare_log(self, number: int) -> tuple[Log, dict[str, bytes]]:
         """Create an empty log in `log.<number>.part/`.
 
-        Return it, and the `meta` values with which LMDB will refer to it.
+        Return the log, and the values (its number and checksum seed) to store in LMDB's `meta` table to make it the
+        current log.
         """
         part = self.folder / f"log.{number}{log_location.PART}"
         shutil.rmtree(part, ignore_errors=True)

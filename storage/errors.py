@@ -41,7 +41,10 @@ class EnvironmentUnusable(StorageError):
 
 
 class StorageFailed(StorageError):
-    """A write failed, usually a commit. The process must exit, because its memory is ahead of its disk."""
+    """A write failed, usually a commit.
+
+    The process must exit, because its state in memory already includes changes that are not on disk.
+    """
 
 
 class StorageFull(StorageFailed):

@@ -71,7 +71,7 @@ def copy_log(database: Database, old: Format1Log, log: Log) -> None:
 
 def finish(database: Database, names: dict[str, bytes]) -> None:
     """Complete the migration in one LMDB transaction: drop the old log, set the current format version, and store
-    `names`, which refer to the new log.
+    `names`, the `meta` values that identify the new log (its number and checksum seed).
     """
     with database.begin_write() as txn:
         stored = txn.get(u64(database.applied(txn)), db=database.old_log)

@@ -24,8 +24,8 @@ from raftq.storage.lmdb_page_check import BRANCH, HEADER_BYTES, NO_ROOT, NODE_BY
 _RUN_PAGES: Final = 64
 #: `reclaim` is not worth its time for fewer bytes than this.
 _RECLAIM_BYTES_MIN: Final = 8 * 1024 * 1024
-#: Maximum size of one hole, and the time budget of `reclaim` for finding pages and for punching holes. Checkpoints wait
-#: meanwhile.
+#: `_HOLE_BYTES`: maximum size of one hole punched in the LMDB file. `_STEP_SECONDS`: how long one call of `reclaim` may
+#: search for free pages, and then again punch holes. Both are limited because the next checkpoint waits meanwhile.
 _HOLE_BYTES: Final = 16 * 1024 * 1024
 _STEP_SECONDS: Final = 0.05
 
@@ -68,17 +68,19 @@ class _PageCount(NamedTuple):
 class FreePages:
     def __init__(self, file: Path, page_bytes: int) -> None:
         self._path, self._page_bytes = file, page_bytes
-        #: Disk space of the free pages, which new messages can use, and of the pages in use.
+        #: `reusable_bytes`: disk space of the free pages, which new messages can use. `used_bytes`: disk space of the
+        #: pages in use.
         self.reusable_bytes = self.used_bytes = 0
-        #: The part of `used_bytes` that becomes free after two more LMDB commits.
+        #: Bytes of pages that were freed but still count in `used_bytes`, because LMDB reuses them only after two more
+        #: commits.
         self.released_bytes = 0
         #: Free bytes that `reclaim` has left allocated, because their runs of pages are too short.
         self._scattered_bytes = 0
         #: False once punching a hole has failed on this file system.
         self._supports_holes = True
         self._last_count = _PageCount(0, 0, 0)
-        #: Where `reclaim` resumes: with the free list records before this transaction id. With None, it starts at the
-        #: newest record.
+        #: Where the next call of `reclaim` resumes its scan of LMDB's free list, which goes from newest to oldest: at
+        #: the records below this transaction id. With None, it starts at the newest record.
         self._next: int | None = None
         #: True if `reclaim` has punched a hole in its current pass over the free list.
         self._has_punched = False
@@ -97,9 +99,10 @@ class FreePages:
             self._scattered_bytes = min(self._scattered_bytes, self.reusable_bytes)
 
     def _count_pinned(self, file: int, tree: _Tree, oldest_reader: int) -> int:
-        """Return how many freed pages a reader or a recent commit still needs.
+        """Return how many freed pages LMDB cannot reuse yet, because a reader or a recent commit still needs them.
 
-        While the oldest reader stays the same, only new records are counted.
+        While the oldest reader stays the same, the previous count is reused, and only newer free list records are
+        added.
         """
         oldest = min(oldest_reader, tree.transaction)
         if self._last_count.oldest != oldest:
@@ -114,7 +117,9 @@ class FreePages:
 
     @property
     def is_settled(self) -> bool:
-        """Whether further commits would neither free much space nor return any to the file system."""
+        """Whether further LMDB commits would gain little disk space: few freed pages are still waiting to become
+        reusable, and `reclaim` has too little to return to the file system.
+        """
         return self.released_bytes < _RECLAIM_BYTES_MIN and not self._can_reclaim
 
     @property

@@ -14,7 +14,8 @@ from threading import Lock
 from raftq.storage.database import Database
 from raftq.storage.snapshot import SnapshotContent
 
-#: Number of generated snapshot parts to cache. It covers the parts that one follower requests at about the same time.
+#: Number of generated chunks of the snapshot to cache, enough for the chunks that one follower requests at about the
+#: same time.
 _CACHED_PARTS = 4
 
 
@@ -27,8 +28,9 @@ class LiveSnapshot:
         `on_chunk` is called after each chunk, and may raise to cancel. Raises EnvironmentDamaged.
         """
         self._lock, self._closed = Lock(), False
-        #: The byte offset of each part of the snapshot, and the first key from which to regenerate the part. The first
-        #: and the last part have no key, and are stored.
+        #: For each part of the snapshot file (header, chunks of records, trailer): its byte offset, and the table key
+        #: from which to regenerate it. The header and the trailer have the key None, and are kept in `_fixed_parts`
+        #: instead.
         self._offsets: list[int] = []
         self._keys: list[bytes | None] = []
         self._fixed_parts: dict[int, bytes] = {}

@@ -84,9 +84,10 @@ class _Pages:
         return transaction, last, free, main
 
     def _next(self, number: int, page: bytes) -> Iterator[int | _Run]:
-        """Yield the pages that this page refers to.
+        """Yield the pages that this B-tree page refers to: child pages and table roots by number, and the overflow
+        pages of a large value as a `_Run`.
 
-        This is fast for leaf pages, most of whose nodes refer to no page.
+        This is fast for leaf pages, because most of their entries refer to no other page.
         """
         words = memoryview(page).cast("H")
         flags, offsets_end = words[5], words[6]

@@ -2,8 +2,9 @@
 before other nodes learn of it.
 
 Invariants: one record is written at a time, and the next one only when the previous one is on disk. So a crash can tear
-only the last record. What is read at startup is synced before it counts, because a killed process may not have synced
-it. A segment file is truncated only when its end marker is on disk.
+only the last record. What is read at startup is synced before the node relies on it, because a killed process may have
+left it only in the page cache. A segment file's unused space is truncated only when the marker that ends its records is
+on disk.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class Log(LogReader):
         if self.damage is not None:
             raise self.damage
         self._segment_bytes, self._sync = segment_bytes, sync
-        #: Descriptor of the newest segment file, and its preallocated size. The size is 0 once the segment has its end
-        #: marker.
+        #: Descriptor of the newest segment file, and its preallocated size. The size is set to 0 when the segment is
+        #: finished, so that the next write begins a new segment.
         self._file: int | None = None
         self._size = 0
         self._is_synced = True
@@ -65,7 +66,9 @@ class Log(LogReader):
 
     @property
     def middle(self) -> int:
-        """Index of the first entry of the segment in which the newer half of the log's bytes begins."""
+        """Index of a log entry that roughly halves the log by size: the first entry of the segment file that contains
+        the log's middle byte.
+        """
         left = self.used_bytes / 2
         for segment in reversed(self._segments):
             left -= segment.bytes
@@ -92,8 +95,8 @@ class Log(LogReader):
     def _rewrite_last_record(self) -> None:
         """Write the last record again, and sync it.
 
-        A sync alone may not suffice: after a failed write, the kernel can keep a page that it considers clean although
-        it is not on disk.
+        A sync alone may not suffice. After a failed write, the kernel can mark a cached page as clean although it is
+        not on disk, and a sync skips clean pages. Writing the record again makes its pages dirty.
         """
         self._file = os.open(self._segments[-1].path, os.O_RDWR | os.O_CLOEXEC)
         _write(self._file, os.pread(self._file, self._end - self._begin, self._begin), self._begin)
@@ -154,9 +157,10 @@ class Log(LogReader):
         self.sync()
 
     def _begin_segment(self, first: int, number: int, min_bytes: int) -> None:
-        """Create a new segment, and then write the previous segment's end marker, which says that the log continues.
+        """Create a new segment file, and then end the previous one with a marker that says that another segment
+        follows.
 
-        So a missing segment is always detected.
+        Because of this order, a reader that finds the marker but no next file knows that the file was lost.
         """
         path = log_format.path_after(self.folder, self._segments[-1].path if self._segments else None)
         size = max(self._segment_bytes, min_bytes)

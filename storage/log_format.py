@@ -6,13 +6,15 @@ bytes, so that its header lies within one disk sector:
     length u32 | blank u32 | number u64 | checksum u64 of the payload | checksum u64 of these 24 bytes
 
 The payload follows, and zeros up to the next record. `blank` is 1 + the number of the record's sectors that are all
-zeros. A torn record has more such sectors, and a corrupt one does not. Format 2 always has 0 in this field.
+zeros. It tells a torn write from corruption: sectors that never reached the disk still hold zeros, so a torn record has
+more such sectors than were counted, and a corrupt one does not. Format 2 always has 0 in this field.
 
 Records are numbered consecutively across all segments of a log. The header's checksum is seeded with the log's random
 seed, so that no message body can pass for a record. The payload is a msgpack `Record`.
 
 A segment that is no longer being written has an end marker after its last record: a header without a payload, with the
-number of the next record. So a truncated file is detected. Format 2 has no end markers.
+number of the next record. A file that was cut short lacks this marker, and is thus detected. Format 2 has no end
+markers.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ _CHECKSUM: Final = struct.Struct("<Q")
 
 
 class Record(msgspec.Struct, array_like=True):
-    """One atomic write to the log, with the changes of one replication cycle. A crash preserves all of them or none."""
+    """One atomic write to the log, with the entries and metadata changes of one iteration of the replication loop.
+
+    A crash preserves all of them or none.
+    """
 
     #: Index of the record's first entry or, without entries, of the next entry. Previously written entries from this
     #: index on are truncated.
@@ -50,7 +55,8 @@ class Record(msgspec.Struct, array_like=True):
     entries: list[tuple[int, bytes]] = []
     #: Changed metadata values by name, such as term and vote.
     named: dict[str, bytes] = {}
-    #: The commit index known to the node. The first record of each segment repeats it, and all metadata values.
+    #: The commit index known to the node. The first record of each segment file repeats the commit index and all
+    #: metadata values, so that older segments can be deleted.
     committed: int = 0
 
     @property
@@ -73,7 +79,8 @@ class StoredRecord(NamedTuple):
     end: int
     number: int
     record: Record
-    #: True if the record's segment is of a format that has end markers.
+    #: True if the record's segment file is in on-disk format 3 or later, in which a finished segment ends with a
+    #: marker.
     marked: bool = True
 
 
@@ -105,9 +112,9 @@ def _encode_header(length: int, blank: int, number: int, checksum: int, seed: in
 
 
 def blank_sectors(payload: bytes, offset: int) -> int:
-    """Return how many disk sectors of a payload at `offset` are all zeros.
+    """Return how many disk sectors contain only zeros when `payload` is written at the file offset `offset`.
 
-    The sector with the record's header never is.
+    A sector that the payload shares with the record's header is not counted, because a header is never all zeros.
     """
     edge = -offset % SECTOR
     first_bytes = payload[edge::SECTOR]

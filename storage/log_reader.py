@@ -25,9 +25,10 @@ class Segment:
 
     def __init__(self, path: Path, first: int, number: int, *, marked: bool, used_bytes: int = 0) -> None:
         self.path = path
-        #: Index of the segment's first entry, and number of its first record.
+        #: `first`: Raft index of the segment's first entry. `number`: serial number of its first record (one atomic
+        #: write, which may hold many entries).
         self.first, self.number = first, number
-        #: True if the segment is of a format that has end markers.
+        #: True if the segment is in on-disk format 3 or later, in which a finished segment ends with a marker.
         self.marked = marked
         self.bytes = used_bytes
         #: Sparse index: (entry index, byte offset) of some of the segment's records. Empty until the segment has been
@@ -35,8 +36,9 @@ class Segment:
         self.offsets: list[tuple[int, int]] = []
 
     def add_offset(self, index: int, offset: int) -> None:
-        """Add the record at `offset`, whose `first` is `index`, to the sparse index, unless it is too close to the
-        previous one.
+        """Add a record to the segment's sparse index, unless it is too close to the last indexed record.
+
+        `index` is the Raft index of the record's first entry, and `offset` is the record's position in the file.
         """
         if not self.offsets or offset >= self.offsets[-1][1] + _INDEX_INTERVAL_BYTES:
             self.offsets.append((index, offset))
@@ -107,10 +109,11 @@ class LogReader:
         self.last, self._number = record.last, stored.number
 
     def _add_older_segment(self, path: Path, newer: Segment) -> None:
-        """Check and add the segment before `newer`.
+        """Check the segment file at `path`, which precedes the segment `newer`, and add it to the list of segments.
 
-        It is read completely only if its end marker is not at the end of the file. That happens if a power cut undid
-        the file's truncation, or if the file was cut short.
+        Normally only its first record and the marker that ends it are read. It is read completely if that marker is not
+        at the end of the file. That happens if a power cut undid the release of the file's preallocated space, or if
+        the file was cut short.
         """
         head = next(log_format.read(path, self._seed), None)
         if head is None or head.number >= newer.number:
@@ -129,7 +132,8 @@ class LogReader:
                 if empty is None:
                     missing = log_format.path_after(self.folder, newest.path).name
                     raise damaged(newest.path, self._end, f"the log continues in {missing}, which is missing")
-                # The new segment's space was allocated before the previous segment's end marker was written.
+                # The writer preallocates a new segment before it marks the previous one as continued. So a crash cannot
+                # explain a file that is too small for a record header and an end marker.
                 if (size := empty.stat().st_size) < 2 * ALIGNED:
                     raise damaged(empty, size, "the file was cut short, and has no record")
         elif empty is not None and empty != log_format.path_after(self.folder, None):

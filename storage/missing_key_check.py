@@ -26,11 +26,14 @@ AFTER_ALL: Final = b"\xff" * 512
 def neighbours(
     table: str, cursor: lmdb.Cursor[bytes], key: bytes, is_split: Callable[[bytes], bool] = lambda _key: False
 ) -> tuple[bytes, bytes]:
-    """Return the adjacent keys with before < key <= after, both verified. Raises EnvironmentDamaged and lmdb.Error.
+    """Return the two adjacent keys of the table with before < key <= after, having verified that neither is corrupt.
 
-    `is_split` returns whether a key's value is split into parts. Such a value may have megabytes, so it is not read:
-    its parts carry a second copy of the key. If corruption turned the key into that of another split value, the table
-    has that key twice, and so the next record on the far side is out of order.
+    Normally a record's checksum verifies its key. But a large value is split into pieces in another table (`is_split`
+    tells whether a key has such pieces), and may have megabytes, so it is not read. Its key is verified by finding
+    pieces under the same key. That would miss a key that was corrupted into the key of another split value. The table
+    then has that key twice, so the order of the next record on the side away from `key` is checked too.
+
+    Raises EnvironmentDamaged and lmdb.Error.
     """
     before, after = BEFORE_ALL, AFTER_ALL
     if cursor.set_range(key):

@@ -21,10 +21,11 @@ if TYPE_CHECKING:
 
     Transaction = lmdb.Transaction[bytes]
 
-#: The key of a part of a split value is the record's key followed by this part number.
+#: A large value is split into page-sized parts. The key of each part is the record's key followed by the part's number
+#: in this format.
 _NUMBER: Final = struct.Struct(">I")
-#: The value of a record with a longer key is never split, because an LMDB key has at most 511 bytes, including the part
-#: number.
+#: Longest key whose value can be split into parts. An LMDB key has at most 511 bytes, and the key of a part is the
+#: record's key followed by the part's number.
 _KEY_BYTES_MAX: Final = 511 - _NUMBER.size
 
 
@@ -48,9 +49,10 @@ class Records:
         return lambda key: len(key) <= _KEY_BYTES_MAX and txn.cursor(self._parts).set_key(key + _NUMBER.pack(0))
 
     def add(self, txn: Transaction, items: Iterable[tuple[bytes, bytes]], *, append: bool = False) -> None:
-        """Write records, sorted by key, that have no stored parts yet.
+        """Write records, sorted by key, and split large values into page-sized parts.
 
-        With `append`, their keys must sort after all existing keys.
+        The parts of any previous value under these keys must already be deleted. With `append`, the keys must sort
+        after all existing keys.
         """
         large: list[tuple[bytes, bytes]] = []
 

@@ -43,7 +43,7 @@ FORMAT_VERSION: Final = 1
 #: Suffix of unfinished files, which their creator may delete.
 PART = ".part"
 
-#: `write` syncs the file, and `load` commits its LMDB transaction, after every this many bytes.
+#: `write` syncs the file, and `load` commits its LMDB transaction, each time it has processed this many bytes.
 _SYNC_BYTES = 2 * 1024 * 1024
 
 _MAGIC = b"RAFTQSNP"
@@ -52,8 +52,8 @@ _GZIP_MAGIC = b"\x1f\x8b"
 #: version.
 _PRELUDE = struct.Struct(">8sI")
 _CHECKSUM = struct.Struct(">Q")
-#: Header of each part of the file: kind, number of items, size, checksum of the data. A checksum of the header follows
-#: it.
+#: Header of each part of the file (the metadata, a chunk of records, or the trailer): kind of part, number of items,
+#: size, checksum of the data. A checksum of the header follows it.
 _PART = struct.Struct(">BIIQ")
 _HEAD, _CHUNK, _END = 1, 2, 3
 
@@ -133,9 +133,11 @@ class SnapshotContent:
         )
 
     def parts(self) -> Iterator[tuple[bytes | None, bytes]]:
-        """Yield (key, bytes) for each part of the file in order.
+        """Yield (key, bytes) for each part of the snapshot file in order: the header, the chunks of records, and the
+        trailer.
 
-        `part(key)` regenerates a part. The key is None for the first and the last part.
+        For a chunk, `key` is its first table key, from which `part(key)` can regenerate it. For the header and the
+        trailer, `key` is None.
         """
         prelude = _PRELUDE.pack(_MAGIC, FORMAT_VERSION)
         head = _part(_HEAD, 0, msgspec.msgpack.encode(self.head))
@@ -236,7 +238,7 @@ def restore(
 
 
 def _term(database: Database, txn: Transaction, index: int) -> int:
-    """Return the term of the last applied entry. The first entry of a log has term 0."""
+    """Return the term of the last applied entry, or 0 if nothing after the log's initial entry was applied."""
     term = database.value_in(txn, "applied_term")
     if term is None and index != APPLIED_FIRST:
         raise EnvironmentDamaged(f"{database.folder}: the term of the applied entry {index} is missing")

@@ -4,7 +4,8 @@ It owns one read transaction and one cursor, and never writes. Renew it after ea
 transaction stops LMDB from reusing pages. The values that it returns are verified copies, so they outlive the
 transaction.
 
-Invariant: it reports that a key or a range has no record only after it has verified the records on both sides.
+Invariant: it reports that a key or a key range has no record only after it has verified the records on both sides,
+because a record with a corrupt key would otherwise just seem to be absent.
 """
 
 from __future__ import annotations
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
     Transaction = lmdb.Transaction[bytes]
     Cursor = lmdb.Cursor[bytes]
 
-#: Maximum number of cached pairs of verified adjacent keys. Most misses and seeks fall between the same few records.
+#: Maximum number of cached pairs of adjacent keys whose checksums were verified. Such a pair proves that no key lies
+#: between the two. A small cache suffices, because most misses and seeks fall between the same few records.
 _PAIRS_MAX: Final = 256
 
 
@@ -54,14 +56,14 @@ class TablesReader:
         self._get = self._txn.get
         self._cursor = self._txn.cursor()
         self._is_split = self._records.split_checker(self._txn)
-        #: If the cursor is at a verified record: the lowest possible key after it, from which a scan can continue
-        #: without a seek.
+        #: The key at the cursor plus a zero byte, which is the lowest possible key after it. A seek to exactly this key
+        #: only has to advance the cursor. None if the cursor is not at a record whose checksum was verified.
         self._next_low: bytes | None = None
         self._clear_pairs()
 
     def _clear_pairs(self) -> None:
-        #: Cache of verified pairs of adjacent keys, sorted. The last pair is a sentinel that encloses no key, so that
-        #: every bisection finds a pair.
+        #: Sorted cache of adjacent keys whose checksums were verified: no key exists between `_befores[i]` and
+        #: `_afters[i]`. The last pair is a sentinel that encloses no key, so that every bisection finds a pair.
         self._befores, self._afters = [AFTER_ALL], [AFTER_ALL]
 
     def renew(self) -> None:
@@ -100,9 +102,10 @@ class TablesReader:
         return key if key < high else None
 
     def _seek(self, low: bytes) -> bytes:
-        """Return the first key at or after `low`.
+        """Return the first key at or after `low`, or AFTER_ALL if there is none.
 
-        Fast path: the next step of a scan has to verify only the record that it finds.
+        Fast path: if a scan continues right after the previous result, that record is already verified. So only the
+        next record's checksum is checked, instead of the records on both sides of `low`.
         """
         cursor = self._cursor
         try:
@@ -126,7 +129,7 @@ class TablesReader:
         return key if key and key >= low else None
 
     def _verify_pair(self, key: bytes) -> tuple[bytes, bytes]:
-        """Verify, cache and return the adjacent keys with before < key <= after."""
+        """Return the adjacent keys with before < key <= after, having verified their checksums, and cache the pair."""
         self._next_low = None
         try:
             pair = before, after = neighbours("tables", self._cursor, key, self._is_split)
@@ -140,7 +143,10 @@ class TablesReader:
         return pair
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the items with low <= key < high, in key order. Each step seeks again from the last key."""
+        """Yield the (key, value) pairs with low <= key < high, in key order.
+
+        Each is found by a new seek from the last key.
+        """
         while (key := self.last(low, high) if reverse else self.first(low, high)) is not None:
             yield key, self.get(key)  # type: ignore[misc]
             if reverse:

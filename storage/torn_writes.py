@@ -17,7 +17,7 @@ class SegmentTail(Enum):
     ZEROS = auto()
     #: A torn write: part of the next record, which never reached the disk completely.
     TORN = auto()
-    #: End markers: END if the log ends with this segment, CONTINUED if another segment follows.
+    #: The marker that ends a finished segment: END if the log ends here, CONTINUED if another segment file follows.
     END = auto()
     CONTINUED = auto()
 
@@ -51,8 +51,11 @@ def inspect_tail(path: Path, seed: int, offset: int, number: int, *, marked: boo
 
 
 def _is_torn(rest: bytes, offset: int, number: int, header: RecordHeader | None) -> bool:
-    """Return whether the invalid record is a torn write: one of its sectors is all zeros, but was not when the record
-    was written.
+    """Return whether the invalid record is a torn write, and not corruption.
+
+    Segments are preallocated with zeros, so a sector that never reached the disk reads as zeros. The record is torn if
+    its header's sector is such a sector, or if it has more all-zero sectors than its header counted when it was
+    written.
     """
     if header is None:
         return not rest[: SECTOR - offset % SECTOR].strip(b"\0")

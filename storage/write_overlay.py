@@ -44,8 +44,8 @@ class Layer:
         """Return the sorted keys that have a value. New keys are sorted only when this is called."""
         order, unsorted = self._order, self.unsorted
         if unsorted:
-            # A full sort costs time for every existing key, and insertion mostly for every new key. So sort only if
-            # many keys are new.
+            # Sorting again takes time in proportion to all keys, while inserting takes time mostly in proportion to the
+            # new keys. So sort only if many keys are new, and otherwise insert them one by one.
             if len(unsorted) > min(8 + len(order) // 32, 256):
                 order += unsorted
                 order.sort()
@@ -57,7 +57,8 @@ class Layer:
 
 
 class Gaps:
-    """A set of key ranges known to contain only overridden or deleted keys, so that a seek can skip them at once.
+    """A set of key ranges ("gaps") in which a lower storage layer has only keys that newer changes have overwritten or
+    deleted, so that a seek in that layer can skip a whole range at once.
 
     The ranges are sorted and do not touch. Each includes its start and excludes its end.
     """
@@ -69,17 +70,17 @@ class Gaps:
         self._ends: list[bytes] = []
 
     def after(self, key: bytes) -> bytes:
-        """Return the end of the gap that contains `key`, or `key` if it is in no gap."""
+        """Return the end of the skippable key range that contains `key`, or `key` itself if no range contains it."""
         at = bisect_right(self._starts, key) - 1
         return self._ends[at] if at >= 0 and self._ends[at] > key else key
 
     def before(self, key: bytes) -> bytes:
-        """Return the start of the gap that extends up to `key`, or `key` if there is no such gap."""
+        """Return the start of the skippable key range that extends up to `key`, or `key` itself if there is none."""
         at = bisect_left(self._starts, key) - 1
         return self._starts[at] if at >= 0 and self._ends[at] >= key else key
 
     def add(self, start: bytes, end: bytes) -> None:
-        """Add a gap, and merge it with the gaps that it touches."""
+        """Add the skippable key range from `start` to `end`, and merge it with the ranges that it touches."""
         first, last = bisect_left(self._ends, start), bisect_right(self._starts, end)
         if first < last:
             start, end = min(start, self._starts[first]), max(end, self._ends[last - 1])
@@ -102,10 +103,11 @@ class Overlay:
         self._changes = self._current.changes
         self._flushing: Layer | None = None
         self._flushing_changes: dict[bytes, bytes | None] = {}
-        #: Key ranges in which every key in LMDB is overridden by a layer in memory. They stay valid until the LMDB
-        #: reader is renewed, because until then the set of changed keys only grows.
+        #: Key ranges that seeks in LMDB can skip, because a change buffered in memory overrides every key in them. They
+        #: stay valid until a checkpoint completes, because until then no buffered change is dropped.
         self._gaps = Gaps()
-        #: Key ranges in which every key of the running checkpoint is overridden by the current changes.
+        #: Key ranges that seeks can skip among the changes that a checkpoint is writing to LMDB, because every key in
+        #: them has been changed again since.
         self._flushing_gaps = Gaps()
         #: Bytes of the keys and values changed since the last `begin_flush`. A key that changed twice counts twice.
         self.pending_bytes = 0
@@ -134,7 +136,10 @@ class Overlay:
         self.pending_bytes += len(key)
 
     def scan(self, low: bytes, high: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the items with low <= key < high, in key order. Each step seeks again from the last key."""
+        """Yield the (key, value) pairs with low <= key < high, in key order.
+
+        Each is found by a new seek from the last key.
+        """
         for key in self.keys(low, high, reverse=reverse):
             yield key, self.get(key)  # type: ignore[misc]
 
@@ -161,7 +166,10 @@ class Overlay:
         return self._first_committed(low, high) or above
 
     def _first_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
-        """Return the first key in the range that the running checkpoint is flushing, and that has not changed since."""
+        """Return the first key with low <= key < high among the changes that a checkpoint is writing to LMDB, or None.
+
+        `order` has the sorted keys of those changes. Keys that have been changed again since are skipped.
+        """
         start = low
         while (at := bisect_left(order, start)) < len(order) and order[at] < high and order[at] in self._changes:
             start = self._flushing_gaps.after(order[at] + b"\0")
@@ -170,7 +178,7 @@ class Overlay:
         return order[at] if at < len(order) and order[at] < high else None
 
     def _first_committed(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the first key in the range that is in LMDB, and that no layer in memory overrides."""
+        """Return the first key in LMDB with low <= key < high that no change buffered in memory overrides, or None."""
         start = self._gaps.after(low)
         skipped = False
         while (key := self._committed.first(start, high)) is not None:
@@ -195,7 +203,10 @@ class Overlay:
         return self._last_committed(start, high) or above
 
     def _last_flushing(self, order: list[bytes], low: bytes, high: bytes) -> bytes | None:
-        """Return the last key in the range that the running checkpoint is flushing, and that has not changed since."""
+        """Return the last key with low <= key < high among the changes that a checkpoint is writing to LMDB, or None.
+
+        `order` has the sorted keys of those changes. Keys that have been changed again since are skipped.
+        """
         end = high
         while (at := bisect_left(order, end) - 1) >= 0 and order[at] >= low and order[at] in self._changes:
             end = self._flushing_gaps.before(order[at])
@@ -204,7 +215,7 @@ class Overlay:
         return order[at] if at >= 0 and order[at] >= low else None
 
     def _last_committed(self, low: bytes, high: bytes) -> bytes | None:
-        """Return the last key in the range that is in LMDB, and that no layer in memory overrides."""
+        """Return the last key in LMDB with low <= key < high that no change buffered in memory overrides, or None."""
         end = self._gaps.before(high)
         skipped = False
         while (key := self._committed.last(low, end)) is not None:

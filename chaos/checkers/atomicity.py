@@ -73,7 +73,9 @@ TOPICS: Final = Workload(
     ),
 )
 
-#: Query for the parts (messages and acks) of each operation with an unknown outcome, and whether each part took effect.
+#: Query with one row for each message and each ack of an operation with an unknown outcome: (operation id, whether that
+#: message or ack took effect). A message took effect if it was delivered, and an ack if its message was not delivered
+#: again.
 _PARTS: Final = """
 SELECT e.op AS op, EXISTS (SELECT 1 FROM leased WHERE key = e.key AND home = e.queue) AS happened
 FROM enqueued e JOIN op ON op.id = e.op WHERE outcome = 'unknown' AND dedup_id IS NULL

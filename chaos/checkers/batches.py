@@ -1,5 +1,5 @@
-"""Checks that a batch's completion message is sent exactly once, and only after all parts were acked,
-despite faults.
+"""Checks that, despite faults, a batch (a set of jobs, called its parts) sends its completion message exactly once, and
+only after all parts were acked.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ WORKLOAD: Final = Workload(
     clients={"b": (24, _produce), "w": (8, partial(work, queue=_PARTS)), "a": (2, partial(work, queue=_AFTER))},
 )
 
-#: SQL prefix with one row per batch: its completion message, how often that was enqueued, and when a client first saw
-#: it.
+#: SQL prefix that defines the table `batches`, with one row per batch: the queue (`home`) and `key` of its completion
+#: message, how many copies of that message were delivered (`came`), and when a client first leased one (`seen`).
 _BATCHES: Final = """
 WITH created AS (
   SELECT DISTINCT json_extract(given, '$.batch') AS batch, queue AS home, json_extract(given, '$.key') AS key
@@ -56,7 +56,8 @@ batches AS (
 _ARRIVALS: Final = (
     f"{_BATCHES} SELECT home, key, came, coalesce(closed.outcome, 'never') FROM batches LEFT JOIN closed USING (batch)"
 )
-#: Query for parts that were certainly not acked yet when their batch's completion message was seen.
+#: Query for the jobs of a batch that were certainly not acked yet when a client received the batch's completion
+#: message.
 _EARLY: Final = f"""{_BATCHES}
 SELECT DISTINCT queue, enqueued.key, batches.key FROM enqueued JOIN batches USING (batch)
 WHERE EXISTS (SELECT 1 FROM leased WHERE leased.key = enqueued.key AND home = queue)

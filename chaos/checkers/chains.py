@@ -1,4 +1,5 @@
-"""Checks that a step of a chain sends either its next step (after success) or its failure messages, exactly once.
+"""Checks that each job of a chain (a "step") sends either its next step (after success) or its failure messages,
+exactly once.
 
 In the workload, steps are acked, rejected, or fail until they are dead letters. Some dead letters are redriven. The
 others are acked in the dead-letter queue, which does not count as success.
@@ -17,8 +18,10 @@ from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_key
 from raftq.chaos.history_db import HistoryDb
 
 _AFTER: Final = "after"
-#: Shapes of chains: the `when` of each message that follows a step. If there is no failure message, a redrive resumes
-#: the chain.
+#: The sets of follow-up messages that a job may be enqueued with; each job gets one tuple at random. Each item of a
+#: tuple is one follow-up message, given by its `when` option: the outcome of the job that sends it. "succeeded" and
+#: None (the default) both mean success, "failed" means failure, and "always" means either outcome. The first tuple has
+#: no "failed" message, so such a job can still continue its chain if it is redriven from the dead-letter queue.
 _CHAINS: Final = (("succeeded",), (None, "failed"), (None, "failed", "always"))
 
 
@@ -54,8 +57,8 @@ WORKLOAD: Final = Workload(
     },
 )
 
-#: Query for each step that may have been enqueued: what is known of its outcome, and how often each follow-up message
-#: arrived.
+#: Query with one row per follow-up message of each chained job (step) that may have been enqueued: the job's queue and
+#: key, what is known of its outcome, the follow-up's `when` option, and how often the follow-up arrived.
 _CHAINED: Final = """
 WITH steps AS (
   SELECT e.queue, e.key, max(op.outcome = 'ok' OR leased.key IS NOT NULL) AS existed,
@@ -73,8 +76,12 @@ FROM steps JOIN follower ON follower.step = steps.key ORDER BY steps.queue, step
 
 
 def _violation(arrived: dict[str, int], known: tuple[Any, ...], *, is_drained: bool) -> str | None:
-    """Return how one step violated the guarantee, or None. arrived: `when` -> how often that follow-up message arrived.
-    known: the columns of the subquery `steps` after the key.
+    """Return how one job of a chain sent the wrong follow-up messages for its outcome, or None if it sent the right
+    ones.
+
+    `arrived` maps each follow-up's trigger ("succeeded", "failed" or "always") to how often that message arrived.
+    `known` has five flags about the job: it was certainly enqueued, it became a dead letter, it may have been acked, it
+    was certainly acked, and it was acked before any redrive. Acks in the dead-letter queue do not count.
     """
     existed, was_dead, may_be_acked, is_acked, is_acked_first = known
     has_failure_message = "failed" in arrived

@@ -14,8 +14,8 @@ from raftq.chaos.history_db import HistoryDb
 
 #: Longest allowed time without a successful operation while no fault is active.
 RECOVERY_SECONDS: Final = 10.0
-#: SQL condition that selects normal client operations. It excludes file copies, which take long anyway, and the setup
-#: and drain phases.
+#: SQL condition that selects normal client operations. It excludes file copies, which take long even without faults,
+#: and the operations that set up the queues and empty them at the end of the run.
 _WORK: Final = "client NOT IN ('setup', 'drain') AND kind NOT IN ('write_file', 'read_file')"
 _SUCCESSES: Final = f"""SELECT ended FROM op WHERE outcome = 'ok' AND {_WORK} AND ended BETWEEN ? AND ?
 ORDER BY ended"""

@@ -17,8 +17,8 @@ _QUEUE: Final = "once"
 _LEASE_SECONDS: Final = 5.0
 _WINDOW_SECONDS: Final = 300.0
 
-#: Query template that counts, for each dedup id or request id, the distinct messages that were returned by enqueues or
-#: acked.
+#: Query template that counts, for each dedup id or request id, the distinct messages whose ids an enqueue returned or
+#: that were acked. `{id}` is the column of that id, and `{more}` adds columns to the GROUP BY.
 _IDS: Final = """
 SELECT e.queue, e.key, {id} AS id, count(DISTINCT coalesce(leased.numbered, e.numbered)) AS messages,
   max(op.first) - min(op.first) AS apart

@@ -14,8 +14,8 @@ from raftq.chaos.checkers.workload import Op, Sleep, Steps, Workload, unique_key
 from raftq.chaos.history_db import STRICT_ORDER_QUEUES, HistoryDb
 
 _QUEUE: Final = "ordered"
-#: Number of groups per producer. Only one producer enqueues into a group, so the group's order is the order of its
-#: keys.
+#: Number of message groups per producer. Only one producer enqueues into a group, so the group's messages are enqueued
+#: in the order in which that producer numbered them.
 _GROUPS: Final = 3
 
 _CHECKED_LEASES: Final = f"grp IS NOT NULL AND NOT dead AND home IN ({STRICT_ORDER_QUEUES})"

@@ -14,8 +14,9 @@ from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, HistoryDb
 
 _QUEUE: Final = "limited"
 
-#: Query for each delivery of a queue, in log order: its fence, its operation, the earliest and the latest time at which
-#: it was granted, and the time until which it was certainly leased: not expired, and no settlement was sent yet.
+#: Query with one row per delivery of a queue, in Raft log order. The columns are the lease's fencing token, the id of
+#: the lease operation, the earliest and the latest time at which the lease can have been granted, and the time until
+#: which the message was certainly still leased (the lease had not expired, and no ack, nack or release was sent yet).
 _DELIVERIES: Final = f"""
 WITH granted AS (
   SELECT fence, receipt, seconds, min(op.id) AS op, min(op.first) AS began, min(op.ended) AS ended
@@ -51,7 +52,9 @@ WORKLOAD: Final = Workload(
 
 
 def _leased_counts(db: HistoryDb, queue: str) -> Iterator[tuple[int, int]]:
-    """For each lease, yield its operation and the number of messages that were certainly leased once it was granted."""
+    """For each lease, yield (id of the lease operation, number of the queue's messages that were certainly leased right
+    after this lease was granted).
+    """
     #: Until when each message of the earlier leases was certainly leased.
     earlier: list[float] = []
     for _, group in itertools.groupby(db.query(_DELIVERIES, queue), key=lambda row: row[0]):

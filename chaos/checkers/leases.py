@@ -1,7 +1,8 @@
-"""Checks that a message has one live lease at a time, and that only the receipt of that lease settles it.
+"""Checks that a message has one live lease at a time, and that only the receipt of that lease can ack, nack, release or
+reject it.
 
-Also checks that the fence increases with every lease in the cluster, and the delivery count with every lease of a
-message.
+Also checks that the fencing token (`fence`) increases with every lease in the cluster, and the delivery count with
+every lease of a message.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from raftq.chaos.checkers.order import conflicts
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.history_db import LEASE_CLOCK_MARGIN, HistoryDb
 
-#: SQL condition: the row `later` is a later lease of the same message as the row `leased`. Fences give the order in the
-#: Raft log.
+#: SQL condition: the row `later` is a later lease of the same message as the row `leased`. A lease's fencing token
+#: (`fence`) grows with its position in the Raft log, so the higher token is the later lease.
 _LATER: Final = """later.queue_number = leased.queue_number AND later.numbered = leased.numbered
   AND later.fence > leased.fence"""
 _DELIVERED_AFTER_ACK: Final = f"""
@@ -46,9 +47,11 @@ def check(db: HistoryDb) -> Verdict:
 
 
 def overlap_query(same: str, only: str = "1") -> str:
-    """Return a query for leases granted while the previous lease was certainly live: not settled, and not expired even
-    if it began as late as possible. same: columns that both leases have in common. only: SQL condition that selects the
-    leases.
+    """Return a query for leases that were granted while the previous lease was certainly still live: no request to end
+    it had been sent, and it cannot have expired yet.
+
+    `same` lists the SQL columns in which two leases must be equal to conflict, such as those that identify a message.
+    `only` is an SQL condition that selects the leases to check.
     """
     return f"""
 WITH granted AS (

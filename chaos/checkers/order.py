@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from raftq.chaos.checkers.verdict import Findings, Verdict
 from raftq.chaos.history_db import HistoryDb
 
-#: Query for the first delivery of each message. Fences give the order of deliveries in the Raft log. A message is
-#: excluded if the response to its first lease was lost, because its next delivery is not the first. Delayed messages,
-#: dead letters and groups with a lease limit are excluded too.
+#: Query for the first delivery of each message. The leases' fencing tokens (`fence`) give the order of deliveries in
+#: the Raft log. If the response to a message's first lease was lost, the history shows only its redeliveries, so the
+#: message is excluded. Delayed messages, dead letters and message groups with a lease limit are excluded too.
 _FIRST_DELIVERIES: Final = """
 SELECT queue_number, priority, numbered, fence, place, home, key, op.first AS leased_at,
   (SELECT min(asked.ended) FROM enqueued e JOIN op asked ON asked.id = e.op WHERE e.key = leased.key AND e.queue = home
@@ -83,20 +83,21 @@ def check_log(db: HistoryDb) -> Verdict:
 
 
 class Conflict(NamedTuple):
-    #: The operation that completed first, and its position (log index or fence), which is wrongly the higher one.
+    #: Id of the operation that completed first, and its log index or fencing token. That value should be lower than
+    #: `after_position`, but is not.
     before: int
     before_position: int
-    #: The operation that began later, and its position (log index or fence), which is wrongly the lower one.
+    #: Id of the operation that began later, and its log index or fencing token.
     after: int
     after_position: int
 
 
 def conflicts(db: HistoryDb, positions: str) -> Iterator[Conflict]:
-    """Yield pairs of operations whose positions (log indexes or fences) contradict real time: an operation that
+    """Yield pairs of operations whose positions (log indexes or fencing tokens) contradict real time. An operation that
     completed before another began must have the lower position.
 
-    positions: a query for (op, first, ended, lowest position, highest position). Memory use does not depend on the
-    number of operations.
+    `positions` is an SQL query for (operation id, start of its first attempt, completion time, its lowest position, its
+    highest position). Memory use does not depend on the number of operations.
     """
     ended = db.query(f"SELECT op, ended, highest FROM ({positions}) WHERE ended IS NOT NULL ORDER BY ended")
     before, before_ended, before_highest = next(ended, (0, float("inf"), 0))

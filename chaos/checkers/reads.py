@@ -1,6 +1,7 @@
 """Checks that a read sees everything acknowledged before it began, and that stale reads are monotonic on each node.
 
-The totals of a queue only grow. So a read with lower totals than clients already knew must have seen an earlier state.
+A queue's counters of enqueued, delivered and acked messages only grow. So a read that returns lower counters than
+clients already knew must have seen an earlier state.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ WORKLOAD: Final = Workload(
     clients={"p": (3, produce), "w": (4, work), "r": (4, _read)},
 )
 
-#: Name of a queue's total -> query for the times at which the operations that it counts were certainly acknowledged.
+#: Name of a queue's message counter -> query with one row for each increment that clients know of: the time at which a
+#: client first got the response that confirmed it.
 _ACKNOWLEDGED: Final = {
     "enqueued": """SELECT min(ended) FROM enqueued JOIN op ON op.id = op WHERE enqueued.queue = ? AND outcome = 'ok'
 AND NOT duplicate GROUP BY queue_number, numbered ORDER BY 1""",

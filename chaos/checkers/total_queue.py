@@ -1,4 +1,5 @@
-"""Checks that each acknowledged message is acked once, and that no other message appears (Jepsen's "total queue").
+"""Checks that each message whose enqueue succeeded is acked once, and that no other message appears (Jepsen's "total
+queue").
 
 Defines three workloads: small messages, messages of 1 MB, and messages that become dead letters. Workers ack, nack,
 release and extend messages, are slow, or crash.
@@ -131,8 +132,8 @@ DEAD_LETTERS: Final = Workload(
 
 #: Kind of violation -> query for the queue and the key of each such message.
 _VIOLATIONS: Final = {
-    # The enqueue was acknowledged, but the message was certainly never acked. No workload removes messages in another
-    # way.
+    # The enqueue succeeded, but no worker can have acked the message. Workloads remove messages only by acking them, so
+    # a message that is gone without an ack was lost.
     "lost": """
 SELECT e.queue, e.key FROM enqueued e JOIN op ON op.id = e.op
 WHERE op.outcome = 'ok' AND NOT EXISTS (SELECT 1 FROM leased JOIN settled USING (receipt)

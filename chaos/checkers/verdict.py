@@ -81,8 +81,9 @@ class Findings:
         self._add(text, (event for op in dict.fromkeys(ops) for event in _operation_events(self._db, op)))
 
     def add_messages(self, text: str, home: str, *keys: str) -> None:
-        """Add a violation, with all events of the messages `keys` as evidence. home: the queue into which they were
-        enqueued.
+        """Add a violation, with the recorded enqueues, leases and acks of the affected messages as evidence.
+
+        `keys` identify those messages, and `home` is the queue into which they were first enqueued.
         """
         self._add(text, (event for key in keys for event in _message_events(self._db, home, key)))
 
@@ -92,9 +93,10 @@ class Findings:
             self.shown.append(Finding(text, sorted(events, key=lambda event: event.began)))
 
     def verdict(self, what: str, summary: str, counts: dict[str, float] | None = None) -> Verdict:
-        """Return `violated` if there are findings, described as their count and `what`.
+        """Return the checker's verdict: "violated" if any violation was added, and otherwise "valid".
 
-        Otherwise return `valid` with `summary`.
+        The text of a "violated" verdict is the number of violations followed by `what`. The text of a "valid" one is
+        `summary`.
         """
         if self.count:
             return Verdict("violated", f"{self.count:,} {what}", counts or {}, self.shown)

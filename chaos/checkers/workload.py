@@ -1,7 +1,7 @@
 """The types that define a workload: client scripts, and the operations that they perform.
 
-A script is a generator: it yields steps and receives the result of each. It uses no cluster, clock or network, and
-takes all random choices from the given `Random`.
+A script is a generator: it yields operations (`Op`) and pauses (`Sleep`), and receives the result of each. It uses no
+cluster, clock or network, and takes all random choices from the given `Random`.
 """
 
 from __future__ import annotations
@@ -52,9 +52,9 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     summary: str
     #: Queue -> settings. At the end of a run, the queues are drained in this order, repeatedly until all are empty.
     queues: Mapping[str, Mapping[str, Any]]
-    #: Prefix of the clients' names -> number of clients, and their script.
+    #: Prefix of the clients' names -> (number of such clients, the generator function that each of them runs).
     clients: Mapping[str, tuple[int, Script]]
-    #: Operations that run before the clients start, and after they have stopped.
+    #: `first`: operations that run before the clients start. `last`: operations that run after they have stopped.
     first: tuple[Op, ...] = ()
     last: tuple[Op, ...] = ()
 

@@ -14,10 +14,16 @@ from typing import Literal, NamedTuple
 from raftq.client.environment import Access
 from raftq.client.transport import Headers
 
-#: What a nemesis may need a cluster to do. links: cut links, also in one direction. loss, delay: drop or delay packets.
-#: throttle: limit bandwidth. clocks: set wall clocks. disks: fill or hang disks. data: change a stopped node's data
-#: folder. squeeze: limit CPU and memory. unplug: disconnect a node from all networks. older: start nodes in an older
-#: version. clients: cut links to clients.
+#: The kinds of fault that a cluster may be able to inject:
+#: - links: cut network links, also in one direction.
+#: - loss, delay, throttle: drop packets, delay them, or limit bandwidth.
+#: - clocks: set wall clocks.
+#: - disks: fill disks, or make them hang.
+#: - data: change a stopped node's data folder.
+#: - squeeze: limit CPU and memory.
+#: - unplug: disconnect a node from all networks.
+#: - older: start nodes in an older version.
+#: - clients: cut links to clients.
 Capability = (
     Literal["links", "loss", "delay", "throttle", "clocks", "disks", "data", "squeeze", "unplug", "older", "clients"]
     | Literal["kill", "pause", "stop"]

@@ -201,7 +201,8 @@ class DockerCluster(Cluster):
             await asyncio.to_thread(self._network.connect, state.container)
             await asyncio.to_thread(state.container.reload)
         state.address = state.container.attrs["NetworkSettings"]["Networks"][self._label]["IPAddress"]
-        # the node's packet filter is empty, and other nodes' filters may have its old address
+        # Set up the iptables rules of all nodes again: this node's rules are empty now, and the rules of the other
+        # nodes may name its old IP address.
         if self._cuts or self._losses:
             await self._update_filters(self.nodes)
 
@@ -290,7 +291,8 @@ class DockerCluster(Cluster):
                         try:
                             await run_command(*enter, "iptables-restore", "--wait", stdin=rules.encode())
                         except OSError:
-                            if _has_network(pid):  # otherwise the error only means that the container has just exited
+                            # Ignore the error if the network namespace is gone, since the container has just exited.
+                            if _has_network(pid):
                                 raise
 
     def _rules(self, node: str) -> list[str]:

@@ -47,8 +47,11 @@ class LocalCluster(Cluster):
     kind = "local"
 
     def __init__(self, folder: Path, size: int, *, with_clocks: bool = False, older: str | None = None) -> None:
-        """with_clocks: allow setting the nodes' clocks. older: Python interpreter of the installation that the nodes
-        start with. Raises Unsupported if that installation cannot run a node.
+        """Prepare `size` nodes, without starting them.
+
+        `with_clocks` allows setting the nodes' clocks. `older` is the Python interpreter of an older raftq
+        installation, in which the nodes run until they are upgraded. Raises Unsupported if that installation cannot run
+        a node.
         """
         if older is not None:
             _check_installation(older)

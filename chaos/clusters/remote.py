@@ -30,9 +30,10 @@ _PATIENCE: Final = Patience(timeout_seconds=5.0)
 
 
 class RemoteCluster(Cluster):
-    """A fault that is already active on a node or link is not injected again.
+    """A cluster on other machines, whose faults are injected and undone by the user's shell commands.
 
-    The first nemesis that undoes it removes it.
+    A fault that is already active on a node or link is not injected again. If two nemeses cause the same fault, it ends
+    as soon as one of them undoes it.
     """
 
     kind = "remote"
@@ -42,7 +43,8 @@ class RemoteCluster(Cluster):
         self.nodes, self.old_version_nodes = list(urls), set()
         self.access = environment.access()
         self._folder, self._urls, self._commands = folder, urls, commands
-        #: Active faults: (option that undoes the fault, node, the other node if it is a link fault).
+        #: Active faults, as (name of the command that undoes the fault, node, source node of the cut link). The source
+        #: is "" unless the fault is a cut link.
         self._faults: set[tuple[str, str, str]] = set()
         #: Node -> lock that is held while a command for that node runs.
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -130,7 +132,8 @@ class RemoteCluster(Cluster):
                 if end == "start":
                     self._faults.discard(("resume", node, ""))
 
-        # a command that has started may take effect, so it is never cancelled; `close` waits for it
+        # A shell command that has started may take effect even if its caller is cancelled. So let it finish; `close`
+        # waits for it before undoing the fault.
         await asyncio.shield(cause())
 
     async def _undo(self, command: str, node: str, source: str = "") -> None:

@@ -59,7 +59,8 @@ _SINGLE: Final = tuple(NEMESES.values())
 def choose_mix(possible: list[Nemesis], rng: random.Random) -> list[Nemesis]:
     """Choose two or three nemeses to run together.
 
-    At most one of them replaces a node, because two would wait for each other forever.
+    At most one of them replaces a node. Such a nemesis holds `data_loss_lock` until its fault ends, and the chosen
+    faults end together, so a second one would wait for the lock forever.
     """
     chosen = rng.sample(possible, rng.choice((2, 3)))
     replacing = [nemesis for nemesis in chosen if "data" in nemesis.needs]
@@ -80,7 +81,8 @@ async def _mixed(context: NemesisContext) -> AsyncIterator[None]:
     ]
     chosen = choose_mix(possible, context.rng)
     async with AsyncExitStack() as stack:
-        # Replacing a node needs the other nodes to be healthy. So that nemesis starts first, and therefore ends last.
+        # A nemesis that needs "data" replaces a node when its fault ends, which works only if the other nodes are
+        # healthy. The exit stack ends faults in reverse order, so start that nemesis first to make it end last.
         for candidate in sorted(chosen, key=lambda candidate: "data" not in candidate.needs):
             await stack.enter_async_context(candidate.inject(context))
         yield

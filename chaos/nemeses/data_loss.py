@@ -35,9 +35,10 @@ _PATIENCE: Final = Patience(timeout_seconds=5.0, attempt_seconds=2.0, look_secon
 
 @asynccontextmanager
 async def _reserve_and_replace(context: NemesisContext) -> AsyncIterator[tuple[str, str, asyncio.Future[NodeExit]]]:
-    """Reserve one node, and replace it with an empty node after the `with` block.
+    """Pick one node and keep other nemeses away from it. After the `with` block, kill it and add it again without data.
 
-    Yield its description, its name, and a future that resolves if it exits on its own.
+    Yield (a description of the node for the report, the node's name, a future that resolves if the node exits on its
+    own).
     """
     async with context.data_loss_lock:
         target_name, [node] = await context.choose_targets("one", "leader")
@@ -133,10 +134,11 @@ def damage_nemesis(
 
 
 async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Future[NodeExit]) -> None:
-    """Wait for the node to exit because of its data folder.
+    """Wait for the node to detect that its data folder is unusable, and to exit.
 
-    Report an error if it becomes ready instead, or exits for another reason. A node that was replaced earlier starts
-    with `join`, and may just wait to be added.
+    Report an error if it becomes ready instead, or exits for another reason. It is not an error if the node keeps
+    running without becoming ready: a node that was replaced earlier starts with `--join`, and may just wait to be
+    added.
     """
     try:
         async with asyncio.timeout(_DETECTION_SECONDS):
@@ -181,8 +183,8 @@ def _used_pages(path: Path) -> int:
 async def restore_old(context: NemesisContext) -> AsyncIterator[None]:
     """Replace a node's data folder with a copy that is a few seconds old.
 
-    First wait until the other nodes have all committed entries: otherwise an entry that only this node and a dead one
-    had would be lost, as Raft allows.
+    First wait until the other nodes have all committed entries. Otherwise an entry that only this node and a crashed
+    node had stored could be lost, which would be beyond what Raft tolerates, and not a bug.
     """
     async with _reserve_and_replace(context) as (target_name, node, exited):
         await context.cluster.kill(node)

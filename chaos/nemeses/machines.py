@@ -63,17 +63,17 @@ async def upgrade(context: NemesisContext) -> AsyncIterator[None]:
         return
     node = context.rng.choice(older)
     context.record_fault(f"{node} upgraded", [node])
-    # before the stop: another nemesis may start the node as soon as it is down
+    # Mark the node as upgraded before stopping it, because another nemesis may start it as soon as it is down.
     context.cluster.old_version_nodes.remove(node)
     await _restart(context, node)
     yield
 
 
 async def _restart(context: NemesisContext, node: str) -> None:
-    """Restart the node, unless another fault has reserved it meanwhile.
+    """Restart the node with SIGTERM, unless another nemesis has meanwhile reserved it for its own fault.
 
-    A node that responds to requests must exit with code 0; one that is still starting is killed by SIGTERM like any
-    process.
+    A nonzero exit code is reported only if the node was responding to requests. A node that is still starting has no
+    signal handler yet, so SIGTERM simply kills it.
     """
     responds = await context.probes.get(node, "/healthz") is not None
     if context.restarter.is_reserved(node):
@@ -154,7 +154,10 @@ async def _clock(context: NemesisContext, nodes: list[str], ahead_seconds: float
 
 @nemesis("a disk that is full, or nearly", needs=("disks",), exits=DISK_EXIT_CODES)
 async def fill_disk(context: NemesisContext) -> AsyncIterator[None]:
-    """Fill the disk beyond the node's reserve, so that it refuses enqueues, or completely, so that it exits."""
+    """Fill the disks of some nodes, either nearly or completely.
+
+    With less free space than its configured reserve, a node refuses enqueues. With no free space, it exits.
+    """
     target_name, nodes = await context.choose_targets("one", "leader", "majority")
     leave_bytes = context.rng.choice((0, 4 << 20))
     context.record_fault(f"the disk of {target_name} has {leave_bytes >> 20} MiB left", nodes)

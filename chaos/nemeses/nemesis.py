@@ -88,9 +88,10 @@ class NemesisContext(msgspec.Struct):
         return [node for node in self.cluster.nodes if not self.restarter.is_reserved(node)]
 
     async def choose_targets(self, *choices: Target) -> tuple[str, list[str]]:
-        """Return a description of the target, and its nodes.
+        """Choose the nodes that a fault hits. Return (a description such as "the leader", the nodes' names).
 
-        Unless the plan sets a target, it is picked at random from `choices`.
+        The kind of target is `self.target` if the user set one, as in `kill:leader`. Otherwise it is picked at random
+        from `choices`.
         """
         word: str = self.target or self.rng.choice(choices or TARGETS)
         free, count = self.unreserved_nodes(), len(self.cluster.nodes)

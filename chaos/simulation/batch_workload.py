@@ -32,9 +32,10 @@ _READ_LIMIT: Final = 10_000
 
 
 def batch_commands(rng: Random, name: str, enqueues: list[Enqueue]) -> list[Command]:
-    """Return the commands that create a batch, enqueue these messages as its parts, and close it.
+    """Return the commands that create a batch (a set of jobs that completes together), enqueue these messages as its
+    jobs, and close it.
 
-    Some parts get a chained follow-up message, which may itself be a part of the batch.
+    Some jobs get a chained follow-up message, which may itself belong to the batch.
     """
     sequence: list[Command] = [
         CreateBatch(
@@ -61,7 +62,8 @@ def _encode_option(option: InBatch) -> msgspec.Raw:
 def check(view: View) -> None:
     """Raise Violation unless each completed batch has sent its follow-up message once, and no other batch has sent one.
 
-    A batch that completed too early is found by the table audit instead, because some of its parts are still live.
+    This does not detect a batch that completed too early. `reference.table_audit` does, because some of that batch's
+    jobs are then still in their queues.
     """
     sent: Counter[Any] = Counter()
     if view.queue(FOLLOW_UP_QUEUE) is not None:

@@ -78,8 +78,9 @@ from raftq.queues.replies import Leased
 from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, OutcomeUnknown, ReplicaError
 
-#: The queues of the workload. Leases of HOT expire during work. Dead letters of JOBS go to DEAD and are redriven.
-#: SCRATCH is purged, and its messages are replaced and discarded. TEMPORARY is deleted and created again.
+#: The queues of the workload, as "namespace/name". HOT has such short leases that they expire while workers hold them.
+#: Dead letters of JOBS go to DEAD and are redriven. SCRATCH is purged, and its messages are replaced and discarded.
+#: TEMPORARY is deleted and created again.
 HOT: Final = "default/hot"
 JOBS: Final = "default/jobs"
 IDS: Final = "default/ids"
@@ -120,13 +121,14 @@ _GROUPS: Final = ("g1", "g2", "g3", "g4", "g5")
 _RED: Final = b'{"color":["red"]}'
 _SUBSCRIBED: Final = {JOBS: _RED, SCRATCH: b"{}"}
 _BODY_BYTES: Final = (0, 1, 20, 20, 60, 200, 1_000, 5_000)
-#: Size of a large body, and the longest wait before one client enqueues and leases eight such messages. A run holds
-#: each body in its history and on every node, so it needs 2 GiB of memory.
+#: Size of a large message body, and the longest wait before one client enqueues and leases eight such messages. Each
+#: body is kept in the recorded history and on every node, so a run with large bodies needs 2 GiB of memory.
 _LARGE_BYTES: Final = 17_500_000
 _LARGE_DELAY_SECONDS_MAX: Final = 10.0
-#: Average number of operations in a session.
+#: Average number of operations in a session, which is one activity of a client, such as a lease and its acks.
 _OPS_PER_SESSION: Final = 1.6
-#: Maximum number of concurrent sessions of one client.
+#: Maximum number of sessions (activities such as an enqueue, or a lease and its acks) that one client runs
+#: concurrently.
 _SESSIONS_MAX: Final = 12
 
 
@@ -183,7 +185,9 @@ class Clients:
     def start(self) -> None:
         for client in self._clients:
             self.cluster.spawn(client.run())
-        if self._large:  # Large messages get their own client, since all sessions of a client go to the same node.
+        # Large messages get their own client. They must go to one particular node, and a client sends all its
+        # concurrent requests to the same node.
+        if self._large:
             self.start_session(_Client(self, "c99", self.cluster.rng_for("c99"), 0.0).send_large_messages())
 
     def stop(self) -> None:
@@ -199,9 +203,9 @@ class Clients:
             self.start_session(client.read_for(seconds))
 
     def write_for(self, seconds: float, sessions: int, body_bytes: int, pause: float) -> None:
-        """Let each client enqueue in `sessions` concurrent sessions, also after `stop`.
+        """Let each client enqueue for `seconds` in `sessions` concurrent loops, even after `stop` was called.
 
-        `pause` is the longest sleep between two writes.
+        `pause` is the longest sleep between two writes, in seconds.
         """
         for client in self._clients * sessions:
             self.start_session(client.write_for(seconds, body_bytes, pause))
@@ -307,7 +311,10 @@ class _Client:
         return RequestKey(f"{self.name}-{next(self._serial)}", self._rng.choice((2_000, 20_000, 60_000)))
 
     def _enqueue(self, queue: str) -> Enqueue:
-        """Return a random enqueue command with one or two parts. Each message body begins with a unique name."""
+        """Return a random enqueue command with one or two `EnqueuePart`s (messages that share a priority and a delay).
+
+        Each message body begins with a unique name.
+        """
         rng = self._rng
         counts = [rng.choice((1, 1, 1, 2, 5)) for _ in range(rng.choice((1, 1, 1, 2)))]
         positions = rng.sample(range(sum(counts)), sum(counts))
@@ -338,7 +345,8 @@ class _Client:
     def _lease(self, queue: str) -> Lease:
         """Return a random lease command.
 
-        `max_bytes` is too large to limit any lease, and only makes the command unique.
+        `max_bytes` is too large to limit any lease. It differs in each command only so that the checker can tell
+        otherwise identical commands apart in the log.
         """
         rng = self._rng
         kind = LeaseGroups if queue in (GROUPED, PARTITIONED) and rng.random() < 0.3 else Lease
@@ -399,8 +407,9 @@ class _Client:
             slots = slots[number:]
 
     async def send_large_messages(self) -> None:
-        """Enqueue large messages, then lease them all at once through the first node, so that the replies exceed one
-        network frame.
+        """Enqueue eight large messages, then lease them with eight concurrent requests to the first node.
+
+        If that node is a follower, the replies that the leader sends to it together exceed one network frame.
         """
         await asyncio.sleep(_LARGE_DELAY_SECONDS_MAX * self._rng.random())
         for _ in range(8):
@@ -510,7 +519,8 @@ class _Client:
         )
 
     async def _define(self, queue: str, settings: QueueSettings) -> None:
-        # Set `fair` only at creation: the model does not know the steps by which an existing queue becomes fair.
+        # Set the option `fair` (serve message groups round robin) only when the queue is created. An existing queue is
+        # converted gradually, which the reference model does not implement.
         if queue == FAIR:
             await self._write(DefineQueueWithOptions(queue, settings, only=[], options={"fair": 1}))
             return
@@ -572,7 +582,10 @@ class _Client:
     async def _attempt_write(
         self, command: Command, encoded: bytes, timeout: float, *, stop_on_unknown: bool = False
     ) -> Op | None:
-        """Send the command once. Return the operation, or None if the command should be retried."""
+        """Send the command once. Return the recorded operation, or None if the command should be retried.
+
+        With `stop_on_unknown`, an operation with an unknown outcome is returned too, so that it is not retried.
+        """
         op = self._invoke("write", encoded)
         committed = await self._attempt(op, partial(self._cluster.submit, op.node, command), timeout)
         if isinstance(committed, Committed):

@@ -208,7 +208,9 @@ class SimEnvironment(Environment):
         return SimLog(folder, seed, self.disk)
 
     def meta_pages(self) -> UnsyncedRange:
-        """Return the current content of LMDB's two meta pages, so that a later write to them can be undone."""
+        """Return the current content of LMDB's two meta pages (the file's first pages, which record the latest
+        commits), so that a simulated power cut can undo a later write to them.
+        """
         data, end = self.folder / DATA, 2 * self._page_bytes
         with data.open("rb") as file:
             return UnsyncedRange(data, os.fstat(file.fileno()).st_ino, 0, end, file.read(end))
@@ -274,9 +276,9 @@ class _PendingWrite(NamedTuple):
 
 
 class SimWriter(Generic[Item]):
-    """Simulates a storage writer thread, which runs between the steps of the event loop or in the middle of one.
+    """Simulates a storage writer thread, which runs between two callbacks of the event loop or in the middle of one.
 
-    The callback `begin` writes a batch without making it durable.
+    The function `begin` writes a log record or a checkpoint without making it durable.
     """
 
     def __init__(
@@ -289,7 +291,8 @@ class SimWriter(Generic[Item]):
         self._environment, self._what, self._begin = environment, what, begin
         self._disk, self._process = environment.disk, environment.process
         self._dice = rng
-        #: The batch being written with its completion callback, and the pending write once it has started.
+        #: `_batch`: (the log record or checkpoint being written, its completion callback), or None while idle.
+        #: `_pending`: the write itself, once it has started.
         self._batch: tuple[Item, Done] | None = None
         self._pending: _PendingWrite | None = None
         self.failure: StorageError | None = None

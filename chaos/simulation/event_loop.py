@@ -14,7 +14,7 @@ import asyncio
 import contextvars
 import struct
 
-# Private in typeshed, but this is how a custom event loop registers itself as the running loop.
+# typeshed marks this function as private, but a custom event loop needs it to register itself as the running loop.
 from asyncio.events import _set_running_loop
 from collections.abc import Callable, Coroutine, Generator
 from heapq import heappop, heappush
@@ -25,11 +25,13 @@ from xxhash import xxh3_64
 
 _STAMP = struct.Struct("<dQ")
 _FOREVER: Final = float("inf")
-#: Share of the event loop's steps that take long under the fault `busy`.
+#: Share of the event loop's callbacks that block it for a long time while the fault `busy` is active.
 _BUSY_STEP_SHARE: Final = 0.03
-#: Another simulated thread can run in the middle of an event loop step if it is due within this many seconds.
+#: Another simulated thread can interrupt an event loop callback if that thread's next action is due within this many
+#: seconds.
 _STEP_SECONDS: Final = 0.002
-#: Another simulated thread runs after skipping a random number of thread switch points, which is below this bound.
+#: When another simulated thread is due, a random number of calls of `thread_switch_point` pass before it runs. That
+#: number is below this bound.
 _SWITCH_POINTS_MAX: Final = 6
 
 T = TypeVar("T")
@@ -92,7 +94,7 @@ class Scheduler:
         self.now = 0.0
         self.steps = 0
         self.trace = xxh3_64()
-        #: Set to true to make `run` return after the current step.
+        #: Set to true to make `run` return after the current event.
         self.stopped = False
         self._heap: list[tuple[float, int, Event]] = []
         self._sequence = 0
@@ -186,15 +188,15 @@ class NodeLoop(asyncio.AbstractEventLoop):
         self._closed = False
         #: Events that became due while the process is paused. None: the process is not paused.
         self._delayed: list[Event] | None = None
-        #: Maximum duration of a slow step, and the time until which the last slow step blocks the loop. Other threads
-        #: keep running meanwhile.
+        #: `busy_seconds`: the longest time for which a simulated slow callback blocks the loop; 0 means no slow
+        #: callbacks. `_busy_until`: the time until which the loop is blocked. Other threads keep running meanwhile.
         self.busy_seconds = self._busy_until = 0.0
         self._soon = 0.0
-        #: The next action of another simulated thread, and the number of thread switch points to skip before it runs.
+        #: The next action of another simulated thread, and how many calls of `thread_switch_point` pass before it runs.
         self._thread_event: Event | None = None
         self._switch_points_left = 0
         self._tasks: list[asyncio.Task[Any]] = []
-        #: Called once after the step in which the process died.
+        #: Called once when the process has died, after the callback that was running has returned.
         self.on_closed: Callable[[], None] = lambda: None
 
     # Methods that the scheduler calls
@@ -235,19 +237,19 @@ class NodeLoop(asyncio.AbstractEventLoop):
     # Simulation of the process's other threads
 
     def run_in_thread(self, seconds: float, call: Callable[[], None]) -> None:
-        """Run `call` as if on another thread: in `seconds`, or a little earlier in the middle of an event loop step."""
+        """Run `call` as if on another thread: in `seconds`, or a little earlier in the middle of a loop callback."""
         self._thread_event = self._scheduler.after(seconds, call)
         self._switch_points_left = int(_SWITCH_POINTS_MAX * self._rng.random())
 
     def thread_switch_point(self) -> None:
-        """Mark a point in the middle of an event loop step at which another simulated thread may run."""
+        """Give another simulated thread a chance to run now, in the middle of an event loop callback."""
         thread, now = self._thread_event, self._scheduler.now
         if thread is None or thread.at > now + _STEP_SECONDS:
             return
         self._switch_points_left -= 1
         if self._switch_points_left < 0:
             self._thread_event = None
-            if thread.at > now:  # Otherwise the thread's event has already run, between two steps.
+            if thread.at > now:  # Otherwise the scheduler has already run the thread's action.
                 thread.cancel()
                 thread.call()
 

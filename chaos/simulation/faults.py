@@ -6,7 +6,8 @@ a role (`leader`, `follower`) that is resolved when the fault begins.
 Crashes, pauses and network cuts may hit all nodes at once: Raft stays safe, and continues when they end. Faults that
 destroy data must stay within what Raft tolerates: a minority of nodes that forgot votes or acknowledged entries. Such a
 fault therefore comes alone, in a quiet period in which all other nodes are up and connected. The period is long enough
-before the fault for the peers to know the node, and long enough after it for the node to be fenced and replaced.
+before the fault for the peers to know the node, and long enough after it for the cluster to exclude (fence) the node
+and for an operator to replace it.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ SETTLE_SECONDS: Final = 3.0
 FAULTS_MIN: Final = 20
 #: Maximum duration of most faults, in simulated seconds.
 DURATION_SECONDS_MAX: Final = 6.0
-#: Bytes that a leader may send unacknowledged under the fault `full_links`. Transmitting them takes one or two seconds.
+#: Bytes that a leader may send unacknowledged under the fault `full_links`, which limits the bandwidth so much that
+#: transmitting them takes one or two seconds.
 SATURATION_BYTES: Final = 80_000
-#: Name of the default fault profile, and the share of seeds that get a storm from FAULT_PROFILES instead.
+#: `MIXED` names the default fault profile, which mixes many kinds of fault. `STORM_SHARE` is the share of seeds that
+#: get a "storm" instead: a profile from FAULT_PROFILES, with frequent faults of only a few kinds.
 MIXED: Final = "mixed"
 STORM_SHARE: Final = 0.2
 
@@ -42,9 +45,9 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
-    """Return at least FAULTS_MIN faults per minute, sorted by time.
+    """Return the default fault schedule: at least FAULTS_MIN faults per minute, sorted by time.
 
-    A quiet period contains only its one data-loss fault.
+    A fault that destroys a node's data gets a period to itself, in which no other fault occurs.
     """
     faults: list[Fault] = []
     generator = _FaultGenerator(rng, names)
@@ -64,8 +67,8 @@ def schedule(rng: Random, names: list[str], seconds: float) -> list[Fault]:
 def clocks_ahead(rng: Random, seconds: float) -> list[Fault]:
     """For a third of the seeds, return a fault that starts all clocks up to an hour ahead.
 
-    The clocks are corrected one after another before the first quiet period. Wall time never goes back, so it then runs
-    at half speed for most of the run.
+    The clocks are corrected one after another, before any fault destroys data. The wall time that the leader stamps on
+    log entries must never go back, so it then advances at half speed to let the clocks catch up, for most of the run.
     """
     if rng.random() > 1 / 3:
         return []
@@ -89,8 +92,9 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
     weights: dict[str, float]
     #: Maximum duration of most faults, in simulated seconds.
     lasts: float = DURATION_SECONDS_MAX
-    #: Overrides for the fields of `Flow` and of `ReplicaConfig` that the seed chose. The profiles make snapshot
-    #: transfers fast, since many nodes are far behind when the faults end.
+    #: Overrides for the settings that the seed chose: `flow` for the replication flow control (`Flow`), and `limits`
+    #: for `ReplicaConfig`. The profiles use them to speed up snapshot transfers, since many nodes are far behind when
+    #: the faults end.
     flow: dict[str, int] = {}
     limits: dict[str, Any] = {}
     #: Maximum share of network messages that are "lost", "repeated" or "overtaken" throughout the run.
@@ -102,7 +106,10 @@ class FaultProfile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) -> list[Fault]:
-    """Return a storm: one fault per second without quiet periods, for the longest time that a run may take."""
+    """Return a schedule with only the profile's kinds of fault: one per second on average, without any break.
+
+    It covers 1.5 times `seconds`, the longest time that a run may take.
+    """
     generator = _FaultGenerator(rng, names, profile.weights, profile.lasts)
     longest = 1.5 * seconds
     count = max(int(longest), FAULTS_MIN)
@@ -117,7 +124,7 @@ def storm(rng: Random, names: list[str], seconds: float, profile: FaultProfile) 
 
 
 def choose_profile(rng: Random) -> str:
-    """Return the name of the fault profile for a seed: usually MIXED, sometimes a storm."""
+    """Return the name of a seed's fault profile: usually the default MIXED, sometimes a key of FAULT_PROFILES."""
     return rng.choice(sorted(FAULT_PROFILES)) if rng.random() < STORM_SHARE else MIXED
 
 
@@ -161,7 +168,7 @@ class _FaultGenerator:
         return Fault(round(begin + 0.01, 3), "lossy", {"lasts": round(end - begin, 3), **chances})
 
     def data_loss(self, at: float) -> Fault:
-        """Return a fault that destroys one node's data, for the quiet period that begins at `at`."""
+        """Return a fault that destroys one node's data. `at` is the start of the period reserved for this fault."""
         kind = self._rng.choice(["wipe", "old_copy", "exchange"])
         age = {"age": round(SETTLE_SECONDS * self._rng.random(), 3)} if kind == "old_copy" else {}
         return Fault(round(at, 3), kind, {"node": self._pick_node(), **age})
@@ -186,7 +193,8 @@ class _FaultGenerator:
         points = [*writes, "log written", "log durable", "send", "install"]
         point = self._rng.choice(points)
         again = round(0.3 * self._rng.random() ** 3, 4) if self._coin() else 0.0
-        # A power cut after an unsynced log write may tear the record.
+        # If a second crash follows (`again`), cut the power the first time only between a log write and its sync, where
+        # a power cut may tear the record. Otherwise choose at random between a power cut and a process crash.
         power = point == "log written" if again else self._coin()
         return {
             "node": self._pick_node(),
@@ -233,10 +241,11 @@ class _FaultGenerator:
         return {"source": self._pick_node(), "target": self._rng.choice(self._names), "lasts": lasts, "factor": factor}
 
     def _late_answers(self, lasts: float) -> dict[str, Any]:
-        """Return the arguments for delaying the responses to a node.
+        """Return the arguments for delaying all messages to a node by `late` seconds.
 
-        At least half of the fault's duration is left for another leader to take over, while earlier responses still
-        arrive.
+        `late` is at most a quarter of the fault's duration, because the nemesis cuts the node's outgoing links after
+        twice that delay. This leaves at least half of the duration for another leader to take over, while earlier
+        responses still arrive.
         """
         late = 0.4 + 0.8 * self._rng.random()
         lasts = min(4 * late + lasts, self._seconds_left)

@@ -48,7 +48,7 @@ class Op(msgspec.Struct):
     index: int | None = None
     position: int | None = None
     reply: Any = None
-    #: The leased messages, as one `queues.views.Delivery` per slot. Set only for a lease command.
+    #: The leased messages, as one `queues.views.Delivery` each, in the lease's order. Set only for a lease command.
     messages: Any = None
     #: The result of the query. Set only for a successful read.
     view: ReadResult | None = None
@@ -156,7 +156,7 @@ class Observer(Protocol):
         ...
 
     def stepped(self, node: NodeView) -> None:
-        """Called after a node has finished a replication cycle or a disk commit."""
+        """Called after a node has finished an iteration of its replication loop, or a disk commit."""
         ...
 
     def entry_applied(self, node: str, index: int, term: int, command: bytes) -> None:
@@ -209,7 +209,10 @@ class History:
 
 
 def decode_entry(command: bytes) -> tuple[Clocks, list[memoryview]] | None:
-    """Return the clocks and commands of a log entry, or None for a no-op or a configuration entry."""
+    """Decode a log entry into (its timestamps, its encoded commands).
+
+    Return None for a no-op or a configuration entry.
+    """
     return entries.decode(command, 1) if command[:1] == REGULAR else None
 
 

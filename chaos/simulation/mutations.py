@@ -339,8 +339,8 @@ _ALL: Final = (
         seed=11,
         weather="outages",
     ),
-    # Mutations of the state machine. Except for the first, each has the same effect on every node, so the tables stay
-    # equal
+    # Bugs in the state machine. All but the first have the same effect on every node, so comparing the nodes' tables
+    # with each other cannot find them.
     _mutation(
         "apply-differently-when-asked",
         "The node that a client asked applies the command one millisecond later.",

@@ -29,9 +29,9 @@ Request = Callable[[RaftReplica[Any]], Coroutine[Any, Any, Any]]
 
 #: Time that an operator waits before retrying a request.
 _OPERATOR_SECONDS: Final = 0.4
-#: Interval at which an operator polls whether a node that lost data has been fenced off by the cluster.
+#: Interval at which a simulated operator polls whether the cluster has excluded (fenced) a node that lost data.
 _FENCED_WITHIN_SECONDS: Final = 2.0
-#: Maximum number of polls for whether a node was fenced.
+#: Maximum number of times that a simulated operator polls whether the cluster has excluded a node that lost data.
 _FENCE_POLLS: Final = 5
 _VOTERS_MIN: Final = 3
 #: Time that a node needs to detect that its wall clock is wrong.
@@ -189,7 +189,7 @@ class Nemesis:
         self._repair_after(lasts, machine.resume)
 
     def _busy(self, node: str, lasts: float, seconds: float) -> None:
-        """Let some steps of the node's event loop take up to `seconds`, while its disk writes continue."""
+        """Let some callbacks block the node's event loop for up to `seconds`, while its disk writes continue."""
         machine = self._resolve_node(node)
         if machine.up:
             loop = machine.loop
@@ -242,7 +242,8 @@ class Nemesis:
     def _late_answers(self, node: str, late: float, lasts: float) -> None:
         """Delay the messages to a node, usually the leader, and then cut its outgoing links.
 
-        The node may thus learn that it won an election while another node already leads.
+        The other nodes then elect a new leader while their older responses are still on the way. So the node may learn
+        that it won an election when another node already leads.
         """
         machine = self._resolve_node(node)
         links = [
@@ -301,7 +302,11 @@ class Nemesis:
         self._repair_after(lasts, lambda: setattr(device, "free_bytes", FREE_BYTES))
 
     def _fill_disk(self, node: str, lasts: float, room: int) -> None:
-        """Leave space for only `room` more bytes of log above the disk reserve. Checkpoints free space again."""
+        """Fill the node's disk so that the log can grow by only `room` bytes before free space drops below the required
+        minimum.
+
+        Space becomes free again when a checkpoint lets the node delete old log segments.
+        """
         machine = self._resolve_node(node)
         if machine.up and machine.replica is not None:
             log_bytes = machine.replica.environment.log.used_bytes
@@ -323,7 +328,7 @@ class Nemesis:
         wrong = (len(voters) - 1 - lacks_spare) // 2
         for machine in [
             self._target.nodes[name] for name in followers[len(followers) - wrong :]
-        ]:  # Take the last names: among equally up-to-date nodes, the leader prefers them as its successor.
+        ]:  # The last names, because a leader picks the last name among equally up-to-date successors.
             machine.clock.step(seconds)
             self._repair_after(_FOREVER, lambda machine=machine: machine.clock.set_wall(machine.true_wall_time()))  # type: ignore[misc]
         self._replace_leader_after(_CLOCK_KNOWN_SECONDS)
@@ -367,10 +372,10 @@ class Nemesis:
             )
 
     def _digest(self, count: int, apart: float, silent: float) -> None:
-        """Request several table digests while clients read.
+        """Ask the leader `count` times for a digest (hash) of the state machine's tables, while clients read.
 
-        For `silent` seconds no response reaches the leader. The leader then commits all digests at once, and each
-        digest needs a slow disk commit.
+        For `silent` seconds no message reaches the leader, so the digest commands pile up and then commit all at once.
+        The leader's disk is slowed down too, and each digest needs a disk commit.
         """
         if silent and (leader := self._target.leader()) is not None:
             self._isolate(leader.id, silent, keep=True, way="in")
@@ -401,8 +406,10 @@ class Nemesis:
         return trace_result
 
     def _upgrade(self, apart: float) -> None:
-        """Do a rolling upgrade: restart the nodes one after another with a newer machine version, which may skip
-        versions.
+        """Do a rolling upgrade: restart the nodes one after another, with support for a newer version of the state
+        machine's rules.
+
+        The upgrade may skip versions.
         """
         oldest = min(node.version for node in self._target.nodes.values() if node.name_in_use)
         version = self._rng.randint(min(oldest + 1, VERSION_MAX), VERSION_MAX)
@@ -445,13 +452,16 @@ class Nemesis:
 
     def _shrink(self, node: str, *, alone: bool = True) -> None:
         machine = self._resolve_node(node)
-        voters = self._target.voters()  # Count only voters: a learner may have joined to replace one of them.
+        # A learner may have joined to replace a voter, so counting all members would count that seat twice.
+        voters = self._target.voters()
         if (
             len(voters) - len(self.leaving) > _VOTERS_MIN
             and machine.id in voters
             and not (alone and self.pending_tasks)
         ):
-            # A new data folder with the same node name may be waiting to be added. It must not be switched off.
+            # The machine may already have been wiped, and be waiting to be added again under the same name. Its data
+            # folder's uuid then differs from the member's. Use "" in that case, so that `_retire` does not switch it
+            # off.
             uuid = machine.uuid if self._target.is_member(machine.id, machine.uuid) else ""
             self._start_operator_task(
                 f"remove {machine.id}",
@@ -478,7 +488,10 @@ class Nemesis:
         return next((node for node in nodes if not node.name_in_use and node.id not in members), None)
 
     def _retire(self, node: SimNode, uuid: str) -> None:
-        """Switch off a machine that is no longer a member, unless its name is now used with a new data folder."""
+        """Switch off a machine that is no longer a member.
+
+        Do nothing if its data folder is no longer the one with `uuid`, because the machine is then joining again.
+        """
         if node.id not in self._target.members() and node.uuid == uuid:
             node.kill()
             node.name_in_use = False
@@ -530,7 +543,10 @@ class Nemesis:
     # Faults that destroy data
 
     def _wipe(self, node: str) -> None:
-        """Wipe the node's data folder. The cluster must fence the node, which is then replaced under the same name."""
+        """Wipe the node's data folder.
+
+        The cluster must exclude (fence) the node, and an operator then adds it again under the same name.
+        """
         self._repair_all()
         self._scheduler.after(SETTLE_SECONDS, self._destroy_data, node, SimNode.wipe)
 
@@ -548,7 +564,8 @@ class Nemesis:
     def _copy(self, node: SimNode, copy: Path, starts: int) -> None:
         """Copy the node's data folder, and then restart the node `starts` times.
 
-        When the copy is restored and started, its boot number thus equals one that the peers know, or is lower.
+        The folder counts the node's starts, and peers remember that count. After these restarts, a node started from
+        the copy reports a count that the peers have already seen, or a lower one.
         """
         if node.up and (node.folder / "data.mdb").exists():
             node.copy_folder(copy)
@@ -565,7 +582,8 @@ class Nemesis:
             self._scheduler.after(_FENCED_WITHIN_SECONDS, self._replace, node, _FENCE_POLLS)
 
     def _replace(self, node: SimNode, polls: int) -> None:
-        """Replace a node that was wiped or fenced, or poll again if it has not reached a leader yet.
+        """Add a node again as a new member if it was wiped or the cluster has excluded it. Otherwise check again later,
+        up to `polls` times in all, since the node may not have reached a leader yet.
 
         A node that was restored from an old copy may continue if the copy lacks nothing.
         """
@@ -589,10 +607,10 @@ class Nemesis:
             self._scheduler.after(1.0, self._join, spare, node.id)
 
     def _is_cluster_healthy(self) -> bool:
-        """Return whether the cluster can tolerate losing a node's data: all members are up, there is a leader, and no
-        operator task is pending.
+        """Return whether the cluster can tolerate losing a node's data: all members are up, there is a leader, no
+        operator task is pending, and there are at least three voters.
 
-        It also needs three voters. With two, neither may be lost, as the third member may still be a learner.
+        Three members are not enough: one may still be a learner, and losing one of two voters loses the quorum.
         """
         members = [self._target.nodes[name] for name in self._target.members()]
         settled = self._target.leader() is not None and self.pending_tasks is None

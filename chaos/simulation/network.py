@@ -45,7 +45,7 @@ class Link(msgspec.Struct):
     slow: float = 1.0
     #: Extra latency in seconds, added by the fault `late_answers`.
     late: float = 0.0
-    #: Number of active faults that cut this link. It carries messages only at 0.
+    #: Number of active faults that cut this link. The link carries messages only while this is 0.
     cuts: int = 0
     #: Messages buffered until the last cut ends. None: messages sent during the cut are lost.
     kept: list[tuple[Connection, bytes]] | None = None
@@ -78,10 +78,12 @@ class Connection:
     def __init__(self, number: int, dialer: SimPeers, acceptor: SimPeers, lane: wire.Lane) -> None:
         self.number, self.dialer, self.acceptor, self.lane = number, dialer, acceptor, lane
         self.dialed_open = self.accepted_open = True
-        #: Id of the node that the dialer meant to reach, and id of the dialing node once the acceptor has admitted it.
+        #: `dialed`: id of the node that the dialing side meant to reach. `admitted`: id of the dialing node, set once
+        #: the accepting side has approved its handshake.
         self.dialed: str | None = None
         self.admitted: str | None = None
-        #: The time at which the last message arrives, and the time at which its last byte is sent.
+        #: For the last message sent on this connection: when it arrives (`last_arrival`), and when its last byte leaves
+        #: the sender (`busy_until`).
         self.last_arrival = self.busy_until = 0.0
 
 
@@ -270,8 +272,9 @@ class Network:
 
 
 class _Lane:
-    """The two connections of one lane to a peer: the dialed connection for sending, and the accepted one
-    for receiving.
+    """The two connections to a peer for one kind of traffic (Raft, snapshots or forwarded commands).
+
+    This node sends on the connection that it dialed, and receives on the one that it accepted.
     """
 
     __slots__ = ("accepted", "dialed", "dialing", "pause")
@@ -409,7 +412,11 @@ class SimPeers:
     # Dialing and handshakes
 
     def _outgoing_connection(self, node: str, lane: wire.Lane) -> Connection | None:
-        """Return the connection for sending to `node`, or None. Lanes other than "main" are dialed on first use."""
+        """Return the connection for sending to `node`, or None if it is not open yet.
+
+        `lane` is the kind of traffic. The connections for snapshots ("bulk") and forwarded commands ("work") are dialed
+        on first use, once the one for Raft messages ("main") is open.
+        """
         peer = self._peers.get(node)
         if peer is None:
             return None
@@ -427,8 +434,8 @@ class SimPeers:
     def _schedule_redial(self, peer: _Peer, lane: wire.Lane, pause: float | None = None) -> None:
         """Schedule a redial with exponential backoff.
 
-        A peer that is not a member is redialed only while it is connected to this node, and the lane for large messages
-        only when needed.
+        A peer that is not a member is redialed only while it is connected to this node. Only the connection for Raft
+        messages (lane "main") is redialed automatically; the others are dialed when there is something to send.
         """
         lane_state = peer.lanes[lane]
         wait, lane_state.pause = pause or lane_state.pause, min(lane_state.pause * 2, REDIAL_SECONDS_MAX)

@@ -103,7 +103,9 @@ class NodeHost(Protocol):
 
 
 class _ObservedReplica(CheckedReplica[View]):
-    """The real replica, extended to report each replication cycle and each applied entry to the simulation."""
+    """The real replica, extended to report each iteration of its replication loop and each applied entry to the
+    simulation.
+    """
 
     watcher: SimNode
 
@@ -130,8 +132,8 @@ class SimNode(Process, NodeView):
         self.clock = Clock(host.scheduler, monotonic=1e6 * self.rng.random(), wall=self.true_wall_time())
         segment_bytes = int(1_024 * 64 ** self.rng.random())
         self.device = Disk(seconds_min=0.0003, seconds_max=0.012, segment_bytes=segment_bytes)
-        #: `version`: the highest machine version that the node supports. `join`: the node waits to be added to the
-        #: cluster.
+        #: `version`: the highest version of the state machine's rules that the node supports. `join`: the node waits to
+        #: be added to an existing cluster.
         self.version = VERSION_MAX
         self.join = False
         self.uuid = ""
@@ -142,8 +144,8 @@ class SimNode(Process, NodeView):
         self.paused = False
         #: Whether the node's process exists. It may not have opened its data folder yet.
         self.up = False
-        #: The error that keeps the node from starting again: it was fenced or removed, or its machine is gone. None: it
-        #: may start.
+        #: The error with which the cluster excluded this node for good, for example after its removal or a loss of
+        #: data. While it is set, `start` does nothing.
         self.exclusion: BaseException | None = None
         #: Whether the node's name belongs to a member, or to a node that is joining. False for a spare machine.
         self.name_in_use = True
@@ -184,7 +186,10 @@ class SimNode(Process, NodeView):
         self.host.started(self)
 
     def _identify(self, environment: Environment) -> Identity:
-        """Increment the boot number and write the identity durably before anything else, like `raftq.node.identity`."""
+        """Increment the count of starts stored in the data folder, durably, and return the folder's identity.
+
+        A real node does the same before anything else (`raftq.node.identity`).
+        """
         stored = environment.log.named.get(_IDENTITY)
         if stored is None:
             self.folders += 1
@@ -248,9 +253,10 @@ class SimNode(Process, NodeView):
         self.host.ended(self, error)
 
     def kill(self, *, power: bool = False) -> None:
-        """Kill the process between two steps.
+        """Kill the process, as with SIGKILL.
 
-        With `power`, it is a power cut, and the peers are not notified of closed connections.
+        With `power`, simulate a power cut: unsynced writes may be lost, and peers are not notified of closed
+        connections.
         """
         if self.up:
             self.host.trace.line(self.id, "loses power" if power else "is killed")
@@ -506,7 +512,10 @@ class SimNode(Process, NodeView):
         return self._raft.voters
 
     def digest(self) -> tuple[int, str]:
-        """Return (applied index, digest) of the tables on disk, without the changes since the last checkpoint."""
+        """Return (applied index, hash of the state machine's tables) as of the last checkpoint.
+
+        Changes that are still buffered in memory are not included.
+        """
         return digest.digest(self._running_replica.environment)
 
     def tables(self) -> Tables:

@@ -25,7 +25,7 @@ def queue_keys(view: View, namespace: str | None) -> list[str]:
 
 
 class QueueInfoQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Reads the counts and settings of a queue, and the cluster's clocks."""
+    """Reads the counts and settings of a queue, and the timestamps of the last applied log entry."""
 
     queue: str
 
@@ -148,7 +148,7 @@ class SubscriptionsQuery(msgspec.Struct, tag=True, array_like=True, frozen=True)
 
 
 class ScheduleQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Reads the definition and state of a schedule, and how many ticks are left.
+    """Reads the definition and state of a schedule, and how many more times it will fire if that is limited.
 
     The result is None if the schedule does not exist.
     """
@@ -176,7 +176,7 @@ class ScheduleQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
 
 
 class TokensQuery(msgspec.Struct, tag=True, array_like=True, frozen=True):
-    """Reads all tokens, and the machine version."""
+    """Reads all API tokens, and the version of the state machine's rules that the cluster uses."""
 
     def run_on_view(self, view: View) -> Any:
         return view.version, view.tokens()[0]

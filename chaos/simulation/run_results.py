@@ -17,12 +17,16 @@ OPERATIONS_MIN: Final = 2000
 
 
 class Options(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """Options of one simulated run. For `nodes` and `weather`, None means that the seed decides."""
+    """Options of one simulated run.
+
+    For `nodes` (the cluster size) and `weather` (the fault profile), None means that the seed decides.
+    """
 
     nodes: int | None = None
     seconds: float = SECONDS_MIN
     operations: int = OPERATIONS_MIN
-    #: Name of the fault profile: a storm from `faults.FAULT_PROFILES`, or `mixed`.
+    #: Name of the fault profile, which selects the kinds of fault: a key of `faults.FAULT_PROFILES`, or "mixed" for the
+    #: default mix.
     weather: str | None = None
     #: Indexes of the faults in the schedule that are injected. None: all of them.
     keep: list[int] | None = None

@@ -1,7 +1,7 @@
 """Runs simulator seeds, in this process or in a process pool.
 
-A process applies its mutation and coverage counters before it imports the replication engine. All runs of that process
-therefore share them.
+A deliberate bug (mutation) and coverage counters are put into the replication engine's source when it is imported. A
+process imports it only once, so all runs in one process have the same mutation and counters.
 """
 
 from __future__ import annotations

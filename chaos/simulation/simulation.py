@@ -58,8 +58,8 @@ _POLL_SECONDS: Final = 0.05
 #: others use small limits.
 _LARGE_BODY_SHARE: Final = 0.04
 _NON_SIZE_SETTINGS: Final = ("timing", "tick", "checkpoint_pause", "disk_reserve_bytes", "slow_commit")
-#: Length of the phase in which one fault persists while clients write, as a share of the run's time. In a run of the
-#: default length, that is twice as long as writes may stall.
+#: Length of the phase in which one fault persists while clients write, as a share of the run's time. In a default run
+#: of 60 s that is 12 s, twice the 6 s (ten election timeouts) for which the checker lets writes stall.
 _PERSISTENT_FAULT_SHARE: Final = 0.2
 #: `ReplicaConfig` limits with which a few clients can saturate slow links.
 _SATURATION_LIMITS: Final = {
@@ -70,12 +70,12 @@ _SATURATION_LIMITS: Final = {
     "uncommitted_bytes": 4 * SATURATION_BYTES,
     "waiting_commands": 200,
 }
-#: Write loads as (sessions per client, body bytes, longest pause): one to saturate links, and one to show that writes
-#: still succeed.
+#: Write loads as (concurrent writers per client, body bytes, longest pause between writes in seconds). The first
+#: saturates slow links, and the second only shows that writes still succeed.
 _SATURATING_LOAD: Final = (4, 8_000, 0.2)
 _LIGHT_LOAD: Final = (1, 100, 1.0)
-#: Number of machines that are not members at first. Their names sort first, so among equally up-to-date nodes a leader
-#: prefers the others.
+#: Number of spare machines, which are not members at first. They are named m1, m2, ... to sort before the members n1,
+#: n2, ...: a leader that hands over to one of several equally up-to-date nodes picks the last name, so not a spare.
 _SPARES: Final = 2
 
 
@@ -121,13 +121,14 @@ class Simulation:
         self.clients = NodeLoop(scheduler, true_clock, rng, self._unexpected)  # type: ignore[abstract]
         spares = [f"m{number}" for number in range(1, 1 + _SPARES)]
         self.nodes = {name: SimNode(self, name, folder / name) for name in (*self._names, *spares)}
-        # Half of the seeds begin with the newest machine version, the others with an earlier one.
+        # Half of the seeds begin with the newest version of the state machine's rules, the others with an earlier one.
         version = min(1 + int(2 * (VERSION_MAX - 1) * rng.random()), VERSION_MAX)
         # Runs with large bodies need the newest version, because nodes of early versions do not forward commands to the
         # leader.
         for name in self._names:
             self.nodes[name].version = VERSION_MAX if large else version
-        # With slow disks, several commands share a log entry, and the slowest node often lacks the last entry.
+        # Slow down the disks, the first node's most. Commands then pile up during a write, so that several share a log
+        # entry, and the first node often lacks the last entry.
         if large:
             for name in self._names:
                 self.nodes[name].device.seconds_min = 0.05 if name == self._names[0] else 0.01
@@ -186,11 +187,10 @@ class Simulation:
             self.run_check(self.checkers.at_rest, self._live_members())
 
     def _choose_minority(self, largest: bool) -> list[SimNode]:
-        """Choose voters to keep down, so that they are still a minority together with the voters that lost their data
-        and are not replaced yet.
+        """Choose voters that stay down for the final phase, as many as possible if `largest` is true.
 
-        During a membership change, they must be a minority both before and after the change, even if the leader has yet
-        to begin it.
+        Together with the voters that lost their data and are not replaced yet, they must be a minority. During a
+        membership change, that must hold both before and after the change, even if the leader has yet to begin it.
         """
         committed = self._known_configuration()
         leaving = {*self.nemesis.leaving, *(member.replaces for member in committed.members.values() if member.voter)}
@@ -414,7 +414,7 @@ class _ClientCluster:
 
 
 def _choose_profile(scheduler: Scheduler, options: Options) -> FaultProfile | None:
-    """Return the run's storm profile, or None for the default schedule of mixed faults."""
+    """Return the profile that restricts this run to a few kinds of fault, or None for the default mix of faults."""
     name = options.weather or choose_profile(scheduler.rng_for("weather"))
     return None if name == MIXED else FAULT_PROFILES[name]
 

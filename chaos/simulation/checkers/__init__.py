@@ -20,7 +20,8 @@ from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 __all__ = ["Checkers", "RecoveryChecker", "StabilityChecker", "Violation"]
 
-#: Compare a node's table digest once in this many applied entries.
+#: Each time a node has applied this many log entries, a hash of its state machine tables is compared with the hashes
+#: that other nodes had at the same index.
 _DIGEST_EVERY: Final = 128
 
 

@@ -1,8 +1,8 @@
-"""Checks that the proposing node, which applies a command's original object, applies the same as the nodes that decode
-it.
+"""Checks that encoding a command for the Raft log does not change it.
 
-Invariant: a command equals the result of encoding and decoding it, with the same types at every level, and nothing
-mutates it from its proposal until after it was applied.
+The node that proposes a command applies the original Python object, while the other nodes apply a decoded copy, so the
+two must be identical. Invariant: a command equals the result of encoding and decoding it, with the same types at every
+level, and nothing mutates it from its proposal until after it was applied.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ LogPosition = tuple[int, int]
 _AFTER_ALL: Final = 1 << 62
 #: Number of messages per queue and state that the final comparison reads. No run has more in one queue.
 _MESSAGES_MAX: Final = 1_000
-#: Commands that nodes and operators propose, so no client operation accounts for them.
+#: Commands that nodes and operators propose. They may appear in the log although no client sent them.
 _INTERNAL_COMMANDS: Final = (Expire, Incarnate, SetVersion, TakeDigest, Tick)
 
 
@@ -68,10 +68,11 @@ class LinearizabilityChecker:
         self._model_index = self._counted_index = 1
         self._model_results: dict[LogPosition, ModelResult] = {}
         self._sent: dict[bytes, _Attempts] = {}
-        #: The highest log position returned to any client so far, and the operation that returned it. Operations
-        #: invoked later must come after this floor.
+        #: (The highest log position returned to any client so far, the operation that returned it.) A log position is
+        #: (entry index, position of the command in the entry). Operations invoked later must have a higher position.
         self._floor: tuple[LogPosition, Op | None] = ((0, 0), None)
-        #: Id of a pending operation -> the value of `_floor` when the operation was invoked.
+        #: Id of a pending operation -> the highest log position that any client had seen when the operation was
+        #: invoked, and the operation that returned that position.
         self._floors: dict[int, tuple[LogPosition, Op | None]] = {}
         #: Id of a pending read -> the lowest applied index that the read may see.
         self._read_min_indexes: dict[int, int] = {}
@@ -103,8 +104,11 @@ class LinearizabilityChecker:
             self._check_count(op.command, sent)
 
     def advance(self) -> None:
-        """Count the commands of newly committed entries, and advance the model as far as no pending read needs an older
-        state.
+        """Check that clients sent the commands of newly committed entries, and apply those entries to the reference
+        model.
+
+        The model stops at the oldest log index that a pending read may still see, so that the read can be compared with
+        it.
         """
         while self._counted_index < self._history.known:
             self._counted_index += 1
@@ -271,7 +275,7 @@ class LinearizabilityChecker:
         self._raise_floor((index, _AFTER_ALL), op)
         if index == self._model_index:
             self._check_read(op)
-        else:  # The model is behind this index, because it waits for other pending reads. Check this read later.
+        else:  # The reference model has not applied the log up to this index yet, so check the read when it has.
             self._reads.setdefault(index, []).append(op)
 
     def _check_read(self, op: Op) -> None:

@@ -30,7 +30,7 @@ class RecoveryChecker:
         self._first_write: Op | None = None
         #: Node -> its best progress so far: (last log index on disk, received bytes of a snapshot).
         self._best_progress: dict[str, tuple[int, int]] = {}
-        #: The highest index that all nodes had applied. None before the first poll.
+        #: The highest log index that every node had applied at an earlier poll. None before the first poll.
         self._applied: int | None = None
 
     def returned(self, op: Op) -> None:
@@ -57,7 +57,8 @@ class RecoveryChecker:
     def _makes_progress(self, nodes: list[NodeView]) -> bool:
         """Return whether a lagging node received more data, or all nodes applied more entries.
 
-        The latter happens while the leader proposes entries on its own, for example for a throttled redrive.
+        Nodes can keep applying entries although the clients are idle, because the leader proposes some entries on its
+        own, for example to move dead letters back at a limited rate.
         """
         lowest_applied = min((node.applied_index for node in nodes), default=0)
         applied_more = self._first_write is not None and self._applied is not None and lowest_applied > self._applied

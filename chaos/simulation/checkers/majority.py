@@ -15,7 +15,9 @@ from raftq.chaos.simulation.history import History, NodeView, Op, Violation
 
 
 class _DiskState:
-    """A node's state at its last step: data folder, range of the log on disk, term and voters."""
+    """A node's state when the checker last saw it: which data folder it has, the first and last log index on its disk,
+    its term, and the voters that it knows.
+    """
 
     def __init__(self, view: NodeView) -> None:
         self.folder, self.first, self.durable = view.disk, view.first_index, view.durable_index
@@ -35,7 +37,7 @@ class MajorityChecker:
         self._reported_match: dict[tuple[int, str], int] = {}
         #: (term, candidate) -> the nodes that voted for the candidate.
         self._votes: dict[tuple[int, str], set[str]] = {}
-        #: Leader -> (its term, the highest commit index that was checked).
+        #: Node that is leader -> (its term, the highest commit index that was verified to be on a majority of disks).
         self._leading: dict[str, tuple[int, int]] = {}
 
     def started(self, view: NodeView) -> None:
@@ -67,7 +69,8 @@ class MajorityChecker:
         commit = view.commit_index
         entry = view.term_at(commit)
         stored_by = {node for node in {*voters, *before} if self._has_on_disk(node, commit, entry)}
-        # A node that reported the entry and lost its folder afterwards is the one failure that a majority tolerates.
+        # Also count a node that confirmed the entry to this leader and lost its data folder afterwards. The leader was
+        # right to count it, and Raft tolerates such a loss on a minority of nodes.
         stored_by |= {node for node in self._lost_folders if self._reported_match.get((view.term, node), 0) >= commit}
         what = f"{view.id}, leader of term {view.term}, committed entry {commit} of term {entry}"
         self._require_majority("committed on a majority", stored_by, voters, before, what)
@@ -98,7 +101,7 @@ class MajorityChecker:
         kind = message["type"]
         if kind == "append":
             self._check_sent_commit(self._raft.view(node))
-        if kind == "append_answer":  # Record the disk state now, because the node may crash before its step ends.
+        if kind == "append_answer":  # Record the disk state now, because the node may crash before `stepped` is called.
             self._disks[node] = _DiskState(self._raft.view(node))
             self._lost_folders.discard(node)
             term, match = message["term"], message["match"]
@@ -112,9 +115,9 @@ class MajorityChecker:
             self._record_vote(message["asked"], target, node)
 
     def _check_sent_commit(self, view: NodeView) -> None:
-        """Check the commit index that a leader sends to followers.
+        """Check that the commit index that a leader is sending to followers is on the disks of a majority.
 
-        The send may happen within a step or between two steps.
+        The leader may send it in the middle of an iteration of its replication loop, before `stepped` has checked it.
         """
         led_term, checked_commit = self._leading.get(view.id, (0, 0))
         if view.role == "leader" and led_term == view.term and view.commit_index > checked_commit:

@@ -19,8 +19,8 @@ class MembershipChecker:
 
     def __init__(self, raft: RaftChecker, history: History) -> None:
         self._raft, self._history = raft, history
-        #: Node -> the last pair that was compared: (index, term) of the newest configuration in its log, and its active
-        #: configuration.
+        #: Cache that avoids repeating a comparison. Node -> ((index, term) of the newest configuration entry in its
+        #: log, the configuration that the node was using), as of the last time that the two were found equal.
         self._compared: dict[str, tuple[tuple[int, int], Configuration]] = {}
         #: Log indexes of the committed configuration entries, up to the index `_scanned`.
         self._committed: list[int] = []
@@ -67,7 +67,8 @@ class MembershipChecker:
         """Check the leader's uncommitted membership changes: at most one, and only after an entry of its term is
         committed.
 
-        The commit index only grows, so a change beyond it was also uncommitted when the next change was made.
+        Checking after the fact is valid because the commit index only grows: an entry that is uncommitted now was also
+        uncommitted when the leader made its change.
         """
         term, commit = view.term, view.commit_index
         uncommitted = [

@@ -1,6 +1,7 @@
-"""Checks Raft's safety properties (Ongaro's thesis, figure 3.2) at every step of every node.
+"""Checks Raft's safety properties (Ongaro's thesis, figure 3.2) after each step of each node, that is, after each
+iteration of its replication loop and each disk commit.
 
-Each step examines only what changed since the previous step: the end of the log, the commit index and the applied
+Each check examines only what changed since the previous step: the end of the log, the commit index and the applied
 index. The whole log is read when a node starts, and at the end of the run.
 
 There is one leader per term, one entry per (index, term) with the same entries before it, and one command per applied
@@ -37,7 +38,8 @@ class _NodeState:
         self.first = view.first_index
         #: The node's entries up to this index were compared with the committed log in `History`.
         self.compared = 0
-        #: First index of the node's log when its first entry was last compared with the committed log.
+        #: The index at which the node's log began when the checker last compared the log's first entry with the
+        #: committed log. That comparison is repeated only when the first index changes.
         self.compared_first = 0
         #: `end`: (last index, last term) of the node's log. `terms`: index -> term of each entry seen in that log.
         self.end = (0, 0)
@@ -49,7 +51,7 @@ class _NodeState:
         self.sent_term = 0
         #: The highest (term, match index) that the node has acknowledged to the leader of that term.
         self.acknowledged = (0, 0)
-        #: The term in which the node was leader at the previous step, or 0 if it was not leader.
+        #: The term in which the node was leader when the checker last examined it, or 0 if it was not leader.
         self.led_term = 0
 
 
@@ -57,7 +59,7 @@ class RaftChecker:
     def __init__(self, history: History) -> None:
         self._history = history
         self._nodes: dict[str, _NodeState] = {}
-        #: Term -> (node, incarnation) of the leader of that term.
+        #: Term -> (name of that term's leader, a number that identifies which start of the node's process it was).
         self._leaders: dict[int, tuple[str, int]] = {}
         self._entries: dict[tuple[int, int], _FirstCopy] = {}
 
@@ -183,7 +185,8 @@ class RaftChecker:
 
     def term_at(self, view: NodeView, index: int) -> int | None:
         """Return the term of an entry in the node's log, without reading the log if that entry was compared before."""
-        # The first entry of the log may be a placeholder for a snapshot, so never use its cached term.
+        # Installing a snapshot replaces the log's first entry with a placeholder, whose term may differ from the cached
+        # one. So always read that entry's term from the log.
         compared = view.first_index < index <= view.last_index
         cached_term = self._nodes[view.id].terms.get(index) if compared else None
         return view.term_at(index) if cached_term is None else cached_term
@@ -314,9 +317,10 @@ class RaftChecker:
 
     @staticmethod
     def _installed_snapshot(view: NodeView, state: _NodeState) -> bool:
-        """Return whether the node has installed a snapshot.
+        """Return whether the node has installed a snapshot since the checker last examined it.
 
-        Nothing else moves the log's first index so close to the applied index.
+        That is the case if its log now begins after the last index that it was seen to apply, or has just moved up to
+        that index. Normal log compaction never goes that far.
         """
         first = view.first_index
         return first > state.applied or (first == state.applied and first != state.first)

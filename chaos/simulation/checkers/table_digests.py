@@ -68,9 +68,10 @@ class Digests:
 
 
 def check_final_tables(history: History, digests: Digests, nodes: list[NodeView]) -> View:
-    """Audit the tables of every node, and compare them with a replay of the whole committed log.
+    """Check the internal consistency of every node's state machine tables, and compare them with a replay of the whole
+    committed log.
 
-    Return the final state.
+    Return a read-only view of the state after that replay.
     """
     for node in nodes:
         _audit(node.id, node.tables())
