@@ -1,9 +1,9 @@
 """Handlers for the control commands of the replication engine: `SetVersion`, `TakeDigest` and `Incarnate`.
 
-`Incarnate` begins a new incarnation of the cluster, after a restore or a forced recovery. The remaining log may lack
-leases that workers still hold, with receipts and with fencing tokens in their own stores. Invariant: each new lease id
-is higher than any id issued before, by this cluster or by another cluster from the same log or backup. So an old
-receipt never settles a message, and fences still increase.
+`Incarnate` is applied when a cluster restarts from a backup or by a forced recovery. Each such restart begins a new
+"incarnation" of the cluster. The remaining log may lack leases that workers still hold, with receipts and with fencing
+tokens in their own stores. Invariant: each new lease id is higher than any id issued before, by this cluster or by
+another cluster from the same log or backup. So an old receipt never settles a message, and fences still increase.
 """
 
 from __future__ import annotations
@@ -17,10 +17,11 @@ from raftq.queues.state import State
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
-#: Minimum number of lease ids that each incarnation skips. So the ids of incarnation n start above n << 32.
+#: Minimum number of lease ids that each restore or forced recovery skips. So after n of them, ids start above n << 32.
 IDS_SKIPPED = 1 << 32
-#: Cap on the wall time from which ids are derived: the year 2109. Lease ids must stay below 1 << 53 to be exact in
-#: JSON. The clock uses half of that range, which leaves room for a million incarnations.
+#: Cap on the wall time (the year 2109) from which lease ids are derived after a restore or forced recovery. Ids must
+#: stay below 2**53 to be exact in JSON. An id derived from the clock is milliseconds * 1024, so at most 2**52. Each
+#: restore skips at least 2**32 ids, so the remaining 2**52 ids are enough for about a million restores.
 _WALL_MS_MAX = 1 << 42
 
 
@@ -36,7 +37,7 @@ class VersionSet(Reply, tag=8):
 
 
 class Incarnated(Reply, tag=9):
-    #: Number of incarnations, including this one.
+    #: Number of restores and forced recoveries that the cluster has had, including this one.
     incarnation: int
     #: Number of messages that were leased and are ready again.
     released: int
@@ -68,7 +69,11 @@ def set_version(state: State, _meta: Meta, command: SetVersion) -> tuple[Version
 
 @handles(Incarnate)
 def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated, list[Effect]]:
-    """Release all leases in one step, however many there are: the cluster serves no client before this command."""
+    """End all leases after a restore or forced recovery, and make lease ids skip ahead.
+
+    This is done at once, however many leases there are. It delays nobody, because the cluster serves no client before
+    this command.
+    """
     ready: dict[int, tuple[QueueRecord, int]] = {}
     released = 0
     for key, value in state.txn.scan(keys.LEASE, keys.LEASE + b"\xff"):
@@ -95,9 +100,10 @@ def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated
 
 
 def first_unused_id(last_lease: int, wall_ms: int) -> int:
-    """Return the id from which new leases continue after a restore.
+    """Return the id from which new leases continue after a restore. It must exceed all ids issued since the backup.
 
-    It is higher than any id issued since the backup, because no cluster issues 1,024 leases per millisecond. Even with
-    wrong clocks, it is higher if fewer than `IDS_SKIPPED` leases were issued since the backup.
+    The id is the larger of two values. The wall time in milliseconds times 1,024 is high enough, because no cluster
+    issues 1,024 leases per millisecond. If the clocks are wrong, the last known id plus `IDS_SKIPPED` is still high
+    enough, provided that fewer leases than that were issued since the backup.
     """
     return max(last_lease + IDS_SKIPPED, min(wall_ms, _WALL_MS_MAX) << 10)

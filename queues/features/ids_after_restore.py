@@ -32,13 +32,16 @@ from raftq.replication.state_machine import Meta
 ID_SKIP = table(b"\x88")
 
 QUEUE_NUMBERS_SKIPPED: Final = 1_000_000
-#: Queue numbers are never skipped beyond this value, because SNS sequence numbers have nine digits for the queue
-#: number. Message ids stay unique even then, through their sequence numbers.
+#: A restore does not advance queue numbers beyond this value, because the sequence numbers of the SNS API have only
+#: nine digits for the queue number. Message ids stay unique even then, because their sequence numbers still skip ahead.
 SKIPPED_QUEUE_NUMBER_MAX: Final = 500_000_000
 
 
 class SkipIds(QueueCommand, tag=68):
-    """From the next entry on, issue no message id that another cluster with the same history has issued."""
+    """Make message ids skip ahead from the next log entry on, after a restore or a forced recovery.
+
+    This avoids the ids that the lost cluster, or another cluster restored from the same backup, has issued.
+    """
 
     since = 11
     feature_name = "Restores"
@@ -75,7 +78,11 @@ class IdSkips(Feature):
         self._put(IdSkipRecord(self._state.queues.first_number, pending=True))
 
     def skip(self, meta: Meta) -> None:
-        """Skip ahead in all queues in one step, however many there are: the cluster has not served a write yet."""
+        """Advance the sequence numbers of all queues, and the counters of queue numbers and lease ids.
+
+        This is done at once, however many queues there are. That is acceptable because the restored cluster has not
+        served a write yet.
+        """
         cluster, queues = self._state.cluster, self._state.queues
         numbers = [keys.queue_of(key) for key, _ in self._state.txn.scan(keys.QUEUE, keys.QUEUE + b"\xff")]
         existing = [queue for queue in map(queues.by_number, numbers) if queue is not None]
@@ -89,7 +96,9 @@ class IdSkips(Feature):
             queues.mark_changed(queue)
         if cluster.last_queue + QUEUE_NUMBERS_SKIPPED <= SKIPPED_QUEUE_NUMBER_MAX:
             cluster.last_queue += QUEUE_NUMBERS_SKIPPED
-        cluster.last_lease = max(cluster.last_lease, by_clock)  # `Incarnate` may have known only the time of the backup
+        # The earlier `Incarnate` command also advances lease ids by the clock, but it may have had only the time of the
+        # backup.
+        cluster.last_lease = max(cluster.last_lease, by_clock)
         self._put(IdSkipRecord(first_number))
 
 
@@ -105,8 +114,9 @@ class IdSkipReads(Reads):
     __slots__ = ()
 
     def skipped_numbers(self) -> int:
-        """Return an offset to add to another counter, such as the log index, so that its values are not repeated after
-        a restore.
+        """Return how far sequence numbers were advanced by restores, or 0 if there was none.
+
+        Add it to another counter, such as the log index, so that the counter's values are not repeated after a restore.
         """
         return self._state.queues.first_number - 1
 

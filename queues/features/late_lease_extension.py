@@ -22,8 +22,9 @@ from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord, WorkerL
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Placeholder for the message of a settled slot in a recreated lease. It matches no real message: no message has this
-#: sequence number, and a leased message has at least one delivery.
+#: Placeholder in a lease record that was recreated after it expired, for the lease's other messages, which are no
+#: longer known. It matches no real message: no message has this sequence number, and a leased message has at least one
+#: delivery.
 _UNKNOWN: Final = MessageRange(0, 0, False, 0, keys.NUMBER_MAX - 1, 1, 0, 0, 0)
 
 
@@ -41,7 +42,7 @@ class ExtendLate(Extend, tag=58):
 
     since = 10
     retry_of = Extend
-    #: For each item of `leases`, the message that each of its slots held.
+    #: For each item of `leases`, the message that each of its receipts was issued for.
     messages: list[list[DeliveredMessage]] = []
     #: Name of the worker, as in `LeaseBy`.
     worker: str = ""
@@ -108,9 +109,10 @@ def _is_ready(state: State, queue: QueueRecord, message: DeliveredMessage) -> bo
 def _ranges_with_message(
     state: State, queue: QueueRecord, lease: LeaseRecord, slot: int, message: DeliveredMessage
 ) -> list[MessageRange] | None:
-    """Remove the message from the ready messages, and return the lease's ranges with the message at `slot`.
+    """Take the message out of the queue's ready messages, and return the lease's list of messages with it inserted at
+    index `slot`.
 
-    Return None if that slot belongs to another message.
+    Return None, and change nothing, if the lease has another message at that index.
     """
     before: list[MessageRange] = []
     after: list[MessageRange] = []

@@ -36,7 +36,8 @@ from raftq.replication.state_machine import Meta
 #: Table: (queue, priority, sequence number) -> HistoryRecord of a live message that had an unsuccessful attempt, was
 #: moved, or was cancelled.
 HISTORY = table(b"S", cleanup_order=47)
-#: Table: a message's earlier (queue, priority, sequence number) -> its current key in HISTORY, without the table byte.
+#: Table that finds a message after it was dead-lettered or redriven: its earlier (queue, priority, sequence number) ->
+#: its current key in HISTORY, without the leading byte that identifies the table.
 MOVED = table(b"X", cleanup_order=48)
 #: Table: (queue, priority, first sequence number) -> FinishedHistoryRecord, the history of finished messages.
 FINISHED_HISTORY = table(b"9", cleanup_order=49)
@@ -94,7 +95,8 @@ class FinishedHistoryRecord(msgspec.Struct, array_like=True, gc=False):
     enqueued_at_ms: int
     sender: str | None
     history: HistoryRecord
-    #: Queue key and position at which the message finished, if this record is stored under another position.
+    #: Queue key and position at which the message finished. Set only if the message had moved there (as a dead letter
+    #: or by a redrive), and this record is stored under its original position.
     final_position: tuple[str, MessagePosition] | None = None
 
 
@@ -102,7 +104,8 @@ class CancelMessageBy(CancelMessage, tag=50):
     """A cancellation that records in the message's history who cancelled it."""
 
     since = VERSION
-    #: Empty, so that an older cluster gets `CancelMessage` instead of an error.
+    #: An empty name makes a cluster that is not upgraded yet fall back to `CancelMessage`, instead of returning an
+    #: error.
     feature_name = ""
     by: str = ""
 
@@ -118,8 +121,8 @@ class MessageHistory(Feature):
         self._queues = set(queues_in(state.txn, HISTORY))
         #: The history entry of the `CancelMessageBy` command that is being applied, if any.
         self.cancel: Cancel | None = None
-        #: Cache of the last lookup of a lease: (command and lease id, worker, start time of the lease). A lease may
-        #: have 1,000 ranges, and must not be decoded again for each.
+        #: Cache of the last lookup of a lease: ((log index, command index, queue number, lease id), worker, start time
+        #: of the lease). One command may ask for the same lease 1,000 times, and must not decode it each time.
         self._worker: tuple[tuple[int, ...], str | None, int | None] = (), None, None
         state.component(Results).listeners.append(self)
 
@@ -152,8 +155,8 @@ class MessageHistory(Feature):
         if self._state.cluster.version < VERSION:
             return
         attempt = self._attempt(meta, queue, lease_id, outcome, reason)
-        #: Encoded history before -> after this attempt. Most messages of a lease have the same history, or none, so
-        #: each is encoded once.
+        #: Cache: a message's encoded history (None if it has none) -> that history with this attempt added. Most
+        #: messages of a lease have the same history, so each distinct history is encoded only once.
         updated: dict[bytes | None, bytes] = {}
         for message_range in ranges:
             before = self._records_of_range(queue.number, message_range)

@@ -133,7 +133,8 @@ def apply_options(
     """Apply options to newly stored messages. Duplicates are skipped, and so are messages that a later message of the
     same command replaced.
 
-    `messages` comes from `Enqueued.messages`, in request order, with None for a message that was not stored.
+    `messages` has (queue number, priority, sequence number, is duplicate) for each message in request order, or None
+    for a message that was not stored.
     """
     replacing = any(part.replace_keys for part in parts)
     for option, indexes in [(decode(applied.option), applied.request_indexes) for applied in options]:

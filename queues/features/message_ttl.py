@@ -33,8 +33,9 @@ from raftq.replication.state_machine import Meta
 #: Table: (queue, priority, first sequence number) -> ExpirationRecord, for live messages with a TTL.
 EXPIRATION = table(b"G", cleanup_order=24)
 
-#: From this machine version on, each record uses `RECORD_COST` of an `Expire` step's budget in addition to its
-#: messages: 1,000 messages with different TTLs are far more work than 1,000 that share one record.
+#: From this machine version on, each expired TTL record costs `RECORD_COST` units of an `Expire` command's work budget,
+#: in addition to one unit per message. The reason is that 1,000 messages with different TTLs, and so 1,000 records, are
+#: far more work than 1,000 messages in one record.
 RECORD_COST_VERSION: Final = 11
 RECORD_COST: Final = 4
 #: From this machine version on, a message past its TTL does not become ready after a lease or a delay. In older
@@ -103,7 +104,7 @@ class MessageTtls(Feature):
     def _overlapping_records(
         self, queue: QueueRecord, message_range: MessageRange
     ) -> Iterator[tuple[bytes, ExpirationRecord, int]]:
-        """Yield each record that covers messages of the range, with its key and the number of messages covered."""
+        """Yield (key, record, count) for each TTL record that covers `count` of the messages in `message_range`."""
         first, end = message_range.first, message_range.first + message_range.count
         low = floor_key(self._txn, EXPIRATION, queue.number, message_range.priority, first)
         high = keys.position_key(EXPIRATION, queue.number, message_range.priority, end)
@@ -117,9 +118,10 @@ class MessageTtls(Feature):
 
     @override
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
-        """Set a timer for messages that become ready after their TTL has passed.
+        """Set a timer to discard messages that become ready after their TTL has passed.
 
-        See `bring_retention_forward` for why it is 1 ms later.
+        The timer is 1 ms ahead, so that one `Expire` command does not both requeue and discard them. See
+        `bring_retention_forward` for the reason.
         """
         for key, record, _ in self._overlapping_records(queue, message_range):
             if record.due_ms is None:

@@ -38,9 +38,10 @@ class PartitionSlice(NamedTuple):
 def split_by_partition(
     record: PartitionedRecord, parts: list[EnqueuePart], turn: int
 ) -> tuple[list[PartitionSlice], bool]:
-    """Split the messages by partition.
+    """Split the messages by partition, according to their group key, replace key or dedup id.
 
-    Also return whether any message has no key, and so went to the round-robin partition `turn`.
+    Messages without any of these go to the partition with the index `turn`. Return the messages of each partition, and
+    whether `turn` was used.
     """
     found: dict[int, PartitionSlice] = {}
     before, used_round_robin = 0, False
@@ -85,7 +86,9 @@ def enqueue(state: State, meta: Meta, command: Enqueue) -> tuple[Enqueued | Refu
 
 
 def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | Refused, list[Effect]]:
-    """Apply a transaction, with the operations on partitioned names translated to operations on their partitions."""
+    """Apply a transaction, after translating its operations on partitioned queues into operations on
+    their partitions.
+    """
     turns: dict[str, int] = {}
     translations = [_translate(state, operation, turns) for operation in command.operations]
     operations = [operation for translation in translations for operation in translation.operations]
@@ -108,9 +111,9 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
 
 
 def queue_of(state: State, key: str, part: EnqueuePart) -> str:
-    """Return the key of the queue or partition for a part with a single message.
+    """Return the key of the queue that receives the single message in `part`: `key` itself, or one of its partitions.
 
-    For a message without a key, this advances the round-robin cursor, as an enqueue does.
+    For a message without a routing key, this advances the round-robin cursor, as an enqueue does.
     """
     record = state.component(Partitions).get(key)
     if record is None:
@@ -126,15 +129,16 @@ class _Translation(NamedTuple):
     """The per-partition operations that replace one operation of a transaction."""
 
     operations: list[Operation]
-    #: For an enqueue into a partitioned name: the messages that each item of `operations` enqueues.
+    #: For an enqueue into a partitioned queue: the messages that each item of `operations` enqueues.
     slices: Sequence[PartitionSlice] = ()
 
 
 def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Translation:
-    """Translate an operation on a partitioned name into operations on partitions. Other operations are returned
+    """Translate an operation on a partitioned queue into operations on its partitions. Other operations are returned
     unchanged.
 
-    `turns` maps each name that received messages without keys to its next round-robin partition, and is updated.
+    Messages without a routing key are assigned round robin. `turns` maps each partitioned queue to the partition that
+    is next, and is updated.
     """
     record = state.component(Partitions).get(operation.queue)
     if record is None:
@@ -143,7 +147,7 @@ def _translate(state: State, operation: Operation, turns: dict[str, int]) -> _Tr
         key = record.partition(state.queues.by_number(operation.queue_number))
         return _Translation([replace(operation, queue=key)])
     if 0 in count_per_part(operation.parts):
-        # malformed: the transaction will refuse it
+        # The enqueue is malformed. Pass it to any partition, so that the transaction's validation refuses it.
         return _Translation([replace(operation, queue=record.partitions[0])])
     turn = turns.get(record.key, record.next_enqueue_partition)
     found, used_round_robin = split_by_partition(record, operation.parts, turn)
@@ -193,7 +197,7 @@ def _merge_replies(
 def _merge_enqueue_replies(
     state: State, enqueue: Enqueue, found: Sequence[PartitionSlice], replies: list[Enqueued]
 ) -> Enqueued:
-    """Merge the replies of the partitions into one reply to the enqueue into the partitioned name."""
+    """Merge the replies of the partitions into one reply to the original enqueue into the partitioned queue."""
     messages: dict[int, tuple[int, int, int, bool]] = {}
     for partition_slice, reply in zip(found, replies, strict=True):
         messages.update(zip(partition_slice.request_indexes, reply.messages(), strict=True))

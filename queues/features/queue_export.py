@@ -205,5 +205,6 @@ class CopyReads(Reads):
         if value is None:  # the batch failed and was deleted
             return [], None
         record, (_, name) = decode_batch(value), self._state.component(Batches).named_batch(parts.batch)
-        # A message with `then` has an unnamed batch of its own, which represents the message in a named batch.
+        # A message with follow-ups (`then`) is tracked as an unnamed batch of its own, which stores them. The
+        # follow-ups of a named batch belong to the whole batch, and not to this message.
         return [] if record.key else record.then, name or None

@@ -37,7 +37,8 @@ REDRIVE_HISTORY = table(b"Z", cleanup_order=55)
 HISTORY_MAX = 9
 HISTORY_VERSION = 10
 
-#: Maximum number of messages that one step of a redrive scans, and their maximum size. The first message may be larger.
+#: A redrive works in bounded steps. These are the maximum number of messages that one step scans, and their maximum
+#: total size. A step always scans its first message, however large.
 SCANNED_MAX = 500
 SCANNED_BYTES_MAX = 1024 * 1024
 #: The reason that is recorded when a message leaves its queue by a redrive.
@@ -102,7 +103,7 @@ class RedriveRecord(msgspec.Struct, array_like=True, gc=False):
     command: Redrive
     #: Wall time at which the redrive started.
     begun_ms: int
-    #: The redrive covers only messages with lower sequence numbers, which existed when it started.
+    #: The redrive covers only messages whose sequence number is below this value: those that existed when it started.
     number_max: int
     #: Number of ready messages when the redrive started.
     ready: int
@@ -189,8 +190,9 @@ def validate_target(state: State, queue: QueueRecord, target: str | None) -> Ref
 
 
 def target_of(state: State, queue: QueueRecord, dead: DeadLetter | None, requested: str | None) -> QueueRecord | None:
-    """Return the queue that receives a redriven message: the requested queue, or else the queue that the message came
-    from. Return None if that queue does not exist, or already contains the message.
+    """Return the queue that receives a redriven message: `requested`, or else the queue that dead-lettered the message.
+
+    Return None if that queue does not exist, or is the queue that the message is in now.
     """
     origin = None if dead is None else dead.queue
     key = origin if requested is None else requested
@@ -320,10 +322,10 @@ class RedriveStep:
         _put(state, queue, record, self._next_ms(moved))
 
     def _next_ms(self, moved: int) -> int:
-        """Return when the next step is due.
+        """Return the wall time at which the redrive moves its next messages.
 
-        With a rate limit, the pause counts from the time at which this step was due, so that delays do not lower the
-        rate.
+        With a rate limit, the pause counts from the time at which the current step was due, and not from when it ran.
+        So a step that runs late does not lower the average rate.
         """
         now_ms, due_ms, per_second = self._meta.wall_ms, self._record.due_ms, self._record.command.per_second
         if per_second is None or not moved or due_ms is None:
@@ -370,9 +372,9 @@ def prepare_redrive(state: State, meta: Meta, queue: QueueRecord, message: Peeke
 
 
 def _on_step_due(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-    """Handle a redrive's timer: do one step.
+    """Handle a redrive's timer: scan and move a bounded number of messages, and set the timer again.
 
-    The next step is scheduled for later, unless the redrive is behind its rate.
+    The timer is set to a later time, unless a rate-limited redrive has fallen behind and must catch up.
     """
     redrive_step = RedriveStep(step.state, step.meta, queue, step.budget)
     for changed in (queue, *redrive_step.targets):

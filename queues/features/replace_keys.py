@@ -27,8 +27,8 @@ NEWEST = table(b"k", cleanup_order=12)
 
 #: Stored instead of a message's replace key once a newer message with the same key exists.
 _SUPERSEDED = b""
-#: What `mark_new_messages` attaches to a new message: its replace key, and its index in the enqueue, which ensures that
-#: no two such messages share a block.
+#: The label that `mark_new_messages` attaches to a new message: (replace key, index in the enqueue). Only messages with
+#: equal labels are stored in one record, so the index gives each such message a record of its own.
 _Mark = tuple[str, int]
 
 

@@ -43,15 +43,16 @@ OUTCOME = table(b"F", cleanup_order=21)
 
 #: The results of several messages share a record up to this total size.
 _RECORD_BYTES_TARGET: Final = 4096
-#: Minimum interval between checks of an outcome that is retained beyond its expiry because its message is still live in
-#: another queue.
+#: An expired outcome is kept while its message is still live in another queue, for example as a dead letter. This is
+#: the minimum interval between checks whether that message is gone.
 _RECHECK_MS: Final = 60_000
 #: Placeholder for a result that was dropped because it was too large while a disk was almost full. It is not valid
 #: JSON.
 NO_ROOM: Final = b"-"
 #: Maximum size of a result that is still stored while a disk is almost full: enough for a number or a boolean.
 _TINY_BYTES_MAX: Final = 8
-#: An ack up to this size is accepted while a disk is almost full. It can have 1,000 receipts, but only small results.
+#: An ack command up to this encoded size is accepted while a disk is almost full. That is enough for 1,000 receipts,
+#: but only with small results.
 SMALL_BYTES_MAX: Final = 16 * 1024
 
 #: From this machine version on, dead letters and redriven messages keep their progress.
@@ -69,7 +70,7 @@ class AckWithResults(Ack, tag=39):
 
     since = 9
     retry_of = Ack
-    #: For each item of `leases`, the result of each slot as JSON text. An empty text means no result.
+    #: For each item of `leases`, the result for each of its receipts, as JSON text. An empty text means no result.
     results: list[list[bytes]] = []
 
     @override
@@ -78,9 +79,10 @@ class AckWithResults(Ack, tag=39):
         return len(records.encode(self)) > SMALL_BYTES_MAX
 
     def without_large_results(self) -> AckWithResults:
-        """Return a copy with large results replaced by `NO_ROOM`.
+        """Return a copy with large results replaced by the placeholder `NO_ROOM`.
 
-        Nodes accept it while a disk is almost full, so the jobs are not repeated.
+        Nodes accept this smaller ack even while a disk is almost full. The large results are dropped, but the jobs are
+        acked and do not run again.
         """
         small = [[result if len(result) <= _TINY_BYTES_MAX else NO_ROOM for result in texts] for texts in self.results]
         return AckWithResults(self.queue, self.queue_number, self.leases, self.request, small)
@@ -96,7 +98,7 @@ class ExtendAndReport(Extend, tag=40):
 
 
 class Extended(Settled, tag=25):
-    #: For each `Slots` of the command, one byte per slot: 1 if its message was cancelled. The list is empty if no
+    #: For each lease in the command, one byte per receipt: 1 if its message was cancelled. The list is empty if no
     #: message was.
     cancelled: list[bytes] = []
 
@@ -216,7 +218,8 @@ class Results(Feature):
         self.queues = set(queues_in(state.txn, JOB))
         #: Messages whose outcome was stored since the last call of `Machine.take_completed`.
         self.completed: list[CompletedRange] = []
-        #: The results carried by the ack that is being applied: lease id -> slot -> JSON text.
+        #: The results carried by the ack that is being applied: lease id -> index of a message in the lease -> JSON
+        #: text.
         self.pending_results: dict[int, dict[int, bytes]] = {}
         self.listeners: list[OutcomeListener] = []
 
@@ -299,7 +302,11 @@ class Results(Feature):
         return job.original_position
 
     def results_of_slots(self, lease_id: int, slots: int) -> Sequence[bytes]:
-        """Return the results that the current ack carries for these slots, or an empty sequence if it has none."""
+        """Return the results that the current ack carries for some messages of a lease, or an empty sequence if it has
+        none.
+
+        `slots` is a bitmap of the messages' indexes in the lease.
+        """
         texts = self.pending_results.get(lease_id)
         if not texts:
             return ()
@@ -343,7 +350,9 @@ class Results(Feature):
                 count = 1 if is_dead_letter else 1 + len(others)
                 for number in (
                     (first, *others) if is_dead_letter else (first,)
-                ):  # one record per dead letter, because each will store its own new position
+                    # One record per dead letter, because each record will store where its message is in the dead-letter
+                    # queue.
+                ):
                     position = queue.number, message_range.priority, number
                     self._store_outcome(meta, position, keep_ms, _dead_outcome(count, reason, nack_reason))
                     if not is_dead_letter:
@@ -435,7 +444,8 @@ class Results(Feature):
         """
         key = keys.position_key(OUTCOME, *first)
         value = self._txn.get(key)
-        if value is None:  # no outcome is stored yet: the message was redriven without being dead
+        # No outcome is stored yet, because the message was redriven without having been dead-lettered.
+        if value is None:
             queue = self._state.queues.by_number(first[0])
             keep_ms = None if queue is None else self._retention_ms.get(queue.key)
             if keep_ms is None:
@@ -451,7 +461,8 @@ class Results(Feature):
     def on_outcome_due(self, step: ExpiryStep, key: bytes) -> None:
         """Delete an expired outcome record, unless its message is still live in another queue.
 
-        In that case check again when the record is twice as old, so that a million old dead letters cost little.
+        In that case, check again when the record is twice as old. With this exponential backoff, even many old dead
+        letters cause few checks.
         """
         meta, value = step.meta, self._txn.get(key)
         assert value is not None, key
@@ -523,7 +534,7 @@ def extend(state: State, meta: Meta, command: ExtendAndReport) -> tuple[Settled 
 def _store_progress(state: State, queue: QueueRecord, receipts: Slots, results: bytes, progress: bytes) -> bytes:
     """Store the progress of the messages whose lease was extended.
 
-    Return one byte per slot: 1 if its message was cancelled.
+    Return one byte per receipt: 1 if its message was cancelled.
     """
     lease, jobs = leases.find(state, queue, queue.number, receipts.lease_id), state.component(Results)
     held = records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)) if lease else ()

@@ -77,7 +77,11 @@ class Transact(QueueCommand, tag=18):
 
     @override
     def request_scope(self, state: State) -> tuple[int, str] | None:
-        """Cache the reply under the queue number 0, which no queue has, scoped by namespace."""
+        """Return (queue number, id) under which the reply is cached for retries, or None without a request id.
+
+        A transaction belongs to no single queue, so it uses the queue number 0, which no queue has. The id includes the
+        namespace, so that the request ids of different namespaces do not collide.
+        """
         return None if self.request is None else (0, f"{self.namespace}\0{self.request.id}")
 
 
@@ -126,8 +130,8 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
     if failures:
         state.open_leases.clear()
         return Transacted([], failures), []
-    # Create queues first: otherwise an operation could create a dead-letter queue that uses up the limit on the number
-    # of queues.
+    # Create the missing queues first. Otherwise an earlier operation could create a dead-letter queue and reach the
+    # limit on the number of queues, and a validated enqueue would then fail.
     for key in validator.created:
         if state.queues.create(key, DEFAULTS, meta.index) is None:
             raise_invariant_broken(f"no room for queue {key} in a transaction that was checked")
@@ -141,8 +145,8 @@ def transact(state: State, meta: Meta, command: Transact) -> tuple[Transacted | 
             reply, more = HANDLERS[type(operation)](state, meta, operation)
             if not isinstance(reply, Settled) or any(map(any, reply.results)):
                 raise_invariant_broken(f"{operation} of a transaction that was checked: {reply}")
-            # Keep only the effects for dead-letter queues here. Effects for the queues that the operations name are
-            # added at the end.
+            # Keep only the effects (wake-ups of long polls) for dead-letter queues here. Those for the queues that the
+            # operations name are added at the end.
             effects.update({effect.queue: effect for effect in more if effect.queue not in ready})
     for lease_key, lease in state.open_leases.items():
         state.txn.put(lease_key, records.encode(lease))
@@ -172,7 +176,8 @@ class _Validator:
     def __init__(self, state: State, meta: Meta) -> None:
         self._state = state
         self._meta = meta
-        #: Slots that earlier operations have named: (queue number, lease id) -> bitmap.
+        #: Leased messages that earlier operations have already named: (queue number, lease id) -> bitmap of their
+        #: indexes in the lease.
         self._seen_slots: dict[tuple[int, int], int] = {}
         #: Size of the messages that will be dead-lettered.
         self._dead_bytes = 0
@@ -224,8 +229,8 @@ class _Validator:
         return None
 
     def _validate_receipts(self, operation: Ack | Nack | Release | Reject, receipts: Slots) -> bytes:
-        """Return one result byte per slot: GONE if the slot holds no message or was already named in this transaction,
-        else DONE.
+        """Return one result byte per receipt: GONE if the receipt no longer holds its message or was already named in
+        this transaction, else DONE.
         """
         queue = self._state.queues.get_flushed(operation.queue)
         assert queue is not None, operation.queue

@@ -34,7 +34,8 @@ HELD_ID = table(b"Q", cleanup_order=25)
 #: In commands, the dedup ids of unique jobs begin with this prefix. It consists of two Unicode noncharacters.
 HELD_PREFIX: Final = "\uffff\ufdd0"
 PREFIXES: Final[dict[DedupUntil, str]] = {"done": f"{HELD_PREFIX}d", "leased": f"{HELD_PREFIX}l"}
-#: Delay before the first check whether a message is gone. Each later check comes when the message's age has doubled.
+#: Delay before the first check whether a unique job's message is gone, so that its dedup id record can be deleted. Each
+#: later check comes when the message's age has doubled.
 CHECK_DELAY_MS: Final = 60_000
 
 

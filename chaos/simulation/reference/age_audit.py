@@ -18,10 +18,10 @@ def positions_in_bitmap(priority: int, first: int, bits: int) -> list[_Position]
 
 
 def check(txn: Tables, queue: QueueRecord, enqueued_ms: dict[_Position, int], ready: set[_Position]) -> int | None:
-    """Check one queue's DELAY_END and AGE records, and return the time from which its oldest ready message's age
-    counts.
+    """Check one queue's age records (the tables DELAY_END and AGE). Raises InvariantBroken.
 
-    `enqueued_ms` has the enqueue time of every live message.
+    Return the time from which the age of the oldest ready message counts, or None if no message is ready. `enqueued_ms`
+    has the enqueue time of every live message.
     """
     ended_ms: dict[_Position, int] = {}
     for key, value in txn.scan(

@@ -1,7 +1,7 @@
-"""Audits the tables of batch workflows.
+"""Audits the tables of batch workflows, in which many jobs (the parts) complete together.
 
-Every unfinished part of a batch must either be exactly one live message, or be reserved as a follow-up of another
-batch.
+Every unfinished part must be exactly one live message, or be reserved for a follow-up message that another batch will
+send when it completes.
 """
 
 from __future__ import annotations
@@ -52,8 +52,9 @@ def expected_timers(txn: Tables) -> Iterator[tuple[int, bytes]]:
 def check(txn: Tables, live: Mapping[int, Iterable[tuple[int, int]]], *, from_version_10: bool) -> None:
     """Check all batch tables. Raises InvariantBroken.
 
-    `live` maps each queue number to the positions of the queue's live messages. For `from_version_10`, see
-    `table_audit.check`.
+    `live` maps each queue number to the (priority, sequence number) of the queue's live messages. With
+    `from_version_10`, accept wrong dead-letter counts in a batch that is being deleted, which machine version 10 can
+    leave behind.
     """
     batches = {int.from_bytes(key[1:], "big"): batch for key, batch in _table(txn, BATCH, decode_batch)}
     running = {number: batch for number, batch in batches.items() if batch.ended_ms is None}
@@ -114,7 +115,9 @@ def _is_being_forgotten(batch: BatchRecord, now_ms: int) -> bool:
 
 
 def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
-    """Check the table PART_QUEUES: only named batches have a record, and it lists the queue of each of their parts."""
+    """Check the table PART_QUEUES: only named batches have a record, and a batch's record lists every queue that
+    contains one of the batch's messages.
+    """
     found = _table(txn, queues_with_parts.PART_QUEUES, queues_with_parts.decode)
     listed = {int.from_bytes(key[1:], "big"): queues for key, queues in found}
     for number, queues in listed.items():
@@ -131,8 +134,10 @@ def _check_part_queues(txn: Tables, batches: Mapping[int, BatchRecord]) -> None:
 
 
 def _future_parts(batches: Iterable[BatchRecord]) -> Iterator[int]:
-    """Yield the batch number of each part that is an unsent follow-up, or that is represented by an unnamed batch (a
-    chain step).
+    """Yield a batch number for each unfinished job of a batch that the table PARTS does not list under that batch.
+
+    Such a job is either a follow-up message that is not sent yet, or a step of a chain, which is tracked as an unnamed
+    batch of its own.
     """
     for batch in batches:
         if batch.parent is not None:

@@ -45,22 +45,27 @@ class BatchPart:
 
     @property
     def named_part(self) -> BatchPart:
-        """Return the part of a named batch that this chain step represents, or this part itself if there is none."""
+        """Return this job's membership in a named batch.
+
+        A step of a chain is tracked in an unnamed batch of its own, and may also belong to a named batch. Return that
+        second membership if there is one, and otherwise `self`.
+        """
         return self.batch.parent_part or self
 
     def delivery_fields(self) -> tuple[str | None, bool]:
         """Return the fields `batch` and `drops_result` of the message's `Delivery`.
 
-        `batch` is "" if only the next chain step needs the result.
+        `batch` is the key of the message's named batch. Without a named batch, it is "" if the next step of the chain
+        needs the job's result, and otherwise None.
         """
         definition = self.named_part.batch.definition
         is_needed = bool(definition.keep_ms) or any(pending.follow_up.takes_result for pending in self.batch.then)
         return (definition.batch, not is_needed) if definition.batch or is_needed else (None, False)
 
     def on_move(self, *, is_redrive: bool) -> BatchPart | None:
-        """Called when the part's message is dead-lettered or redriven.
+        """Called when this job's message is dead-lettered or redriven.
 
-        Return the part, or None if the message need not track it any more.
+        Return `self` if the batch still waits for the moved message, or None if the job or its batch has finished.
         """
         self.named_part.is_dead_letter = not is_redrive
         is_counted = (
@@ -81,7 +86,8 @@ class PendingFollowUp:
     follow_up: FollowUp
     part: BatchPart | None
     then: list[PendingFollowUp]
-    #: The outcome on which the follow-up is sent. None: "always" after a named batch, "succeeded" after a chain step.
+    #: The outcome on which the follow-up is sent. None selects the default: "always" for a follow-up of a named batch,
+    #: and "succeeded" for the next step of a chain.
     when: str | None
 
     def drop(self) -> None:
@@ -103,10 +109,11 @@ def _after_failure(then: list[PendingFollowUp], default: str) -> Iterator[Pendin
 @dataclass(eq=False)
 class Batch:
     number: int
-    #: The command that created the batch. The unnamed batch of a chain step has an empty key.
+    #: The command that created the batch. A step of a chain is modelled as a batch of one job, whose name is "".
     definition: CreateBatch
     then: list[PendingFollowUp]
-    #: For the unnamed batch of a chain step: the part of a named batch that the step's message is.
+    #: Set only if this batch is the unnamed one-job batch of a chain step, and the step's message also belongs to a
+    #: named batch: the message's entry in that named batch.
     parent_part: BatchPart | None = None
     created_ms: int = 0
     closed: bool = False
@@ -153,7 +160,8 @@ class Batches:
         self._send, self._version = send, version
         self._last = 0
         self.stored: list[Batch] = []
-        #: Parts whose queue was purged or deleted. The next `Expire` marks them as lost.
+        #: Jobs of batches whose queue was purged or deleted. The next `Expire` command finishes them as unsuccessful
+        #: (outcome "lost").
         self.orphaned_parts: list[BatchPart] = []
         #: (end time, batch) of the completed batches whose follow-ups are not sent yet.
         self.backlog: list[tuple[int, Batch]] = []
@@ -288,7 +296,10 @@ class Batches:
                     batch.parent_part.complete(batch.parts[0].outcome, batch.parts[0].result)
 
     def send_next(self, meta: Meta) -> int:
-        """Send the follow-ups of the first batch in the backlog. Return how many were sent or dropped."""
+        """Send the follow-up messages of the batch that has waited longest since it completed.
+
+        Return how many follow-ups were sent or dropped.
+        """
         _, batch = self.backlog.pop(0)
         default = "always" if batch.definition.batch else "succeeded"
         if self._version() < OUTCOME_VERSION:

@@ -23,10 +23,10 @@ from raftq.replication.state_machine import Tables
 def check(
     txn: Tables, queue: QueueRecord, group_of: Callable[[tuple[int, int]], bytes], *, from_version_10: bool
 ) -> None:
-    """Check the subqueues, rotation and fair schedules of one queue. Raises InvariantBroken.
+    """Check the tables with which one fair queue serves its groups round robin. Raises InvariantBroken.
 
-    `group_of` returns the group key of the live message at a (priority, sequence number). For `from_version_10`, see
-    `table_audit.check`.
+    `group_of` returns the group key of the live message at a (priority, sequence number). With `from_version_10`,
+    accept counts that are too high for a group, which machine version 10 can leave behind.
     """
 
     def of_queue(table: bytes) -> dict[bytes, bytes]:

@@ -32,8 +32,9 @@ def make_attempt(outcome: str, now_ms: int, worker: Any, error: str = "") -> Att
 
 
 def visible_history(entries: list[Entry]) -> HistoryRecord:
-    """Truncate a history as the state machine does: keep the latest attempts, the first and the latest moves, and all
-    other events.
+    """Truncate a message's history as the state machine does.
+
+    Keep the latest delivery attempts, the first and the latest moves between queues, and all other events.
     """
     attempts = [event for event in entries if isinstance(event, Attempt)]
     moves = [event for event in entries if isinstance(event, Move)]

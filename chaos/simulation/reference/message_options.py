@@ -25,8 +25,8 @@ class ExpiringMessages:
     """Messages of one command with consecutive sequence numbers, whose time to live ends together."""
 
     messages: list[Message]
-    #: Wall time at which the ready messages among them are discarded. None: no check is due until one of them is ready
-    #: again.
+    #: Wall time at which those of the messages that are ready are discarded. None: the time to live has passed, and the
+    #: remaining messages are leased or delayed, so no check is due until one of them is ready again.
     check_ms: int | None
 
 
@@ -85,7 +85,8 @@ class MessageOptions:
     def due(self, queue: Queue) -> Iterator[tuple[Any, ExpiringMessages | HeldDedupId]]:
         """Yield (sort key, record) for each timer of the queue's message options.
 
-        The sort key begins with the due time.
+        The sort key begins with the due time. Its negative constant only decides the order among timers of different
+        kinds that are due at the same time.
         """
         for entry in self._expiring:
             live = [message for message in entry.messages if message in queue.messages]
@@ -96,9 +97,9 @@ class MessageOptions:
                 yield (held.check_ms, -2.5, number, dedup_id.encode()), held
 
     def check_held_id(self, queue: Queue, held: HeldDedupId) -> int:
-        """Delete the held dedup id if its message is gone, or else schedule the next check.
+        """Delete the `dedup_until` id if the message that reserved it is gone, or else schedule the next check.
 
-        Return the number of deleted ids.
+        Return the number of deleted ids: 1 or 0.
         """
         if held.message in queue.messages:
             held.check_ms = queue.now_ms + max(queue.now_ms - held.message.enqueued_at_ms, unique_jobs.CHECK_DELAY_MS)

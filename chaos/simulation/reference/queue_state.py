@@ -36,8 +36,8 @@ class CachedReply(NamedTuple):
 
     expires_ms: int
     reply: Reply
-    #: The real reply cache stores this reply in a record shared with other replies. The model does not know how many
-    #: share it.
+    #: True if the real state machine stores this reply in one table record together with the replies to other requests.
+    #: The model does not know how many replies that record contains.
     is_shared: bool
 
 
@@ -143,7 +143,7 @@ class RateWindow:
     """
 
     ms: int
-    #: Lease time of a bucket -> number of messages leased, earliest first.
+    #: Bucket time (on the monotonic clock that times leases) -> number of messages leased, earliest first.
     leased: dict[int, int] = field(default_factory=dict)
 
     @property
@@ -187,7 +187,8 @@ class Message:
     cancelled: bool = False
     #: The progress that the message's worker last reported, as JSON text.
     progress: bytes = b""
-    #: Replaces `number` in the order within the message's group, after a `NackToTail` has requeued it in a fair queue.
+    #: Sort position that is used instead of `number` within the message's group. Set when a `NackToTail` has requeued
+    #: the message at the end of its group in a fair queue.
     position: int | None = None
     #: For a dead letter or a redriven message: its original id, under which its outcome is stored.
     original_id: MessageId | None = None
@@ -265,7 +266,7 @@ class RedriveState:
     number_max: int
     ready: int
     due_ms: int | None
-    #: The `sort_key` from which the redrive's next step continues to scan.
+    #: Where the redrive continues its scan of the queue: the lowest `Message.sort_key` that it has not scanned.
     cursor: tuple[int, int] = (0, 0)
     moved: int = 0
     skipped: int = 0
@@ -313,8 +314,8 @@ class Queue:
     redrive: RedriveState | None = None
     #: The queue's earlier redrives, newest first.
     redrives: list[Any] = field(default_factory=list)
-    #: Wall time of the next scan for messages past retention: when the oldest message that became ready since the last
-    #: scan is too old.
+    #: Wall time of the next scan for messages past retention. It is the earliest time at which a ready message may
+    #: exceed the retention period. None: no scan is scheduled.
     retention_check_ms: int | None = None
     #: The pause by an operator or a worker, which redefining the queue does not lift.
     pause: Pause | None = None
@@ -405,10 +406,11 @@ class Queue:
         return 0 if self.settings.paused else min(len(found), self.allowance())
 
     def before_leased(self) -> dict[str, list[Message]]:
-        """Return group key -> the ready messages that precede the group's leased messages, for groups that were leased
-        as a whole.
+        """Return group key -> the ready messages that come before all leased messages of that group.
 
-        These are messages that were requeued early. A `LeaseGroups` may take them although their group is still leased.
+        Only groups whose leased messages were taken together by `LeaseGroups` are included. Such ready messages were
+        requeued while later messages stayed leased. Another `LeaseGroups` may take them without waiting for the rest of
+        the group.
         """
         found = {}
         for group in {m.group for m in self.in_state("leased") if m.group}:
@@ -423,16 +425,18 @@ class Queue:
         return {before[0] for before in self.before_leased().values()}
 
     def with_groups(self, found: list[Message], before_leased: dict[str, list[Message]]) -> list[Message]:
-        """Return the messages for a `LeaseGroups`: those in `found`, and after each group's last leasable message the
-        rest of that group.
+        """Return the messages that a `LeaseGroups` command takes, which leases whole groups at once.
+
+        These are the messages in `found`. Each group's last leasable message is followed by the group's other ready
+        messages, which the per-group limit would otherwise block.
         """
         leasable = self.leasable()
         left = Counter(m.group for m in leasable)
         blocked = [m for m in self.in_state("ready") if m not in leasable]
         selected: list[Message] = []
         firsts = [*found, *(m[0] for m in before_leased.values())]
-        # In a fair queue, requeued messages that precede leased messages of their group have no round-robin turn, and
-        # come last.
+        # A fair queue first serves its groups round robin. A group whose only candidates are requeued messages ahead of
+        # its leased ones is not in that rotation, so these messages sort last.
         firsts.sort(key=lambda m: (9 - m.priority, m not in leasable) if self.is_fair else m.sort_key)
         for message in firsts:
             if message not in leasable:
@@ -542,9 +546,9 @@ class Queue:
         return found
 
     def put_behind(self, message: Message) -> None:
-        """Move a message to the tail of its group for a `NackToTail`.
+        """Move a message to the end of its group, for a `NackToTail`.
 
-        This applies only in a fair queue, and not within a limited group.
+        This applies only in a fair queue, and not to messages whose group is subject to `max_leased_per_group`.
         """
         if self.is_fair and (self.settings.max_leased_per_group is None or not message.group):
             message.position = self.next_number
@@ -564,7 +568,9 @@ class Queue:
 
 
 def ranges(messages: list[Message]) -> list[LeasedRange]:
-    """Merge consecutive messages with equal priority and counters into the ranges of a lease reply."""
+    """Describe the messages as a lease reply does: as runs of consecutive sequence numbers that have the same priority,
+    delivery count and failure count.
+    """
     found: list[LeasedRange] = []
     for m in messages:
         last = found[-1] if found else LeasedRange(-1, 0, 0, 0, 0)
@@ -623,7 +629,10 @@ class Partitioned:
 
 
 def split_into_singles(parts: list[EnqueuePart]) -> list[tuple[int, EnqueuePart]]:
-    """Split the parts into one `EnqueuePart` per message. Return (index in the request, part) for each message."""
+    """Split the messages of an enqueue into one `EnqueuePart` each.
+
+    Return (index in the request, `EnqueuePart`) for each message.
+    """
     found = []
     for part in parts:
         for at, data in enumerate(message_format.unpack(part.blob)):
@@ -638,7 +647,7 @@ def split_into_singles(parts: list[EnqueuePart]) -> list[tuple[int, EnqueuePart]
 
 
 def strip_attributes(part: EnqueuePart, attribute: str) -> EnqueuePart:
-    """Return a single-message part without `attribute` and without all attributes that follow it."""
+    """Return a copy of the single message in `part`, without `attribute` and all attributes that follow it."""
     [data] = message_format.unpack(part.blob)
     attributes = msgspec.json.decode(message_format.unpack_message(data).attributes or b"{}")
     kept = dict(takewhile(lambda item: item[0] != attribute, attributes.items()))

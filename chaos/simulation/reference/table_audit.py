@@ -1,13 +1,14 @@
 """Checks the invariants of the state machine's tables by reading all of them.
 
-- Each live message has exactly one holder: the never-delivered part of the table BLOCK, a returned range, a delayed
-  range, a lease or a group.
-- In each group, the first messages are eligible: as many as the group's limit allows in addition to its leased
-  messages.
+- Each live message is tracked in exactly one place, its "holder": among the never-delivered messages of the table
+  BLOCK, in a record of requeued or of delayed messages, in a lease, or in a message group.
+- In each group, the first messages are eligible for leasing: as many as the group's limit allows in addition to its
+  leased messages.
 - The counters of a queue equal the result of the scan.
 - Every record that expires has a timer, and every timer has its record.
 - Every record belongs to a queue.
-- From machine version 2 on, every sparse block was compacted or has a timer for its compaction.
+- From machine version 2 on, every block (a record that stores many messages) whose messages were mostly removed has
+  been compacted, or has a timer for its compaction.
 """
 
 from __future__ import annotations
@@ -88,8 +89,9 @@ _decode_numbers = msgspec.msgpack.Decoder(dict[str, int]).decode
 def check(txn: Tables, *, from_version_10: bool = False) -> None:
     """Read all tables and check their invariants. Raises InvariantBroken.
 
-    With `from_version_10`, accept the two inconsistencies that the frozen rules of machine version 10 can leave:
-    surplus turns in a fair queue, and missing counts of dead letters in a batch that is being deleted.
+    With `from_version_10`, accept two inconsistencies that machine version 10 can leave, and that cannot be fixed there
+    because it is released: a fair queue's round robin may count messages that do not exist, and a batch that is being
+    deleted may lack its counts of dead letters.
     """
     queues = {queue.number: queue for queue in _read_queues(txn)}
     deleted = {keys.queue_of(key) for key, _ in _table(txn, keys.DELETED)}
@@ -188,9 +190,9 @@ def _check_partitioned(txn: Tables, queues: set[str]) -> dict[str, int]:
 
 
 def _check_topics(txn: Tables, cluster: Cluster, queues: set[str]) -> set[int]:
-    """Return the topics' numbers.
+    """Check the subscriptions, and return the numbers of all topics.
 
-    Check that each subscription has a topic and a queue, and a record under each of the two.
+    Each subscription must have a topic and a queue, and must be indexed both by topic and by queue.
     """
     topics = {topic.key: topic.number for topic in map(decode_topic, dict(_table(txn, TOPIC)).values())}
     _expect_equal("topics", cluster.topics, len(topics))
@@ -264,7 +266,9 @@ def _expected_wall_timers(txn: Tables) -> Counter[tuple[int, bytes]]:
 
 
 class _SparseBlocks:
-    """The sparse blocks (with mostly removed messages) that a later `Expire` step will compact."""
+    """The storage blocks (records of many messages) whose messages were mostly removed, and that a later `Expire`
+    command will compact.
+    """
 
     def __init__(self, txn: Tables) -> None:
         marks = [record for _, record in _read_timers(txn, keys.COMPACTION_TIMER)]
@@ -280,14 +284,16 @@ class _SparseBlocks:
 
 
 class _QueueAudit:
-    """Reads all messages of one queue, and checks that each live message has exactly one holder."""
+    """Reads all messages of one queue, and checks that each live message is tracked in exactly one place, such as a
+    lease or a record of delayed messages.
+    """
 
     def __init__(self, txn: Tables, queue: QueueRecord, sparse: _SparseBlocks | None) -> None:
         self.txn = txn
         self.queue = queue
         self.sparse = sparse
         self.live: dict[_Position, int] = {}
-        #: Position of each stored message -> (its block, its offset in the block).
+        #: (priority, sequence number) of each stored message -> (the storage block that contains it, its index there).
         self.stored: dict[_Position, tuple[Block, int]] = {}
         self.in_main_list: set[_Position] = set()
         self.blocks: dict[tuple[int, int], tuple[bool, Block]] = {}
@@ -454,8 +460,10 @@ class _QueueAudit:
         return count
 
     def _check_replace_keys(self, waiting: set[_Position]) -> None:
-        """Check that each replace key belongs to a live message in its own block, and that the table NEWEST names the
-        newest message per key.
+        """Check the tables of replace keys.
+
+        Each replace key must belong to a live message that is stored alone in its block. The table NEWEST must name the
+        newest message of each replace key.
         """
         newest = {}
         keyed = list(self._scan_table(REPLACE_KEY))
@@ -516,8 +524,10 @@ class _QueueAudit:
         _expect_equal(f"blocked messages of {queue.key}", queue.blocked, blocked)
 
     def _check_returned_heads(self, leased: set[_Position], returned_heads: set[_Position]) -> None:
-        """Check that GROUP_LEASE names only leased messages, and RETURNED_HEAD the first ready message that precedes
-        them in their group.
+        """Check the tables for FIFO groups of which one lease took several messages.
+
+        GROUP_LEASE must name only leased messages. RETURNED_HEAD must name the group's first requeued message that
+        comes before all of these.
         """
         expected = set()
         for key, value in self._scan_table(GROUP_LEASE):
@@ -638,15 +648,16 @@ class _QueueAudit:
         return count
 
     def _add_holder(self, message_range: MessageRange, bits: int) -> None:
-        """Count one more holder for each message of the range that `bits` selects, and check the range against its
-        block.
+        """Count the messages that the bitmap `bits` selects from `message_range` as tracked in one more place.
+
+        Also check that the range's copy of its storage block's size and table is correct.
         """
         aside, block = self.blocks.get(
             (message_range.priority, message_range.block), (message_range.in_side_table, None)
         )
         if block is not None:
-            # Compaction may remove a lease's settled messages from the block. Their positions stay, but their size is
-            # lost.
+            # Compaction may remove a lease's settled messages from their storage block. They keep their sequence
+            # numbers, but the block no longer knows their size. So the size is checked only if all are selected.
             whole = bits == (1 << message_range.count) - 1
             size = (
                 block.size(message_range.first - message_range.block, message_range.count)

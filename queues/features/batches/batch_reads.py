@@ -37,7 +37,7 @@ class BatchState(Reply, tag=28):
     #: failed: it was not closed in time.
     state: Literal["open", "closed", "done", "failed"]
     parts: int
-    #: Number of unfinished parts, and how many of them are dead letters.
+    #: `left` is the number of the batch's jobs that have not finished. `dead` is how many of these are dead letters.
     left: int
     dead: int
     acked: int
@@ -106,9 +106,9 @@ class BatchReads(Reads):
         return [key for key in queues if key is not None]
 
     def part_queues(self, key: str) -> list[str] | None:
-        """Return the keys of the queues that have held parts of a batch, or an empty list for an unknown batch.
+        """Return the keys of the queues that have contained jobs of a batch, or an empty list for an unknown batch.
 
-        Return None if the queues were not recorded, see the module `queues_with_parts`.
+        Return None if the batch was created under an older machine version, which did not record these queues.
         """
         number = self._state.component(Batches).number_of(key)
         return [] if number is None else queues_with_parts.read(self._state, number)
@@ -118,7 +118,7 @@ class BatchReads(Reads):
         return next((batch for _, batch in self._state.component(Batches).named_parts(*position, 1)), "") or None
 
     def settles_parts(self, command: Settle) -> bool:
-        """Return whether the command settles a part of a batch."""
+        """Return whether the command settles (for example acks or nacks) a message that belongs to a batch."""
         return self._state.component(Batches).has_parts(command.queue_number, command.leases)
 
     def keeps_results(self, number: int, now_ms: int) -> bool:
@@ -127,14 +127,14 @@ class BatchReads(Reads):
         return record.ended_ms is not None and now_ms < keys.after(record.ended_ms, record.keep_ms)
 
     def batch_results(self, number: int, first: int, limit: int, bytes_max: int = 1024 * 1024) -> list[bytes]:
-        """Return the results of up to `limit` parts, starting at part number `first`. A part without a result gives
-        b"".
+        """Return the results of up to `limit` jobs of a batch, starting at the job with the index `first`.
 
-        The page ends early once its results reach `bytes_max`.
+        A job without a result gives b"". The page ends early once its results reach `bytes_max`.
         """
         batches = self._state.component(Batches)
         results = [b""] * max(min(limit, batches.read(number).parts - first), 0)
-        # A record holds the results of at most one ack, so it starts at most `_RESULTS_MAX` parts earlier.
+        # A record holds up to `_RESULTS_MAX` consecutive results, and its key is the index of the first. So the record
+        # that contains the result `first` may start that much earlier.
         low, high = part_key(number, max(first - _RESULTS_MAX, 0)), part_key(number, first + len(results))
         for key, value in self._state.txn.scan(low, high):
             begin = int.from_bytes(key[9:], "big") - first

@@ -53,34 +53,38 @@ UNFINISHED = table(b"U")
 DEAD_PARTS = table(b"V")
 #: Table: (queue, priority, first sequence number) -> PartsRecord, for live messages that are parts of a batch.
 PARTS = table(b"P", cleanup_order=23)
-#: Table: (batch number, part number) -> results of this part and the following parts, each a JSON text or empty.
+#: Table: (batch number, index of a job in the batch) -> the results of this job and the following jobs, each a JSON
+#: text or empty.
 PART_RESULTS = table(b"H")
 
 #: How long a batch is retained after it completes or fails. Its name cannot be reused until then.
 BATCH_RETENTION_MS: Final = 24 * 3_600_000
-#: From this machine version on, a batch is deleted before its records in DEAD_PARTS, so that no command changes a count
-#: while `Expire` steps remove the records. Until they are gone, they have a timer at time 0 in WALL_TIMER.
+#: From this machine version on, a batch's own record is deleted first, and its dead-letter counts in DEAD_PARTS
+#: afterwards. Deleting the counts can take several `Expire` commands, and with the batch gone, no command in between
+#: can change a count. Until they are deleted, the counts have a timer at time 0 (always due) in WALL_TIMER.
 DEAD_PARTS_LAST_VERSION: Final = 11
 #: Attributes that the state machine adds to each follow-up message (`then`).
 BATCH_ATTRIBUTES: Final = ("batch", "batch_acked", "batch_cancelled", "batch_lost")
 
-#: The outcome of a part. "lost" means that it was deleted, purged, discarded, replaced by a newer message, or acked as
-#: a dead letter.
+#: The outcome of one job (part) of a batch. "lost" does not mean data loss: the job's message was deleted, purged,
+#: discarded, replaced by a newer message, or acked as a dead letter.
 PartOutcome = Literal["acked", "cancelled", "lost"]
 #: Identifies a part: (batch number, part number).
 PartId = tuple[int, int]
 
 
 class BatchRecord(msgspec.Struct, array_like=True, gc=False):
-    #: The batch's namespace/name, or "" for the unnamed batch of a single message with `then`.
+    #: The batch's namespace/name. "" marks an unnamed batch, which is created internally to track a single message that
+    #: has follow-ups of its own (`then`).
     key: str
     then: list[FollowUp]
-    #: The part of a named batch that this unnamed batch represents.
+    #: Only for an unnamed batch, which tracks a single message with follow-ups: if that message also belongs to a named
+    #: batch, this is (number of that batch, index of the message in it).
     parent: PartId | None = None
     #: Hash of the `CreateBatch` command, to recognize a repeated creation of the same batch.
     digest: bytes = b""
-    #: If true, a dead-lettered part is finished without success (outcome "lost"), so the batch does not wait for it. An
-    #: unnamed batch sets this if its chain has a follow-up for failures.
+    #: If true, a dead-lettered job counts as finished without success (outcome "lost"), so the batch does not wait for
+    #: it. The unnamed batch that tracks one step of a chain sets this if the chain has a follow-up for failures.
     dead_letter_ends_part: bool = False
     #: How long the results of the parts are retained after the batch completes.
     keep_ms: int = 0
@@ -88,10 +92,11 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     #: Wall time of the batch's timer: when it fails unless closed, or when it is cleaned up.
     due_ms: int = 0
     closed: bool = True
-    #: Number of parts added so far, and number of unfinished parts.
+    #: `parts` is the number of jobs added to the batch so far, and `left` is how many of them have not finished.
     parts: int = 0
     left: int = 0
-    #: Number of parts that are dead letters now. An unnamed batch also counts a part that finished as a dead letter.
+    #: Number of the batch's jobs that are dead letters now. An unnamed batch (one message with follow-ups) keeps
+    #: counting its job after the job has finished as a dead letter.
     dead: int = 0
     acked: int = 0
     cancelled: int = 0
@@ -99,8 +104,9 @@ class BatchRecord(msgspec.Struct, array_like=True, gc=False):
     #: Wall time at which the batch completed or failed.
     ended_ms: int | None = None
     failed: bool = False
-    #: Result of an unnamed batch's only part. It reaches the tables only in the backlog, because the batch completes
-    #: with that part.
+    #: The job's result, if this is an unnamed batch: one that tracks a single message with follow-ups. Such a batch
+    #: completes and is deleted in the command that sets the result. So the result is written to a table only if the
+    #: follow-ups are postponed, and this record waits in `follow_up_backlog` until they are sent.
     result: bytes = b""
 
     def is_done(self) -> bool:
@@ -118,10 +124,10 @@ class BatchCounters(msgspec.Struct, array_like=True, gc=False):
 
 
 class PartsRecord(msgspec.Struct, array_like=True, gc=False):
-    """Maps messages with consecutive sequence numbers to consecutive parts of one batch."""
+    """Maps messages with consecutive sequence numbers to consecutively numbered jobs (parts) of one batch."""
 
     batch: int
-    #: Part number of the first message.
+    #: Index in the batch of the first message.
     part: int
     count: int
     #: Number of these messages that are still live in this queue.
@@ -171,9 +177,10 @@ class Batches(Feature):
         return decode_batch(self._txn.get(_key(number)) or b"")
 
     def named_batch(self, number: int) -> tuple[int, str]:
-        """Return the number and the key of a batch, or of its parent if it has one.
+        """Return (number, key) of the batch that clients know by name.
 
-        The key is empty if the batch is unnamed or was deleted.
+        If `number` is the unnamed batch of a single message that also belongs to a named batch, return that named
+        batch. The key is empty if there is no named batch, or it was deleted.
         """
         record = self._read_or_none(number)
         if record is not None and record.parent is not None:
@@ -255,9 +262,11 @@ class Batches(Feature):
         dirty.clear()
 
     def _next_to_send(self, meta: Meta, record: BatchRecord, *, may_send: bool) -> BatchRecord | None:
-        """Called when the batch `record` completes.
+        """Called when the batch `record` completes. Return the batch whose follow-up messages to send now, or None.
 
-        Return the batch whose follow-ups to send now: this batch, the first batch in the backlog, or None.
+        Follow-ups are sent in order of completion. If earlier batches are still waiting to send theirs, or the log
+        entry has used up its quota (`may_send` is false), this batch joins the waiting batches. The oldest of them is
+        then returned, or None without quota.
         """
         if not record.then or self._state.cluster.version < follow_up_backlog.BACKLOG_VERSION:
             return record
@@ -273,7 +282,7 @@ class Batches(Feature):
         return record
 
     def on_backlog_due(self, step: ExpiryStep) -> None:
-        """Send the follow-ups of the first batch in the backlog, which has the earliest timer."""
+        """Send the postponed follow-up messages of the batch that has waited longest since it completed."""
         record = self._pop_backlog()
         selected, count = self._select(record)
         step.budget -= follow_up_backlog.FOLLOW_UP_COST * count
@@ -323,7 +332,7 @@ class Batches(Feature):
             self._txn.delete(name_key(record.key, UNFINISHED))
 
     def _send(self, meta: Meta, follow_up: FollowUp, record: BatchRecord, queue: QueueRecord) -> None:
-        """Enqueue one follow-up message. As for dead letters, the limits of the target queue do not apply."""
+        """Enqueue one follow-up message, even if the target queue is full. Dead letters bypass queue limits too."""
         # Batch names contain no characters that need escaping in JSON.
         name = b'"batch":"%b",' % record.key.partition("/")[2].encode() if record.key else b""
         counts = b'"batch_acked":%d,"batch_cancelled":%d,"batch_lost":%d'
@@ -388,10 +397,10 @@ class Batches(Feature):
             step.result.records_removed += 1
         return True
 
-    # Parts
+    # Parts: the jobs that belong to a batch
 
     def reserve(self, number: int, count: int) -> int:
-        """Reserve `count` new parts in the batch, and return the number of the first."""
+        """Add `count` unfinished jobs (parts) to the batch's counts, and return the index of the first."""
         record = self.get_for_update(number)
         assert record is not None, number
         record.parts += count
@@ -399,9 +408,9 @@ class Batches(Feature):
         return record.parts - count
 
     def add(self, part: PartId, position: MessagePosition, count: int, *, dead: bool = False) -> None:
-        """Register `count` consecutive messages as parts of a batch, starting at `part`.
+        """Register `count` consecutive messages as jobs of a batch.
 
-        The parts must have been reserved with `reserve`.
+        `part` is (batch number, index in the batch) of the first message. The indexes must come from `reserve`.
         """
         queue, priority, first = position
         queues_with_parts.on_part(self._state, self.named_batch(part[0])[0], queue)
@@ -429,8 +438,8 @@ class Batches(Feature):
         number, name = self.named_batch(number)
         if name:
             count = int.from_bytes(self._txn.get(dead_parts_key(number, queue)) or b"", "big") + delta
-            # The count is negative if an `Expire` step removed the record before the batch, see
-            # `DEAD_PARTS_LAST_VERSION`. Release 0.4.0 raised an exception here.
+            # The count is negative if a batch's cleanup has already deleted this record, but not yet the batch. That
+            # happens before machine version `DEAD_PARTS_LAST_VERSION`. Release 0.4.0 raised an exception here.
             if count > 0:
                 self._txn.put(dead_parts_key(number, queue), count.to_bytes(4, "big"))
             else:
@@ -462,9 +471,9 @@ class Batches(Feature):
         return record if record and keys.position_of(position)[1] < keys.position_of(key)[1] + record.count else None
 
     def named_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, str]]:
-        """Yield (offset from `first`, batch key) for each of these messages that is a part.
+        """Yield (offset from `first`, batch key) for each of these messages that belongs to a batch.
 
-        The key is empty for an unnamed batch.
+        The key is empty if the message has follow-ups of its own, but belongs to no named batch.
         """
         for key, record in self._overlapping_parts(queue, priority, first, count) if queue in self._queues else ():
             begin, (_, batch) = keys.position_of(key)[1], self.named_batch(record.batch)
@@ -475,7 +484,9 @@ class Batches(Feature):
     def before_delivery(
         self, queue_number: int, lease_id: int, ranges: list[LeasedRange], deliveries: list[Delivery | None]
     ) -> None:
-        """Add the batch key to each delivery that is a part, and tell the worker whether its result is needed."""
+        """Add the batch key to each delivery that belongs to a batch, and tell the worker whether the job's result is
+        needed.
+        """
         last = self._state.last_lease
         if lease_id == last.lease_id and last.auto_ack_reasons is not None:
             return
@@ -524,10 +535,10 @@ class Batches(Feature):
         )
 
     def _take_parts(self, queue: int, priority: int, first: int, count: int) -> Iterator[tuple[int, int, PartsRecord]]:
-        """Remove live messages from PARTS.
+        """Remove these messages from PARTS, the table that maps messages to their batches.
 
-        For each run of parts, yield its offset from `first`, its length, and a `PartsRecord` whose `part` is the first
-        part of the run.
+        For each run of consecutive jobs of one batch, yield (offset from `first`, length, record). The record's `part`
+        is changed to the batch index of the run's first job.
         """
         for key, record in self._overlapping_parts(queue, priority, first, count):
             begin = keys.position_of(key)[1]
@@ -551,7 +562,10 @@ class Batches(Feature):
         *,
         dead: bool = False,
     ) -> None:
-        """Count finished parts, and store their results. `dead` says that the parts were dead letters."""
+        """Count `count` jobs of a batch as finished, and store their results.
+
+        `part` is (batch number, index in the batch) of the first job. `dead` says that the jobs were dead letters.
+        """
         number, first = part
         record = self._running_for_update(number)
         if record is None:
@@ -599,7 +613,7 @@ class Batches(Feature):
         return None
 
     def _on_part_moved(self, part: PartsRecord, position: MessagePosition, is_redriven: bool) -> None:
-        """Record the new position of a part that was dead-lettered or redriven."""
+        """Update a batch after one of its messages was dead-lettered or redriven to `position`."""
         record, part_id = self._running_for_update(part.batch), (part.batch, part.part)
         if record is None:
             return
@@ -612,7 +626,7 @@ class Batches(Feature):
         self.add(part_id, position, 1, dead=not is_redriven)
 
     def on_cleanup(self, step: ExpiryStep, key: bytes, value: bytes) -> None:
-        """Finish the parts that a purge or the deletion of their queue removed, as unsuccessful (outcome "lost")."""
+        """Count a batch's jobs as unsuccessful (outcome "lost"), because their queue was purged or deleted."""
         record = decode_parts(value)
         if record.dead:
             self._count_dead_parts(record.batch, keys.queue_of(key), -record.live_count)

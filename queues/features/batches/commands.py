@@ -23,7 +23,7 @@ from raftq.replication.state_machine import Meta
 
 #: Maximum number of named batches that run at the same time.
 RUNNING_MAX: Final = 10_000
-#: Maximum number of parts of a batch.
+#: Maximum number of jobs (parts) in one batch.
 PARTS_MAX: Final = 10_000_000
 #: Maximum number of direct follow-ups of a batch or a message, and their size including nested follow-ups. The limits
 #: are low because one ack can finish 1,000 messages, and sends all their follow-ups.
@@ -77,8 +77,8 @@ class InBatch(MessageOption, tag=1):
     batch: str | None = None
     #: Follow-ups that are sent or dropped when a message finishes, separately for each message.
     then: list[FollowUp] = []
-    #: True if the message is itself a follow-up. Its part in the batch, if any, and the parts of its own follow-ups
-    #: were already reserved when it was registered.
+    #: True if the message is itself a follow-up. The message and its own follow-ups were then already counted as jobs
+    #: of their batches when they were stored to be sent later, and must not be counted again.
     is_reserved: bool = False
     part: PartId | None = None
 

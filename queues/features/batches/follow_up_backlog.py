@@ -16,15 +16,18 @@ from raftq.queues.keys import table
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCache
 
-#: Table: backlog sequence number -> BatchRecord of a completed batch.
+#: Table of the completed batches whose follow-up messages are not sent yet: running number, in order of completion ->
+#: BatchRecord.
 BACKLOG = table(b"\x84")
 _END: Final = BACKLOG + b"\xff" * 9
 
-#: The backlog is used from this machine version on. In older versions, a command enqueues all follow-ups itself.
+#: From this machine version on, follow-up messages can be postponed to later commands. In older versions, the command
+#: that completes a batch enqueues all its follow-ups itself.
 BACKLOG_VERSION: Final = 11
-#: Once a log entry has enqueued or dropped this many follow-ups, further batches go to the backlog.
+#: Once a log entry has enqueued or dropped this many follow-up messages, those of further batches are postponed to
+#: later `Expire` commands.
 FOLLOW_UPS_PER_ENTRY_MAX: Final = 200
-#: Units of an `Expire` step's budget that each follow-up message uses.
+#: Cost of one follow-up message in the work budget of an `Expire` command, where expiring one message costs 1.
 FOLLOW_UP_COST: Final = 5
 
 
@@ -32,7 +35,8 @@ class FollowUpBacklog:
     def __init__(self, state: State) -> None:
         self._txn, self._wall_timers = state.txn, state.wall_timers
         self._first = FirstKeyCache(state.txn, BACKLOG, _END)
-        #: Sequence number of the last record, or None if it was not read yet. An empty backlog starts again at 1.
+        #: Number in the key of the table's last record, or None if it was not read yet. Numbering starts again at 1
+        #: whenever the table is empty.
         self._last: int | None = None
         #: `sent` counts the follow-ups enqueued or dropped by the log entry at `_index`. It need not be stored, because
         #: a restart replays the whole entry.
@@ -45,7 +49,9 @@ class FollowUpBacklog:
         return self.sent < FOLLOW_UPS_PER_ENTRY_MAX
 
     def first(self) -> bytes | None:
-        """Return the oldest record, or None if the backlog is empty."""
+        """Return the encoded `BatchRecord` that has waited longest to send its follow-ups, or None if no batch is
+        waiting.
+        """
         key = self._first.get()
         return None if key is None else self._txn.get(key)
 

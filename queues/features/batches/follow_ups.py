@@ -1,8 +1,9 @@
 """Follow-up messages (`then`), and which of them are sent after a success or a failure.
 
-By default, a chain continues only after its step has succeeded, and a batch sends its follow-ups whatever the outcome.
-The option `When` overrides either default. A follow-up that is not sent is dropped together with its own follow-ups,
-except that a failure also sends the failure messages of the steps that it drops.
+By default, a chain of jobs continues only after the previous job has succeeded, and a batch sends its follow-ups
+whatever the outcome. The option `When` overrides either default. A follow-up that is not sent is dropped together with
+its own follow-ups. The exception is a failure: nested follow-ups that are meant for failures are still sent, even
+though the jobs before them are dropped.
 
 Invariant: when a batch completes, each of its follow-ups is either sent or dropped, exactly once.
 """
@@ -45,9 +46,10 @@ class SendCondition(MessageOption, tag=87):
 
 
 class FailureMessageAhead(MessageOption, tag=88):
-    """Marks a `FollowUp` that has a failure message among its own follow-ups, at any depth.
+    """Flags a `FollowUp` whose own follow-ups, at any depth, include a message that is sent on failure.
 
-    The state machine adds this mark when the chain is stored, so that no step has to search the rest of its chain.
+    The state machine adds this flag when the chain is stored, so that it need not search the rest of the chain again
+    for each job.
     """
 
     since = OUTCOME_VERSION
@@ -62,8 +64,9 @@ class FailureMessageAhead(MessageOption, tag=88):
 
 
 FAILURE_MESSAGE_AHEAD: Final = msgspec.Raw(records.encode(FailureMessageAhead()))
-#: The encoded options that indicate a failure message. The state machine encodes the options of stored follow-ups
-#: itself, so comparing bytes is enough, and saves decoding the rest of a chain.
+#: The encoded options which show that a follow-up, or one nested in it, is sent on failure. The state machine encodes
+#: the options of stored follow-ups itself, so equal options have equal bytes. Comparing bytes saves decoding the rest
+#: of a chain.
 _FAILURE_OPTIONS: Final = (
     FAILURE_MESSAGE_AHEAD,
     msgspec.Raw(records.encode(SendCondition("failed"))),

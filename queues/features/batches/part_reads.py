@@ -23,7 +23,7 @@ from raftq.replication.state_machine import Meta
 
 
 class PendingPart(NamedTuple):
-    #: Key of the queue or partition that contains the part.
+    #: Key of the queue or partition that contains this unfinished job of the batch.
     queue: str
     position: MessagePosition
     is_dead_letter: bool
@@ -43,10 +43,12 @@ class PartReads(Reads):
     def pending_parts(
         self, batch: int, queue: str, limit: int, records_max: int, cursor: bytes | None
     ) -> tuple[list[PendingPart], bytes | None]:
-        """Return up to `limit` live parts of a batch in one queue, the oldest of each priority first.
+        """Return up to `limit` unfinished jobs of a batch in one queue, the oldest of each priority first, and a
+        cursor.
 
-        Parts are stored by queue, so this scans up to `records_max` records of all batches. The returned cursor
-        continues the scan, and is None after the last record."""
+        The table is ordered by queue and not by batch, so this scans up to `records_max` records of all batches. The
+        cursor continues the scan, and is None after the last record.
+        """
         record, batches = self._state.queues.peek(queue), self._state.component(Batches)
         if record is None:
             return [], None
@@ -93,7 +95,8 @@ class PartReads(Reads):
                 for part in parts
                 for dedup_id in dedup.effective_ids(self._state, queue, part.dedup_ids) or [None]
             ]
-            # a part without dedup ids returns None below, so the lengths may differ
+            # `ids` may be shorter than `positions`, because an `EnqueuePart` without dedup ids adds a single None. That
+            # is harmless: the loop returns at the first None.
             for position, dedup_id in zip(positions, ids, strict=False):
                 first = None if dedup_id is None else dedup.find_original(self._state, now, queue, dedup_id)
                 if first is None:

@@ -28,7 +28,10 @@ def on_create(state: State, batch: int) -> None:
 
 
 def on_part(state: State, batch: int, queue_number: int) -> None:
-    """Called when a part is stored in a queue, including as a dead letter or by a redrive."""
+    """Add the queue to the batch's list.
+
+    Called when a job of the batch is enqueued, dead-lettered or redriven there.
+    """
     listed = state.txn.get(_key(batch))
     queue = None if listed is None else state.queues.by_number(queue_number)
     if listed is not None and queue is not None:
@@ -43,8 +46,9 @@ def on_forget(state: State, batch: int) -> None:
 
 
 def read(state: State, batch: int) -> list[str] | None:
-    """Return the keys of the queues that have held parts, or None for a batch created under an older
-    machine version.
+    """Return the keys of the queues that have contained jobs of the batch.
+
+    Return None if the batch was created under an older machine version, which did not record them.
     """
     listed = state.txn.get(_key(batch))
     return None if listed is None else decode(listed)

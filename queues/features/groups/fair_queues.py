@@ -75,7 +75,12 @@ class FairQueues(Feature):
 
     @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
-        """Remove surplus turns (see `fair_rotation`) before `FairSchedules` relies on the rotation's counts."""
+        """When the queue has no per-group limit, empty the round-robin rotation of each priority whose groups have no
+        waiting messages.
+
+        Machine version 10 could leave groups without messages in the rotation. `FairSchedules` serves queues without
+        that limit, and relies on exact counts.
+        """
         if queue.settings.max_leased_per_group is None and self._state.cluster.version >= EXACT_TURNS_VERSION:
             for head in queue.heads:
                 if self._subqueues.first(queue, head.priority) is None:
@@ -84,8 +89,10 @@ class FairQueues(Feature):
 
     @override
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:
-        """Start migrating the messages of a queue that became fair, or stop scheduling a queue that is
-        no longer fair.
+        """Called when a queue becomes fair or stops being fair.
+
+        In the first case, start sorting its existing messages into their groups. In the second, stop serving the groups
+        round robin.
         """
         is_fair = queue.key in self._rotation.fair_queues
         if is_fair and queue.number not in self._rotation.migrating and _ungrouped_count(queue):
@@ -106,7 +113,9 @@ class FairQueues(Feature):
             self._txn.delete(key)
 
     def migrate_step(self, step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-        """Do one step of the migration: sort the next messages, which are still in enqueue order, into their groups."""
+        """Sort more messages of a queue that became fair into their groups, as many as the budget of this `Expire`
+        command allows.
+        """
         step.before_change(queue)
         step.budget -= self._move_to_groups(queue, LeaseSelection(step.budget, step.bytes_budget)) + 1
         if not _ungrouped_count(queue):
@@ -116,8 +125,11 @@ class FairQueues(Feature):
 
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool] | None:
-        """Return a mark (True) for each new message, which makes it join its group at once and not at the next lease,
-        if a migration is running or the queue limits groups.
+        """Return True for each new message if it must be sorted into its group at once, or None to leave that to the
+        next lease.
+
+        Messages are sorted at once if the queue has `max_leased_per_group`, or has just become fair and is still
+        sorting its older messages.
         """
         if queue.key not in self._rotation.fair_queues:
             return None
@@ -145,8 +157,9 @@ class FairQueues(Feature):
             self._schedules.spill_to_subqueues(queue)
 
     def _move_to_groups(self, queue: QueueRecord, selection: LeaseSelection) -> int:
-        """Move ready messages that no feature owns yet into their groups. Return how many were moved."""
-        self._state.queues.mark_changed(queue)  # needed even if the command then finds no message to take
+        """Move ready messages from the queue's plain enqueue order into their groups. Return how many were moved."""
+        # The move changes the queue's record, even if the command then finds no message to take.
+        self._state.queues.mark_changed(queue)
         self._blocks.close(queue.number)
         self._state.waiting.ready.take(queue, selection, core_only=True)
         for message_range in selection.ranges:
@@ -193,7 +206,11 @@ class FairQueues(Feature):
 
     @override
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
-        """Return a key in FAIR_SCHEDULE or ROTATION, or in SUBQUEUE_ENTRY while round robin is not in effect."""
+        """Return the table key from which the next messages of this priority are taken, or None if there are none.
+
+        With round robin, the key is in FAIR_SCHEDULE or ROTATION and leads to the next group. While round robin is not
+        in effect, it leads to the oldest messages, in FAIR_SCHEDULE or SUBQUEUE_ENTRY.
+        """
         schedule, entry = self._schedules.get(queue, priority), self._subqueues.first(queue, priority)
         if selection.enqueued_ms_max is None and self._rotation.is_active(queue):
             return self._rotation.first(queue.number, priority) if schedule is None else schedule_key(queue, priority)
@@ -237,7 +254,9 @@ class FairQueues(Feature):
         return message_range
 
     def _on_removed_out_of_turn(self, queue: QueueRecord, group: bytes, priority: int, count: int) -> None:
-        """Update the counts after `count` messages were removed from a group's subqueue outside the group's turn."""
+        """Update a group's count of leasable messages after `count` of them were removed other than by a round-robin
+        lease, for example by a deletion.
+        """
         if queue.settings.max_leased_per_group is None:
             self._schedules.on_removed_out_of_turn(queue, group, priority, count)
         else:
@@ -265,7 +284,10 @@ class FairQueues(Feature):
             yield from block.groups()[offset:]
 
     def counts_outside_rotation(self, queue: QueueRecord, head: Head) -> Counter[bytes]:
-        """Return the number of leasable messages of each group that the `Rotation` does not count."""
+        """Return group key -> number of leasable messages, for the messages that the table TURNS does not count.
+
+        These are the messages not yet sorted into groups, and the messages of the groups in the `FairSchedule`.
+        """
         schedule, found = self._schedules.get(queue, head.priority), Counter(self._groups_in_main_list(queue, head))
         for group, scheduled in () if schedule is None else schedule.groups.items():
             found[group] += len(scheduled.numbers) + scheduled.in_subqueue
@@ -290,7 +312,8 @@ class FairQueues(Feature):
             waiting.append(
                 chain(scheduled_sizes.get(group, ()), self._subqueues.sizes(queue, group, head.priority), last)
             )
-            yield from islice(waiting[-1], 1)  # yields nothing for a stale turn of a group without messages
+            # Yields nothing for a group that is still in the round robin although it has no messages.
+            yield from islice(waiting[-1], 1)
         while waiting:
             sizes = waiting.popleft()
             if (size := next(sizes, None)) is not None:

@@ -30,13 +30,15 @@ from raftq.queues.timer_index import FirstKeyCaches
 
 #: Table: (queue, priority, turn number) -> group key. The group with the lowest turn number is served next.
 ROTATION = table(b"1", cleanup_order=40)
-#: Table: (queue, key length, group key) -> list[Turn], with one turn for each priority.
+#: Table: (queue, key length, group key) -> list[Turn]: the group's place in the round robin and its message count, for
+#: each priority.
 TURNS = table(b"2", cleanup_order=41)
 
 #: From this machine version on, a group without messages is always removed from the rotation.
 EXACT_TURNS_VERSION = 11
 
-#: Size of the range of turn numbers that each log entry can use.
+#: Turn numbers order the groups in the round robin. Each log entry assigns them upwards from its index times this
+#: value, so this is how many one entry can use.
 _TURNS_PER_ENTRY = 1 << 24
 
 
@@ -155,7 +157,10 @@ class Rotation:
             self.drop(queue, priority, group)
 
     def groups(self, queue: int, limit: int, after: str | None) -> list[tuple[str, GroupRecord]]:
-        """Return the number of leasable messages of up to `limit` groups, starting after the group `after`."""
+        """Return (group key, record) for up to `limit` groups after the group `after`.
+
+        Only `eligible` is set in each record: the group's number of leasable messages.
+        """
         low = keys.queue_prefix(TURNS, queue) if after is None else turns_key(queue, after.encode()) + b"\0"
         found = islice(self._txn.scan(low, keys.queue_prefix(TURNS, queue + 1)), limit)
         return [

@@ -37,7 +37,8 @@ FAIR_SCHEDULE = table(b"7", cleanup_order=46)
 GROUPS_MAX = 64
 #: Maximum number of messages listed in a schedule record. Further new messages go to their groups' subqueues.
 NUMBERS_MAX = 2_000
-#: Number of messages that a group prefetches from its subqueue into the schedule at a time.
+#: Number of a group's waiting messages that are moved at a time from the group's own list (its subqueue) into the
+#: `FairSchedule` record, from which leases are served.
 PREFETCH_COUNT = 16
 
 _CACHE_MAX = 10_000
@@ -54,12 +55,12 @@ class ScheduledGroup(msgspec.Struct, array_like=True, gc=False):
 class FairSchedule(MessageRange, array_like=True, gc=False):
     """The groups and messages of one priority that a fair queue serves next.
 
-    `count` is the number of messages listed here. When the record is read as a `MessageRange`, it points to the oldest
-    block of these messages.
+    `count` is the number of messages listed here. The record is a `MessageRange` so that it can be read like other
+    records of ready messages: `block` and `first` identify the oldest storage block that contains a listed message.
     """
 
-    #: First sequence number of a block -> how many of its messages are listed here. These messages were never leased,
-    #: and their blocks are in the table BLOCK.
+    #: For each storage block (a record of many messages), by its first sequence number: how many of its messages are
+    #: listed here. These messages were never leased, and their blocks are in the table BLOCK.
     count_by_block: dict[int, int] = {}
     #: The scheduled groups by group key, in the order in which they are served.
     groups: dict[bytes, ScheduledGroup] = {}
@@ -114,8 +115,9 @@ class FairSchedule(MessageRange, array_like=True, gc=False):
             self.groups[group] = scheduled
 
     def adjust_count(self, message_range: MessageRange, count: int) -> None:
-        """Record that `count` messages of the range's block were added to the schedule, or removed if `count` is
-        negative.
+        """Record that `count` messages were added to the schedule, or removed if `count` is negative.
+
+        `message_range` only identifies the storage block that contains them.
         """
         self.count += count
         self.count_by_block[message_range.block] = self.count_by_block.get(message_range.block, 0) + count
@@ -170,7 +172,7 @@ class FairSchedules:
     def add(
         self, queue: QueueRecord, group: bytes, message_range: MessageRange, numbers: Sequence[int], *, is_new: bool
     ) -> None:
-        """Add these messages of a range to their group.
+        """Add the messages with the sequence numbers `numbers`, which lie within `message_range`, to their group.
 
         `is_new` says that they come after all other messages of their priority.
         """
@@ -192,7 +194,9 @@ class FairSchedules:
         scheduled.in_subqueue += count
 
     def on_removed_out_of_turn(self, queue: QueueRecord, group: bytes, priority: int, count: int) -> None:
-        """Update the counts after `count` messages were removed from the group's subqueue outside the group's turn."""
+        """Update a group's count of waiting messages after `count` of them were removed other than by a round-robin
+        lease, for example by a deletion.
+        """
         schedule = self._get_for_update(queue, priority)
         if group not in schedule.groups:
             schedule.in_rotation -= self._rotation.remove(queue.number, priority, group, count)
@@ -202,7 +206,9 @@ class FairSchedules:
             del schedule.groups[group]
 
     def spill_to_subqueues(self, queue: QueueRecord, group: bytes | None = None) -> None:
-        """Move the scheduled messages of a group, or of all groups, back into their subqueues."""
+        """Move the messages that are listed to be served next back to their groups' own lists of waiting messages
+        (subqueues). If `group` is None, do this for all groups.
+        """
         for head in queue.heads:
             schedule = self.get(queue, head.priority)
             for name, scheduled in () if schedule is None else schedule.groups.items():
@@ -217,11 +223,12 @@ class FairSchedules:
         scheduled.numbers = []
 
     def rebuild(self, queue: QueueRecord, priority: int) -> None:
-        """Rebuild the rotation of a priority from the subqueues, after a lease reached a surplus turn (see
-        `fair_rotation`).
+        """Recount the messages of each group and rebuild the round robin of a priority, after a lease found a group
+        with fewer messages than counted.
 
-        This reads all subqueues. It is needed only if `max_leased_per_group` was removed while the rotation had surplus
-        turns: the counts in the schedule are then wrong too.
+        This reads the waiting messages of all groups. Machine version 10 could leave counts in the rotation that are
+        too high (see `fair_rotation`). If `max_leased_per_group` was then removed, the counts in the schedule are wrong
+        too, and only that case needs a rebuild.
         """
         schedule = self._get_for_update(queue, priority)
         for group, scheduled in schedule.groups.items():
@@ -237,7 +244,9 @@ class FairSchedules:
     # Leasing
 
     def take(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> None:
-        """Fill the selection round robin: the first message of each group, then the second of each, and so on."""
+        """Choose messages for a lease round robin, and add them to `selection`: the first message of each group, then
+        the second of each, and so on.
+        """
         schedule = self._get_for_update(queue, priority)
         while not selection.full and (
             schedule.groups or self._refill_from_rotation(queue, schedule, selection.count_left)
@@ -258,9 +267,9 @@ class FairSchedules:
                 del schedule.groups[group]
 
     def _refill_from_rotation(self, queue: QueueRecord, schedule: FairSchedule, maximum: int) -> bool:
-        """Move the next groups from the rotation into the schedule: all of them if they fit, else at most `maximum`.
+        """Move the next groups from the table ROTATION, where groups wait that did not fit, into the schedule record.
 
-        Return whether there were any.
+        Move all of them if they fit, else at most `maximum`. Return whether there were any.
         """
         if schedule.in_rotation < 0:
             self.rebuild(queue, schedule.priority)
@@ -363,7 +372,9 @@ class FairSchedules:
     def ranges(
         self, queue: QueueRecord, schedule: FairSchedule, numbers: Sequence[int]
     ) -> Iterator[tuple[MessageRange, Block]]:
-        """Yield the messages with these sequence numbers as ranges, in the given order, each with its block."""
+        """Yield the messages with these sequence numbers in the given order, as runs of consecutive messages, each with
+        the storage block that contains it.
+        """
         firsts, begin = [*sorted(schedule.count_by_block), sys.maxsize], 0
         while begin < len(numbers):
             number, end = numbers[begin], begin + 1

@@ -25,8 +25,9 @@ from raftq.queues.records import MessageRange, QueueRecord
 from raftq.queues.state import State
 from raftq.queues.timer_index import FirstKeyCaches
 
-#: Table that orders each subqueue: (queue, key length, group key, priority, sort position) -> the entry's first
-#: sequence number, or empty if that equals the sort position.
+#: Table that orders the waiting messages of each group: (queue, key length, group key, priority, sort position) ->
+#: first sequence number of a `SubqueueEntry`. The value is empty if it equals the sort position, which it does unless
+#: the message was requeued at the tail of its group.
 SUBQUEUE = table(b"3", cleanup_order=42)
 #: Table: (queue, priority, first sequence number) -> SubqueueEntry, for ready messages in a subqueue.
 SUBQUEUE_ENTRY = table(b"4", cleanup_order=43)
@@ -38,10 +39,10 @@ _NUMBER_BYTES = 8
 
 
 class SubqueueEntry(MessageRange, array_like=True, gc=False):
-    """The messages of one group within one block, as an entry of the group's subqueue. Groups may be interleaved in a
-    block.
+    """The waiting messages of one group within one storage block (a record of many messages).
 
-    `count` includes the messages of other groups in between. `bytes` is always 0, because it would rarely be needed.
+    Groups may be interleaved in a block, and `count` includes the messages of other groups in between. The inherited
+    field `bytes` is not maintained and is always 0, because it would rarely be needed.
     """
 
     #: Bitmap of the messages that belong to this entry, starting at `first`. b"" means all of them.
@@ -64,9 +65,9 @@ class Subqueues:
         self.requeue_at_tail = False
 
     def put(self, queue: QueueRecord, group: bytes, message_range: MessageRange, first: int, bits: int) -> None:
-        """Add messages of a range to their group's subqueue.
+        """Add messages to their group's list of waiting messages (its subqueue).
 
-        The bitmap `bits` selects them, starting at sequence number `first`.
+        The bitmap `bits` selects them from `message_range`. Bit 0 stands for the sequence number `first`.
         """
         if not bits:
             return
@@ -90,7 +91,8 @@ class Subqueues:
             _subqueue_prefix(queue.number, group) + entry_key[keys.QUEUE_PREFIX_BYTES : -_NUMBER_BYTES],
             entry_key[-_NUMBER_BYTES:],
         )
-        # only nacked messages, not new dead letters that the same command enqueues
+        # Only nacked messages go to the tail. The same command may also enqueue new dead letters, which have no
+        # deliveries yet.
         if self.requeue_at_tail and message_range.deliveries:
             position = queue.next_number.to_bytes(_NUMBER_BYTES, "big")
             queue.next_number += 1
@@ -174,8 +176,8 @@ class Subqueues:
             low = keys.position_key(
                 SUBQUEUE_ENTRY, queue.number, priority, decode_entry(self._txn.get(before) or b"").block
             )
-        # The entries of one block may be interleaved, so merge them with a heap. An entry is expanded only when its
-        # first message is next.
+        # Groups may be interleaved within a storage block, so their entries overlap, and a heap merges them by sequence
+        # number. An entry is split into runs of consecutive messages only when its first message is next.
         heap: list[tuple[int, MessageRange, Iterator[MessageRange]]] = []
 
         def push(runs: Iterator[MessageRange]) -> None:
@@ -210,9 +212,9 @@ class Subqueues:
 
 
 def subrange(message_range: MessageRange, first: int, count: int, block: Block) -> MessageRange:
-    """Return `count` consecutive messages of a range, starting at sequence number `first`.
+    """Return `count` consecutive messages of `message_range`, starting at sequence number `first`.
 
-    `block` contains the range.
+    `block` is the storage record that contains the messages, and provides their size.
     """
     size = block.size(first - message_range.block, count)
     block_fields = message_range.priority, message_range.block, message_range.in_side_table, message_range.block_count

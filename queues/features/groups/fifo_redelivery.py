@@ -59,7 +59,10 @@ handles(LeaseGroups, LeaseGroupsBy, weight=leases.weight)(leases.lease)
 
 class ReturnedHeads:
     def __init__(self, state: State, owner: Feature) -> None:
-        """`owner` is the feature whose `after_command` hook calls `queues_with_new_heads`."""
+        """`owner` is the feature that is notified after each command that changed the table RETURNED_HEAD.
+
+        Its `after_command` hook must call `queues_with_new_heads`.
+        """
         self._state, self._txn, self._owner = state, state.txn, owner
         self._rates = state.component(RateLimits)
         self._cluster = state.cluster
@@ -68,11 +71,15 @@ class ReturnedHeads:
         self._changed: dict[bytes, bool] = {}
 
     def first(self, queue: int, priority: int) -> bytes | None:
-        """Return the first key of a priority in the table RETURNED_HEAD."""
+        """Return the key of the first requeued message of this priority that is ahead of all leased messages of its
+        group (table RETURNED_HEAD), or None.
+        """
         return self._first_keys.of(queue, priority).get()
 
     def first_keys(self, queue: QueueRecord) -> list[bytes]:
-        """Return the first key of each priority in the table RETURNED_HEAD."""
+        """Return, for each priority, the key of the first requeued message that is ahead of all leased messages of its
+        group (table RETURNED_HEAD).
+        """
         found = [self.first(queue.number, head.priority) for head in queue.heads]
         return [key for key in found if key is not None]
 
@@ -98,7 +105,10 @@ class ReturnedHeads:
         self._write(group, group_lease)
 
     def take(self, group: bytes) -> bytes:
-        """Remove the group's message from RETURNED_HEAD. Return the position of the group's first leased message."""
+        """Remove the group's first requeued message from the table RETURNED_HEAD, because it is being leased again.
+
+        Return the position of the first message that the group has on lease already. The new lease must stop before it.
+        """
         group_lease = self._read(group)
         assert group_lease is not None, group
         self._set_head(group, group_lease, b"")
@@ -106,7 +116,9 @@ class ReturnedHeads:
         return group_lease.positions[0]
 
     def update(self, queue: QueueRecord, group: bytes, record: GroupRecord) -> None:
-        """Recompute the group's entry in RETURNED_HEAD. Call this after any change of the group."""
+        """Recompute which requeued message of the group, if any, may be leased while later messages are still leased,
+        and store it in RETURNED_HEAD. Call this after any change of the group.
+        """
         group_lease = self._read(group) if record.leased else None
         if group_lease is None:
             return
@@ -151,15 +163,18 @@ class ReturnedHeads:
         self._changed.setdefault(key, existed)
 
     def notify_again(self, queue: QueueRecord) -> None:
-        """Treat the queue's returned heads as new, so that long polls are woken, for example after the queue was
-        resumed.
+        """Wake long polls again for the queue's requeued messages in RETURNED_HEAD, as if they had just been requeued.
+
+        This is needed, for example, after a paused queue was resumed.
         """
         for key in self.first_keys(queue):
             self._record_change(key, existed=False)
             self._changed[key] = False
 
     def queues_with_new_heads(self) -> Iterator[QueueRecord]:
-        """Yield the queues that gained a message in RETURNED_HEAD since the last call."""
+        """Yield the queues in which, since the last call, a requeued message became leasable ahead of the leased
+        messages of its group.
+        """
         found = [keys.queue_of(key) for key, before in self._changed.items() if not before and self._txn.get(key)]
         self._changed.clear()
         for number in dict.fromkeys(found):

@@ -66,7 +66,7 @@ class GroupReads(Reads):
         return sorted(found.items(), key=lambda item: _sort_key(item[0]))[:limit]
 
     def oldest_of_group(self, key: str, group: str) -> int | None:
-        """Return when the group's next ready message started to age.
+        """Return the wall time from which the age of the group's next ready message counts, or None if there is none.
 
         With several priorities, return the earliest time.
         """
@@ -76,8 +76,8 @@ class GroupReads(Reads):
         return min(self._next_start_times(queue, group.encode()), default=None)
 
     def _next_start_times(self, queue: QueueRecord, group: bytes) -> Iterator[int]:
-        """Yield when the group's next message started to age, for each priority and each structure that holds ready
-        messages.
+        """Yield the wall time from which the age of the group's next message counts, once for each priority and each
+        table that may hold that message.
         """
         groups, fair, blocks = self._state.component(GroupLimits), self._state.component(FairQueues), self._state.blocks
         for head in queue.heads:

@@ -1,12 +1,13 @@
 """Rate limits: how many messages of a queue, and of each of its groups, may be leased in a sliding window of time.
 
-Owns the table RATE_WINDOW. A record counts the leases of the current window, by lease time, in at most `BUCKETS`
-buckets. Each bucket has the time of its latest lease, so a message counts for up to 1% longer than the window, and
-never shorter. Invariant: a record has exactly one timer in DEADLINE, at which its first bucket leaves the window. The
-bucket counts until an `Expire` step removes it. So the tables alone determine what can be leased.
+Owns the table RATE_WINDOW. A record counts the leases of the current window in at most `BUCKETS` time buckets, on the
+monotonic clock that also times leases. Each bucket has the time of its latest lease, so a message counts for up to 1%
+longer than the window, and never shorter. Invariant: a record has exactly one timer in DEADLINE, at which its first
+bucket leaves the window. The bucket counts until an `Expire` command removes it. So the tables alone determine what can
+be leased.
 
-A purge keeps the records, because they are stored under the queue's original number. A change of the window's length
-starts a new window.
+A purge gives a queue a new number, but keeps these records, because they are stored under the queue's original number.
+A change of the window's length starts a new window.
 """
 
 from __future__ import annotations

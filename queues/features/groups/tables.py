@@ -60,7 +60,8 @@ class GroupRecord(msgspec.Struct, array_like=True, gc=False):
     #: Number of ready messages that can be leased now, and number that the group's limit blocks.
     eligible: int = 0
     blocked: int = 0
-    #: Boundary within the group: messages whose `position_in_group` is lower are eligible, and the others are blocked.
+    #: Boundary within the group: messages whose `position_in_group` is lower can be leased now, and the others are
+    #: blocked by the group's limit.
     frontier: bytes = b"\0"
 
 
@@ -71,7 +72,8 @@ class GroupLeaseRecord(msgspec.Struct, array_like=True, gc=False):
     """
 
     positions: list[bytes]
-    #: Position of the group's message in the table RETURNED_HEAD, or b"".
+    #: Position of the group's first requeued message, if it is ahead of all the leased messages and may be leased again
+    #: (see the table RETURNED_HEAD). Otherwise b"".
     returned_head: bytes = b""
 
 
@@ -84,12 +86,13 @@ class RateWindowRecord(msgspec.Struct, array_like=True, gc=False):
     #: Key of the queue.
     queue: str
     window_ms: int
-    #: (lease time, number of messages leased) for each bucket, the earliest first. Never empty.
+    #: (time, number of messages leased) for each bucket, the earliest first. Never empty. Times are on the monotonic
+    #: clock that times leases, not wall time.
     buckets: list[tuple[int, int]]
 
     @property
     def slides_ms(self) -> int:
-        """Lease time at which the oldest bucket leaves the window."""
+        """Time, on the monotonic clock that times leases, at which the oldest bucket leaves the window."""
         return self.buckets[0][0] + self.window_ms
 
 

@@ -31,8 +31,8 @@ _VALUES = {
     "month": "1 to 12, or JAN to DEC",
     "day-of-week": "0 to 7, or MON to SUN",
 }
-#: Largest step per cron field, which is its number of values. With a larger step, cronsim uses only the first value:
-#: */90 is every hour.
+#: Largest step (the n in */n) for each cron field, which is the field's number of values. With a larger step, cronsim
+#: uses only the field's first value: */90 in the minute field would mean every hour, not every 90 minutes.
 _STEPS_MAX = (60, 24, 31, 12, 7)
 #: Unicode dashes that word processors substitute for "-". They are accepted as hyphens.
 _DASHES = re.compile(r"[\u2010-\u2015\u2212]")

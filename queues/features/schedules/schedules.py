@@ -68,7 +68,7 @@ class Schedule(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=F
     #: The queue or topic that receives the message, in the schedule's namespace. Exactly one of the two is set.
     queue: QueueKey | None
     topic: TopicKey | None
-    #: The message that each tick sends. The part contains exactly one message.
+    #: The message that each tick sends, as an `EnqueuePart` with exactly one message.
     part: EnqueuePart
     #: How to treat ticks that were missed, usually because the cluster was down: skip them, or tick once for all.
     missed: Literal["skip", "one"] = "one"
@@ -174,7 +174,10 @@ class RepeatLimitRecord(msgspec.Struct, array_like=True, gc=False, frozen=True):
 
 
 class ScheduleChanged(ScheduleDefined, tag=75):
-    """A reply with the whole schedule, for commands that do not determine all of its definition, such as a pause."""
+    """A reply that includes the schedule's whole definition.
+
+    It is used when the proposer cannot derive the definition from its own command, for example after a pause.
+    """
 
     definition: Schedule
     repeat_limit: RepeatLimitRecord | None
@@ -363,8 +366,8 @@ def tick(state: State, meta: Meta, command: Tick) -> tuple[Ticked | Refused, lis
         if isinstance(reply, Refused):
             progress.failed += 1
             progress.last_ms = command.at_ms
-            # This text is stored in the tables, and nodes with older code must store the same bytes. So never change
-            # the text of a refusal that a tick can get.
+            # This text is stored in the replicated tables, which must be identical on nodes that run different
+            # releases. So never change the text of a refusal that a schedule's enqueue or publish can get.
             progress.failure = f"{reply.reason}: {reply.detail}"
         elif state.cluster.version >= DUPLICATES_SKIPPED_VERSION and _is_duplicate(reply):
             progress.skipped += 1

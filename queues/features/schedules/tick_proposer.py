@@ -21,7 +21,8 @@ _log = structlog.get_logger("raftq.schedules")
 
 #: A tick counts as missed when it is overdue by more than this many milliseconds of wall time.
 MISSED_MS = 60_000
-#: Maximum number of ticks proposed per call, and of missed cron ticks that one `Tick` command skips.
+#: `TICKS_MAX` limits the `Tick` commands proposed per call. `STEPS_MAX` limits the missed cron ticks that one such
+#: command skips.
 TICKS_MAX, STEPS_MAX = 20, 20
 #: Time after which this node retries a schedule whose cron expression or time zone it could not evaluate.
 _RETRY_MS = 60_000
@@ -49,7 +50,8 @@ def build_tick(schedule: ScheduleRecord, now_ms: int) -> Tick:
 
 class TickProposer:
     def __init__(self) -> None:
-        #: Key of a schedule that could not be evaluated -> lease time at which to try again.
+        #: Key of a schedule that could not be evaluated -> time at which to try again, on the monotonic clock that also
+        #: times leases.
         self._failed: dict[str, int] = {}
 
     def due(self, schedules: Callable[[int, int], list[ScheduleRecord]], clocks: Clocks) -> list[Tick]:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftq.queues.features.topics.conditions import Conditions, ValueSet, comparable
 
-#: A column with up to this many values is tested value by value, which is faster than indexing it.
+#: If a JSON field has up to this many values in a body, they are tested one by one, which is faster than indexing them.
 _UNINDEXED_MAX: Final = 8
 
 
@@ -61,8 +61,9 @@ class Level:
         return Column(rows, values)
 
     def _child_level(self, field: str) -> tuple[list[int], Level]:
-        """Return the nested objects in the field with exactly this name, dots included, in the form of
-        `Column.objects`.
+        """Return the nested objects in the field with exactly this name, without treating dots as separators.
+
+        The result is (for each nested object, the index of the object that contains it; the nested objects).
         """
         if "." not in field:
             return self.column(field).objects()

@@ -30,7 +30,7 @@ _INT_MIN, _INT_MAX = -(1 << 63), (1 << 63) - 1
 _Edge = tuple[float, int]
 _LOWEST_EDGE, _HIGHEST_EDGE = (float("-inf"), 0), (float("inf"), 1)
 #: Lowercase mapping for Latin, Greek and Cyrillic letters only. Python versions differ on letters that were added to
-#: Unicode later.
+#: Unicode later, and a filter must give the same result on every node.
 _LOWER: Final = {at: chr(at).lower() for at in range(0x530)}
 
 #: An IP address as (IP version, integer value).
@@ -118,7 +118,8 @@ class Conditions:
         self.excluded: set[Any] | None = None
         self.prefixes: tuple[str, ...] = ()
         self.suffixes: tuple[str, ...] = ()
-        #: The prefixes of `anything_but` conditions. A value matches unless it starts with all of them.
+        #: The prefixes of `anything_but` conditions. The conditions are alternatives, so a value matches unless it
+        #: starts with all of these prefixes.
         self.excluded_prefixes: tuple[str, ...] = ()
         #: Other conditions on strings. A string matches if it passes one of `tests`, or fails one of `excluded_tests`.
         self.tests: tuple[_TextTest, ...] = ()

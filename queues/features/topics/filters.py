@@ -39,16 +39,16 @@ from raftq.queues.features.topics.conditions import ABSENT, BODY_VERSION, OPERAN
 ATTRIBUTES_MAX = 10
 #: Maximum number of values and conditions in one filter. Each value of an `anything_but` counts as one.
 VALUES_MAX = 150
-#: Maximum number of conditions in one filter, where an array's plain values count as one, as do the values of an
-#: `anything_but`: each such set takes one lookup.
+#: Maximum number of conditions in one filter. All plain values of one array count as one condition, and so do all
+#: values of an `anything_but`, because each such set is tested with a single lookup.
 CONDITIONS_MAX = 50
 #: Maximum size of a filter's JSON text.
 BYTES_MAX = 8 * 1024
 #: The machine version needed for filters that exceed _EARLIER_VALUES_MAX or _EARLIER_BYTES_MAX.
 MANY_VALUES_VERSION: Final = 11
 _EARLIER_VALUES_MAX, _EARLIER_BYTES_MAX = 50, 4 * 1024
-#: Maximum nesting depth of a filter, and of a body that a filter can match. Python's own recursion limit differs
-#: between nodes.
+#: Maximum nesting depth of a filter, and of a body that a filter can match. The limits are explicit because Python's
+#: own recursion limit may differ between nodes, and all nodes must get the same result.
 FILTER_DEPTH_MAX, BODY_DEPTH_MAX = 16, 100
 _OR, _BODY = "$or", "$body"
 _NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'[]{}"'))
@@ -158,8 +158,8 @@ def parse_body(body: bytes) -> Level | None:
 def _is_within_depth_limit(text: bytes) -> bool:
     """Return whether the JSON text is nested at most BODY_DEPTH_MAX deep, without parsing it."""
     structure = text.replace(rb"\\", b"").replace(rb"\"", b"").translate(_BRACES_TO_BRACKETS, _NOT_STRUCTURE)
-    # Keep only the brackets outside JSON strings. Removing adjacent quotes first moves no bracket into or out of a
-    # string, and leaves few strings to split off.
+    # Keep only the brackets outside JSON strings: after splitting at quotes, these are in every second piece. Pairs of
+    # adjacent quotes are removed first, which does not change the result and leaves far fewer pieces.
     brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
     for _ in range(BODY_DEPTH_MAX):
         if not brackets:

@@ -39,18 +39,20 @@ from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
 
-#: Limits of one publish: the total cost of its copies, where a plain copy costs 1 (about 3 µs), and its bytes times the
-#: number of subscriptions.
+#: Limits of one publish. `COPIES_MAX` limits the work: copying a plain message into one queue costs 1 (about 3 µs), and
+#: the constants below add to that. `COPIED_BYTES_MAX` limits the size of the messages times the number of
+#: subscriptions.
 COPIES_MAX = 10_000
 COPIED_BYTES_MAX = 16 * 1024 * 1024
-#: Extra cost of a message for each subscription that has a filter.
+#: Extra cost towards `COPIES_MAX` of each message, for each subscription that has a filter.
 FILTER_COST = 1
-#: Extra cost of a copy that has a dedup id, has a replace key, goes to a queue with a group limit, or goes to a
-#: partitioned queue.
+#: Extra cost towards `COPIES_MAX` of a copy that has a dedup id, has a replace key, goes to a queue with a group limit,
+#: or goes to a partitioned queue.
 DEDUP_ID_COST, REPLACE_KEY_COST, GROUP_LIMIT_COST, PARTITION_COST = 1, 5, 2, 10
-#: Extra cost of a copy whose dedup id is managed by a feature (`dedup_until`), instead of DEDUP_ID_COST.
+#: Extra cost towards `COPIES_MAX` of a copy with `dedup_until` (a unique job). It replaces `DEDUP_ID_COST`.
 HELD_ID_COST = 6
-#: Cost per subscription of each `EnqueuePart` after the first, which needs its own block, and of each message option.
+#: Costs towards `COPIES_MAX`, per subscription. `EXTRA_PART_COST` is for each further combination of priority and delay
+#: in the request, which needs a storage record of its own. `OPTION_COST` is for each message option.
 EXTRA_PART_COST, OPTION_COST = 2, 6
 
 
@@ -86,8 +88,8 @@ class PublishStripped(Publish, tag=34):
 
 
 class PublishWithOptions(PublishStripped, tag=46):
-    """A publish whose messages have options, which apply in each queue, or attributes that filters see with other
-    values.
+    """A publish with two extras: message options, such as a TTL, which apply to the copy in each queue, and attribute
+    values that filters see instead of the stored ones.
     """
 
     since = 10
@@ -111,7 +113,7 @@ class _Copy(NamedTuple):
     queue: QueueRecord
     parts: list[EnqueuePart]
     counts: list[int]
-    #: Index of each copied message within the publish, counted over all its parts.
+    #: Index of each copied message within the publish, counted across all `EnqueuePart`s of the command.
     positions: list[int]
 
 
@@ -119,7 +121,8 @@ def _weight(state: State, command: Publish) -> int:
     targets = durable_subscriptions.targets(state, command.topic)
     filtering = sum([1 + count_packed(part) // 8 for part in command.parts])
     weight = 1 + sum([filtering + weight_of_parts(state, queue, command.parts) for queue, _, _ in targets])
-    # Filters on the body must parse and index it, which costs one unit of weight for about 512 bytes.
+    # Filters on the body must parse and index it. About 512 bytes take as long as a small enqueue, which is the unit of
+    # a command's estimated cost (its weight).
     indexing = sum([len(part.blob) for part in command.parts]) // 512
     if indexing and any(topics.cached_filter(subscription.filter).reads_body for _, subscription, _ in targets):
         weight += indexing
@@ -232,7 +235,7 @@ _FilterInput = tuple[dict[str, Any], Any]
 def _filter_inputs(command: Publish, reads_body: bool) -> list[list[_FilterInput]]:
     """Decode the attributes, and optionally the bodies, of the published messages for the filters.
 
-    Return one list per part.
+    Return one list for each `EnqueuePart` of the command.
     """
     found: list[list[_FilterInput]] = []
     at = counting()
@@ -248,7 +251,7 @@ def _filter_inputs(command: Publish, reads_body: bool) -> list[list[_FilterInput
 
 
 def _strip_attributes(part: EnqueuePart, attribute: str) -> EnqueuePart:
-    """Return the part with `attribute`, and all attributes after it, removed from each message."""
+    """Return a copy of the messages in `part`, each without `attribute` and all attributes after it."""
     found = []
     for message in message_format.unpack(part.blob):
         # `"name":` can occur in the JSON only as the attribute's key, because quotes inside strings are escaped.

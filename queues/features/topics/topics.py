@@ -44,8 +44,8 @@ TOPICS_MAX = 100_000
 #: Maximum number of subscriptions of one topic, and of one queue.
 SUBSCRIPTIONS_MAX = 64
 
-#: Name of a subscription's metadata entry that names the queue for its messages while the subscribed queue does not
-#: exist.
+#: Name of the metadata entry in which a durable subscription names its dead-letter queue. That queue receives the
+#: messages while the subscribed queue does not exist.
 DEAD_LETTERS = "dead_letters"
 
 #: Parses a filter's JSON text, with an LRU cache.

@@ -59,8 +59,10 @@ def store_messages(model: ModelState, meta: Meta, parts: list[EnqueuePart], queu
 
 
 def _store_one(model: ModelState, meta: Meta, queue: Queue, part: EnqueuePart) -> tuple[tuple[int, int, bool], int]:
-    """Store one message. Return (priority, sequence number, is duplicate) and the queue number, which for a
-    duplicate are the original's.
+    """Store one message, unless it is a duplicate.
+
+    Return ((priority, sequence number, is duplicate), queue number). For a duplicate, the numbers identify the earlier
+    message with the same dedup id.
     """
     [data], settings = message_format.unpack(part.blob), queue.settings
     dedup_id = part.dedup_ids[0] if part.dedup_ids else None
@@ -142,7 +144,7 @@ def attach_options(
 ) -> None:
     """Apply the command's options to its new messages, except those that the same command has replaced.
 
-    `messages` has the form of `Enqueued.messages()`.
+    `messages` has (queue number, priority, sequence number, is duplicate) for each message of the request.
     """
     by_id = [(queue.id_of(message), message) for queue in model.queues.values() for message in queue.messages]
     live: dict[tuple[int, ...], Message] = dict(by_id)

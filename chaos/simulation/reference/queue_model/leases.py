@@ -65,7 +65,8 @@ def lease_messages(model: ModelState, meta: Meta, command: Lease, queue: Queue) 
         for message in taken:
             record_attempt(model, meta, queue, message, 0, "acked")
             queue.end(message, "acked")
-            # With auto-ack, the state machine deletes progress and batch membership before the delivery is read.
+            # With auto-ack, the state machine has already deleted the message's progress and batch membership when the
+            # response is built. So the delivered message shows neither.
             message.progress, message.part = b"", None
         queue.counts["acked"] += len(taken)
     else:
@@ -168,7 +169,8 @@ def extend_leases(model: ModelState, meta: Meta, command: Extend, queue: Queue) 
         cancelled.append(bytes(slot is not None and slot in held and slot.message.cancelled for slot in slots))
         for slot in held:
             slot.message.progress = getattr(command, "progress", b"") or slot.message.progress
-        # A settled slot is remembered until the deadline of the slot that was extended last.
+        # A lease also remembers its messages that were already settled, for example to answer a repeated ack. Each
+        # extension moves their deadline too, which is when they are forgotten.
         for slot in queue.leases[named.lease_id] if held else []:
             if slot in held or slot.state != "held":
                 slot.deadline_ms = meta.lease_ms + lease_ms
@@ -230,15 +232,19 @@ def dead_letter(model: ModelState, meta: Meta, queue: Queue, dead: list[Message]
 
 
 def requeue_delay_ms(model: ModelState, queue: Queue, message: Message, requested_ms: int | None) -> int:
-    """Return the delay of a message that returns from a lease.
+    """Return the delay in milliseconds before a message whose lease has ended is ready again.
 
-    A message past its TTL waits 1 ms, for the next `Expire` to discard it.
+    A message past its TTL gets a delay of 1 ms instead of none, so that it cannot be leased before an `Expire` command
+    discards it.
     """
     return requested_ms or int(model.message_options.is_overdue(queue, message, model.version))
 
 
 def named_slots(command: Ack | Nack | commands.Release | Reject | Extend, queue: Queue) -> Iterator[list[Slot | None]]:
-    """For each lease in the command, yield the slots that the command names. An unknown lease or slot gives None."""
+    """For each lease in the command, yield the lease's entries (one `Slot` per message) that the receipts refer to.
+
+    An entry is None if the lease does not exist, or has no message at that index.
+    """
     for named in command.leases:
         lease = queue.leases.get(named.lease_id, []) if command.queue_number == queue.number else []
         yield [lease[at] if 0 <= at < len(lease) else None for at in named.slots]
@@ -259,7 +265,7 @@ def is_last_failure(queue: Queue, message: Message) -> bool:
 
 
 def dead_letters_of(command: Any, queue: Queue, held: set[Slot]) -> list[Message]:
-    """Return the messages in the slots `held` that the command would move to the dead-letter queue."""
+    """Return those of the leased messages in `held` that the command would move to the dead-letter queue."""
     if queue.settings.dead_letter_queue is None or not isinstance(command, Nack | Reject):
         return []
     return [slot.message for slot in held if isinstance(command, Reject) or is_last_failure(queue, slot.message)]

@@ -44,8 +44,8 @@ class ModelState(ABC):
         self.message_options = MessageOptions()
         self.last_queue = self.last_lease = self.incarnation = 0
         self.version = 1
-        #: Sequence number of a new queue's first message, and the log index after which a requested `SkipIds` takes
-        #: effect.
+        #: `first_number` is the sequence number of a new queue's first message. `skip_after` is the log index of a
+        #: pending `SkipIds` command, which makes ids jump ahead at the next log entry after a restore.
         self.first_number = 1
         self.skip_after: int | None = None
         #: The messages that the most recent lease command delivered.

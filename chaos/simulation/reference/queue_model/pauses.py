@@ -19,7 +19,10 @@ _HOUR_MS = 3_600_000
 
 
 def name_and_queues(model: ModelState, key: str) -> tuple[str, list[Queue]]:
-    """Return the queues that pause together with this queue, partition or partitioned name, and their common name."""
+    """Return (name, queues) for all queues that pause together with `key`.
+
+    For a partitioned queue or one of its partitions, these are all partitions. Any other queue pauses alone.
+    """
     for name, partitioned in model.partitioned.items():
         if key == name or key in partitioned.keys:
             return name, [model.queues[partition] for partition in partitioned.keys]
@@ -43,7 +46,9 @@ def pause_by_operator(model: ModelState, meta: Meta, command: commands.PauseQueu
 
 
 def pause_by_worker(model: ModelState, meta: Meta, released_from: Queue, lease_id: int, pause_ms: int) -> None:
-    """Pause the queue after a release, unless it is already paused for at least as long."""
+    """Pause the queue because a worker requested it while releasing messages, unless the queue is already paused for at
+    least as long.
+    """
     worker, until_ms = released_from.workers.get(lease_id), meta.wall_ms + min(pause_ms, _HOUR_MS)
     pause = Pause("" if worker is None else worker.name, is_by_worker=True, since_ms=meta.wall_ms, until_ms=until_ms)
     for queue in name_and_queues(model, released_from.key)[1]:

@@ -62,8 +62,9 @@ def _orphan_parts(model: ModelState, queue: Queue) -> None:
 
 
 def _forget_outcomes(model: ModelState, number: int) -> None:
-    """Stop tracking outcomes under the message ids of this queue number, which are invalid after a
-    purge or delete.
+    """Unlink dead letters and redriven messages from their original ids, if these ids contain this queue number.
+
+    A purge or a deletion makes such ids invalid, so no outcome may be stored under them any more.
     """
     for message in [message for queue in model.queues.values() for message in queue.messages]:
         if message.original_id is not None and message.original_id[0] == number:

@@ -37,7 +37,10 @@ def start_redrive(model: ModelState, meta: Meta, command: Redrive, queue: Queue)
 def step_redrive(
     model: ModelState, meta: Meta, queue: Queue, redrive: RedriveState, scanned_max: int
 ) -> tuple[int, int]:
-    """Run one bounded step of a redrive. Return the number of messages scanned, and their size in bytes."""
+    """Scan and move the redrive's next messages, at most `scanned_max`.
+
+    Return the number of messages scanned, and their size in bytes.
+    """
     command = redrive.command
     if model.version >= 7 and command.target is not None and command.target not in model.queues:
         redrive.end("failed", meta.wall_ms)
