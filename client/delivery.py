@@ -13,7 +13,7 @@ from raftq.client.errors import LeaseLost, OutcomeUnknown, RaftqError, Refused, 
 from raftq.client.lease_guard.guard import GuardSlot
 from raftq.client.leases import Leases, WorkSpec
 from raftq.client.models import Attribute, DeadLetter, LeasedMessage, Parts, Transacted
-from raftq.client.pauses import PauseLength, PauseQueue, pause_length_seconds
+from raftq.client.pauses import PauseLength, pause_length_seconds, requested_pause_seconds
 from raftq.client.settlements import Verb
 from raftq.client.transactions import Operation
 from raftq.client.validation import check_list, check_seconds
@@ -336,13 +336,14 @@ class Delivery:
         elif self._task is not None:
             return  # the error propagates to the outer block, which settles the message
         elif isinstance(error, Exception):
+            pause_seconds = requested_pause_seconds(error)
             try:
-                if isinstance(error, PauseQueue):
-                    await self.release(pause_seconds=error.seconds)
+                if pause_seconds:
+                    await self.release(pause_seconds=pause_seconds)
                 else:
                     await self.nack(reason=one_line(error))
             except RaftqError as lost:
-                verb = "released" if isinstance(error, PauseQueue) else "nacked"
+                verb = "released" if pause_seconds else "nacked"
                 error.add_note(f"The message was not {verb}. It comes again after its lease has expired: {lost}")
         else:
             # The task was cancelled, so release the message without waiting for the response.

@@ -30,14 +30,27 @@ class PauseQueue(Exception):
     pauses for a second, and None or an unreadable value for a minute.
     """
 
+    #: The length of the pause, after conversion. The default applies to a subclass that does not call `__init__`.
+    seconds = DEFAULT_SECONDS
+
     def __init__(self, seconds: PauseLength | None = None) -> None:
-        #: The length of the pause, after conversion.
         self.seconds = pause_length_seconds(seconds)
         super().__init__(f"pause the queue for {self.seconds:g} s")
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle as the base class, so that a subclass with other arguments also arrives from a handler process."""
         return PauseQueue, (self.seconds,)
+
+
+def requested_pause_seconds(error: BaseException) -> float | None:
+    """Return the length of the pause that a job's exception asks for, or None if the exception is a failure.
+
+    An exception group, as from `asyncio.TaskGroup`, asks for its longest pause if it contains nothing but pauses.
+    """
+    if isinstance(error, BaseExceptionGroup):
+        pauses = [requested_pause_seconds(inner) for inner in error.exceptions]
+        return None if None in pauses else max(filter(None, pauses))
+    return pause_length_seconds(error.seconds) if isinstance(error, PauseQueue) else None
 
 
 def pause_length_seconds(value: PauseLength | None) -> float:

@@ -18,7 +18,7 @@ import msgspec
 
 from raftq.client import tracing
 from raftq.client.delivery import Delivery
-from raftq.client.pauses import PauseQueue
+from raftq.client.pauses import requested_pause_seconds
 from raftq.client.recorded_message import RecordedLease, RecordedMessage
 from raftq.client.settings import Backoff
 from raftq.client.simulated_cluster import Job, SimulatedCluster
@@ -144,15 +144,15 @@ class SimulatedWorker:
                 breaker.after_job(delivery, None)
             if lease.settlement is None:
                 lease.settlement = "ack", {"result": _stored_result(handler, delivery, lease, result)}
-        except PauseQueue as pause:
-            lease.settlement = lease.settlement or ("release", {"delay_seconds": None, "pause_seconds": pause.seconds})
         except Exception as failure:
             is_outage = self._follow_failures and breaker is not None and breaker.after_job(delivery, failure)
-            if is_outage:
+            if seconds := requested_pause_seconds(failure):
+                lease.settlement = lease.settlement or ("release", {"delay_seconds": None, "pause_seconds": seconds})
+            elif is_outage:
                 lease.settlement = "release", {"delay_seconds": release_seconds(delivery)}
             elif lease.settlement is None:
                 self._fail(job, handler, failure)
-            if not self._follow_failures:
+            if not (self._follow_failures or seconds):
                 raise
         finally:
             job.progress = job.progress if lease.progress is None else lease.progress

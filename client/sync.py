@@ -985,10 +985,6 @@ class SyncConsumer(SyncObject[Consumer]):
         except StopAsyncIteration:
             raise StopIteration from None
 
-    def release_prefetched(self) -> None:
-        """Called by a worker that has paused the queue, so that it does not start the messages it has leased ahead."""
-        self._wrapped.release_prefetched()
-
     def close(self) -> None:
         """End the iteration and release the prefetched messages.
 

@@ -50,6 +50,7 @@ INTERNAL = (
     "serve",
     "suspend_prefetch",
     "resume_prefetch",
+    "release_prefetched",
     "work_in",
     "ack_with_others",
 )

@@ -16,7 +16,7 @@ from typing import Literal
 from raftq.client.delivery import Delivery
 from raftq.client.errors import Refused
 from raftq.client.log import Log
-from raftq.client.pauses import PauseQueue
+from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker.delivery import Rejected
 from raftq.client.worker.failure_log import one_line
 
@@ -109,10 +109,13 @@ class CircuitBreaker:
         failed.
         """
         if error is None:
-            if delivery.acked or not delivery.settling:
+            # A long job may have made its calls before the outage. If its success closed the breaker, the released
+            # messages would use up their retries, since they cannot open it again.
+            predates_opening = self._state == "open" and not delivery.circuit_breaker_open
+            if (delivery.acked or not delivery.settling) and not predates_opening:
                 self._close()
             return False
-        if isinstance(error, PauseQueue):
+        if requested_pause_seconds(error):
             return False
         is_rejected = isinstance(error, Rejected)
         if delivery.settling or delivery.lost or (is_rejected and not isinstance(error, LastAttemptFailed)):

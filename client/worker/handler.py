@@ -24,7 +24,7 @@ from raftq.client.delivery import Delivery
 from raftq.client.errors import Busy, LeaseLost, RaftqError, Refused
 from raftq.client.leases import WorkSpec
 from raftq.client.log import Log
-from raftq.client.pauses import PauseQueue
+from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker import per_job_context, queue_setup, unawaited_coroutines
 from raftq.client.worker.circuit_breaker import CircuitBreakers, deferral_seconds, release, release_seconds
 from raftq.client.worker.delivery import HandlerDelivery, Rejected, WorkerLoop
@@ -216,10 +216,10 @@ class Handler:
             breaker.before_job(delivery)
         result, error = await self._attempt(delivery, context, retries, work)
         is_outage = breaker is not None and breaker.after_job(delivery, error)
-        if error is not None and isinstance(error, PauseQueue) and not delivery.settling:
+        if error is not None and not delivery.settling and (pause_seconds := requested_pause_seconds(error)):
             # Skip `on_work_done`, which would let the next job start before the queue is paused.
-            await release(delivery, pause_seconds=error.seconds)
-            _log.info("%s is released, and asked to pause its queue for %g s", label(delivery), error.seconds)
+            await release(delivery, pause_seconds=pause_seconds)
+            _log.info("%s is released, and asked to pause its queue for %g s", label(delivery), pause_seconds)
             return "paused"
         await on_work_done()
         if error is not None:

@@ -88,6 +88,8 @@ def throttled() -> None:
     done.append("throttled")
     if len(done) == 1:
         raise PauseQueue(seconds=0.01)
+    if len(done) == 2:
+        raise ExceptionGroup("concurrent calls", [PauseQueue(seconds=0.01)])
 
 
 @task

@@ -157,7 +157,7 @@ def test_each_task_has_its_own_circuit_breaker(
 def test_a_task_that_pauses_its_queue_uses_up_no_attempt(run: Run, finished: list[TaskResult]) -> None:
     throttled.enqueue()
     run()
-    assert (done, [found.status for found in finished]) == (["throttled"] * 2, ["SUCCESSFUL"])
+    assert (done, [found.status for found in finished]) == (["throttled"] * 3, ["SUCCESSFUL"])
 
 
 def test_a_wrong_circuit_breaker_is_refused() -> None:

@@ -12,7 +12,7 @@ from django.utils.module_loading import import_string
 
 from raftq.client.delivery import Delivery
 from raftq.client.leases import WorkSpec
-from raftq.client.pauses import PauseQueue
+from raftq.client.pauses import requested_pause_seconds
 from raftq.client.worker import queue_setup
 from raftq.client.worker.circuit_breaker import LastAttemptFailed
 from raftq.client.worker.delivery import Rejected
@@ -99,9 +99,9 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
             raise Rejected(
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"
             ) from invalid
-    except PauseQueue:
-        raise
     except Exception as error:
+        if requested_pause_seconds(error):
+            raise
         retries = get_task_options(task).get("retries", backend.settings.retries)
         is_rejected = isinstance(error, Rejected)
         if not is_rejected and (delivery.failures < retries or delivery.circuit_breaker_open):

@@ -241,6 +241,24 @@ async def test_timeouts_open_the_breaker_and_a_late_one_counts_no_failure() -> N
 
 
 @in_virtual_time
+async def test_a_long_job_from_before_the_outage_does_not_close_the_breaker() -> None:
+    scenario = Scenario()
+    worker = Worker(scenario.queue)
+
+    @worker.handler(QUEUE, retries=3, circuit_breaker_seconds=600)
+    async def sync(seconds: int) -> None:
+        if 1 <= now() < 60:
+            raise ConnectionError
+        await asyncio.sleep(seconds)
+
+    async with scenario.running(worker):
+        scenario.queue.add(10)
+        await asyncio.sleep(1)
+        scenario.queue.add(*[0] * 20)
+    assert scenario.dead == []
+
+
+@in_virtual_time
 async def test_an_open_breaker_does_not_hold_up_other_kinds_and_their_successes_do_not_close_it() -> None:
     scenario, calls = Scenario(), list[float]()
     worker = Worker(scenario.queue, retries=3, circuit_breaker_seconds=60)

@@ -123,6 +123,44 @@ async def test_each_release_pauses_the_queue_or_delays_the_message_before_an_upg
     assert [message.failures for message in await client.lease(QUEUE)] == [0]
 
 
+class _Throttled(PauseQueue):
+    def __init__(self, status: int) -> None:
+        self.status = status
+
+
+@pytest.mark.parametrize(
+    ("error", "seconds"),
+    [
+        (_Throttled(429), 60),
+        (ExceptionGroup("calls", [PauseQueue(5), ExceptionGroup("more calls", [PauseQueue(90)])]), 90),
+        (ExceptionGroup("calls", [PauseQueue(5), KeyError()]), None),
+    ],
+    ids=["subclass without seconds", "task group", "task group with another error"],
+)
+@pytest.mark.parametrize("in_worker", [True, False])
+async def test_a_subclass_or_a_group_of_only_pauses_pauses_the_queue(
+    node: Node, client: AsyncClient, error: Exception, seconds: int | None, in_worker: bool
+) -> None:
+    node.replica.apply(SetVersion(ReleaseAndPause.since))
+    await enqueued(client, 1)
+    worker = Worker(client, circuit_breaker_seconds=600)
+
+    @worker.handler(QUEUE, backoff_seconds=600)
+    async def sync() -> None:
+        raise error
+
+    if in_worker:
+        async with at_work(worker):
+            await until(lambda: worker.counts.ended)
+    else:
+        with pytest.raises(type(error)):
+            async with client.queue(QUEUE).consume() as consumer, await anext(consumer):
+                raise error
+    stats = await client.stats(QUEUE)
+    assert (stats["paused"], stats["totals"]["nacked"]) == (seconds is not None, seconds is None)
+    assert seconds is None or await pause_ms(client) == seconds * 1000
+
+
 def test_a_node_that_does_not_know_pauses_gets_a_delay() -> None:
     fields = {"receipts": ["1.1.0"], "delay_seconds": 5, "pause_seconds": 86_400}
     assert fields_for_older_node(fields, "pause_seconds") == {"receipts": ["1.1.0"], "delay_seconds": 3_600}
@@ -145,14 +183,15 @@ async def test_pauses_neither_open_nor_close_the_circuit_breaker(node: Node, cli
     assert states[: len(steps)] == [False] * 2 * FAILURES_TO_OPEN + [True, True]
 
 
-def test_a_recorder_pauses_only_the_queue_of_the_handler() -> None:
+@pytest.mark.parametrize("error", [PauseQueue(60), ExceptionGroup("calls", [PauseQueue(60)])])
+def test_a_recorder_pauses_only_the_queue_of_the_handler(error: Exception) -> None:
     worker, calls = Worker("http://127.0.0.1:1"), list[str]()
 
     @worker.handler(QUEUE, retries=0, dead_letter_queue="dead")
     def sync(name: str) -> None:
         calls.append(name)
         if len(calls) == 1:
-            raise PauseQueue(60)
+            raise error
 
     @worker.handler("notes")
     def note(text: str) -> None:
