@@ -164,7 +164,18 @@ class CauseFinder:
                 self._queues.pop(key, None)
             else:
                 self._queues[key] = state
+            if state is not None and len(names := view.names(key)) > 1:
+                self._share_with_partitions(state, names[-1], view.partitions(names[-1]) or 0)
         return ()
+
+    def _share_with_partitions(self, changed: QueueDiagnostics, name: str, count: int) -> None:
+        """Copy the facts that all partitions of `name` share: a change of these is recorded for only one partition."""
+        limit, pause = changed.reached_max_leased, changed.pause
+        for offset in range(count):
+            cached = self._queues.get(f"{name}.{offset}")
+            if cached is not None and (cached.reached_max_leased, cached.pause) != (limit, pause):
+                self._queues[cached.key] = cached._replace(reached_max_leased=limit, pause=pause)
+                self._idle_cache.pop(cached.key, None)
 
     async def _evaluate(self, queues: Sequence[QueueDiagnostics], *, detailed: bool) -> list[Finding]:
         findings: list[Finding] = []
@@ -258,8 +269,9 @@ class CauseFinder:
         Results for idle queues are cached: evaluating 3,000 of them would take 50 ms each time.
         """
         queue = facts.queue
+        has_timed_pause = queue.pause is not None and queue.pause.until_ms is not None
         # not cacheable: these rules and texts depend on the current time
-        if facts.detailed or queue.leased or queue.failing is not None:
+        if facts.detailed or queue.leased or queue.failing is not None or has_timed_pause:
             return list(queue_rules.find(facts))
         cached, findings = self._idle_cache.get(queue.key, (None, ()))
         ttl_ms = _QUEUE_CACHE_LONG_MS if findings and not queue.delayed else _QUEUE_CACHE_MS

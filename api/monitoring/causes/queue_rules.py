@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from raftq.api.http import identifiers
 from raftq.api.monitoring.causes import worker_rules
@@ -235,7 +236,7 @@ def _paused_cause(facts: QueueFacts) -> Finding:
 def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Finding:
     """A pause that ends by itself has its own type, so that it triggers no alert for forgotten pauses."""
     queue, role = facts.queue, "worker" if pause.is_by_worker else "operator"
-    return make_finding(
+    finding = make_finding(
         "timed-pause",
         queue.key,
         pause.since_ms,
@@ -247,6 +248,8 @@ def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Findin
         waiting=queue.ready,
         wait=_format_waiting(queue.ready) if queue.ready else "No message waits",
     )
+    # As in the description of the queue, only a token with the scope `read` learns who paused it.
+    return replace(finding, redacted=replace(finding.redacted, worker=None))
 
 
 def _dead_letters_cause(facts: QueueFacts) -> Finding:

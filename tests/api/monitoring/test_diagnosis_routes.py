@@ -226,6 +226,18 @@ async def test_a_partition_that_waits_for_the_leases_of_another_does_not_lack_wo
     assert await types(client, CAUSES) == ["lease-limit look"]
 
 
+async def test_a_partition_lacks_workers_after_another_has_left_room_under_max_leased(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 2})
+    await client.enqueue("a")
+    await client.enqueue("b")
+    [message] = await client.lease()
+    assert await types(client) == []
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [message["receipt"]]})
+    client.replica.later(400)
+    assert await types(client) == ["no-consumer stuck"]
+
+
 async def test_a_queue_whose_groups_are_at_their_rate_limit_says_so(client: Client) -> None:
     client.replica.apply(SetVersion(VERSION_MAX))
     settings = QueueSettings(max_leased_per_group=9)

@@ -72,3 +72,35 @@ async def test_a_timed_pause_is_not_reported_like_a_forgotten_one(client: Client
     await client("POST", f"{QUEUE}/pause", {})
     [cause] = (await client("GET", f"{QUEUE}/causes")).json["causes"]
     assert (cause["type"], cause["text"].endswith("The operator `127.0.0.1` paused it.")) == ("paused", True)
+
+
+async def all_causes(client: Client, **options: Any) -> list[Any]:
+    client.node.api.shared.causes.invalidate()
+    return list((await client("GET", "/v1/causes", **options)).json["causes"])
+
+
+async def test_the_cause_of_a_timed_pause_counts_down(client: Client) -> None:
+    await client.enqueue("call")
+    await client("POST", f"{QUEUE}/pause", {"seconds": 600})
+    for left in ("10 min", "9 min"):
+        [cause] = await all_causes(client)
+        assert f"for another {left}." in cause["text"]
+        client.replica.later(60)
+
+
+async def test_the_causes_of_all_partitions_show_that_a_worker_has_made_the_pause_longer(client: Client) -> None:
+    await client("PUT", QUEUE, {"partitions": 2})
+    await client.enqueue("a", "b")
+    await client.enqueue("c")
+    for message, minutes in zip(await client.lease(max=2), (1, 30), strict=True):
+        await client("POST", f"{QUEUE}/release", {"receipts": [message["receipt"]], "pause_seconds": 60 * minutes})
+        assert [f"for another {minutes} min." in cause["text"] for cause in await all_causes(client)] == [True, True]
+
+
+async def test_the_cause_names_the_worker_only_to_readers(client: Client) -> None:
+    await client.enqueue("call")
+    [message] = (await client("POST", f"{QUEUE}/lease", {}, headers={"Raftq-Worker": "crm-1"})).json["messages"]
+    await client("POST", f"{QUEUE}/release", {"receipts": [message["receipt"]], "pause_seconds": 600})
+    client.node.tokens_required = True
+    [cause] = await all_causes(client, headers=bearer(client, "produce:jobs"))
+    assert "crm-1" not in str(cause)
