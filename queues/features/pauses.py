@@ -38,6 +38,8 @@ PAUSE = table(b"\x92")
 
 #: The longest pause that a release can make.
 WORKER_PAUSE_MS_MAX: Final = 3_600_000
+#: Units of an `Expire` step's budget for resuming one queue or partition.
+RESUME_COST: Final = 4
 
 
 class Pause(msgspec.Struct, omit_defaults=True, gc=False, frozen=True):
@@ -222,7 +224,7 @@ def _end_pause(step: expiry.ExpiryStep, key: bytes) -> None:
     """Resume the queue whose timed pause is over. `Pauses.on_define` removes the record and its timer."""
     for queue in step.state.component(Pauses).set_paused(step.meta, key[1:].decode(), paused=False):
         step.always_notify(queue)
-        step.budget -= 1
+        step.budget -= RESUME_COST
 
 
 expiry.GLOBAL_TIMER_HANDLERS[PAUSE] = _end_pause

@@ -18,7 +18,7 @@ from raftq.queues.commands import (
     QueueSettings,
     ReleaseAndPause,
 )
-from raftq.queues.features.pauses import PAUSE, Pause
+from raftq.queues.features.pauses import PAUSE, RESUME_COST, Pause
 from raftq.queues.replies import DONE, GONE, Leased
 from raftq.replication.commands import SetVersion
 from tests.queues.conftest import QUEUE, Driver
@@ -125,3 +125,11 @@ def test_a_purge_keeps_the_pause_and_a_deletion_removes_it(driver: Driver, parti
     driver.do(DeleteQueue(QUEUE))
     wait(driver, 500)
     assert driver.keys(PAUSE) == []
+
+
+def test_many_pauses_that_end_together_take_several_steps(driver: Driver) -> None:
+    driver.do(SetVersion(PauseQueueBy.since))
+    driver.together(*[PauseQueueBy(f"{QUEUE}-{at}", PAUSED, duration_ms=500) for at in range(5)])
+    driver.wall_ms += 500
+    assert driver.do(Expire(2 * RESUME_COST)).more
+    assert len(driver.keys(PAUSE)) == 3

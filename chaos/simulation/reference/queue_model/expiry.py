@@ -25,7 +25,7 @@ from raftq.queues.expiry import OVERDUE_COST
 from raftq.queues.features import tokens
 from raftq.queues.features.batches.follow_up_backlog import FOLLOW_UP_COST
 from raftq.queues.features.message_ttl import RECORD_COST, RECORD_COST_VERSION
-from raftq.queues.features.pauses import Pause
+from raftq.queues.features.pauses import RESUME_COST, Pause
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
@@ -58,7 +58,7 @@ def expire(model: ModelState, meta: Meta, limit: int) -> Reply:
         elif isinstance(record, Batch):
             done.records_removed += owner.on_due(meta, record)
         elif isinstance(record, Pause):
-            budget -= end_pause(model, owner.key) - 1
+            budget -= RESUME_COST * end_pause(model, owner.key) - 1
         elif isinstance(record, RedriveState):
             scanned, size = step_redrive(model, meta, owner, record, budget + 1)
             budget -= max(scanned - 1, 0)
