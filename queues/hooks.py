@@ -116,7 +116,8 @@ class Feature:
     def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
         """Return how many messages can be leased now, given that `count` could be leased without this feature.
 
-        `whole_groups` is true for a lease that takes all ready messages of each group that it starts.
+        `whole_groups` is true for a lease that takes all ready messages of each group that it starts. A feature that
+        allows no message of one partition must allow none of the other partitions either.
         """
         return count
 
@@ -221,9 +222,9 @@ class Feature:
     def after_define(self, queue: QueueRecord, command: SettingsCommand) -> None:
         """Called after `on_define`, if a definition changed the settings. A pause also changes them without one."""
 
-    def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
+    def on_limits_change(self, meta: Meta, queue: QueueRecord, queue_count: int) -> None:
         """Called when the result of `leasable_count` may have changed for all messages of the queue, for example after
-        a new rate limit.
+        a new rate limit. `queue_count` is the number of queues that the command changes together.
         """
 
     def on_order_change(self, meta: Meta, queue: QueueRecord) -> None:

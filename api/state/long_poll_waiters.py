@@ -236,16 +236,36 @@ class Waiters:
             return
         # Wait queues whose ready messages must be counted. Each is counted once, however many partitions changed.
         to_count: dict[str, None] = {}
+        prefixes: dict[str, None] = {}
         for effect in effects:
             if effect.queue in self._wait_queues:
                 self._wake(effect.queue, effect.ready)
             # The queue may be a partition, whose waiters wait under the name of the partitioned queue.
             name = effect.queue.rpartition(".")[0]
+            prefixes[name] = None
             for wait_queue in (name, effect.queue + _WHOLE_GROUPS, name + _WHOLE_GROUPS):
                 if wait_queue in self._wait_queues:
                     to_count[wait_queue] = None
+        for name in prefixes:
+            if name:
+                to_count.update(dict.fromkeys(self._sharing_max_leased(name)))
         for wait_queue in to_count:
             self._wake(wait_queue, self._ready(wait_queue))
+
+    def _sharing_max_leased(self, name: str) -> list[str]:
+        """Return the wait queues of the partitions of `name`, if they share a `max_leased`.
+
+        When a lease ends, all of these partitions have room again, but only one has an effect.
+        """
+        try:
+            view = self._node.replica.stale()
+        except NotLeader:  # a snapshot is replacing the tables, after which all waiters are woken
+            return []
+        count = view.partitions(name)
+        if count is None or "max_leased" not in view.options(name):
+            return []
+        names = [f"{name}.{offset}{suffix}" for offset in range(count) for suffix in ("", _WHOLE_GROUPS)]
+        return [wait_queue for wait_queue in names if wait_queue in self._wait_queues]
 
     def on_peer_message(self, node: str, message: dict[str, Any]) -> None:
         """Handle a message from another node, or the notice that it has disconnected or that its

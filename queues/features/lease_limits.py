@@ -9,7 +9,8 @@ auto-ack lease takes at most as many messages as the limit allows, and does not 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
+from itertools import islice
 
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature
@@ -27,9 +28,9 @@ class LeaseLimits(Feature):
         self._state = state
         #: Key of a queue, a partitioned name or a partition -> its `max_leased`, if it has one.
         self.limits = state.component(QueueOptions).by_name["max_leased"]
-        #: Cache: partitioned name -> leased messages of all its partitions. Without it, checking every partition would
-        #: take quadratic time. An entry is dropped before each change of the count.
-        self._totals: dict[str, int] = {}
+        #: Cache: partitioned name -> partition -> its leased messages. Without it, each lease and ack would read every
+        #: partition. A partition's entry is dropped before each change of its count.
+        self._counts: dict[str, dict[str, int]] = {}
         #: Owner -> its leased messages before the current command, for the owners in which the command ended a lease.
         self._leased_before: dict[str, int] = {}
 
@@ -49,39 +50,44 @@ class LeaseLimits(Feature):
     def leased(self, key: str) -> int:
         """Return the number of leased messages that count against the limit of this queue, which must have a limit."""
         owner = self._owner(key)
-        total = self._totals.get(owner)
-        if total is None:
-            total = sum([queue.leased for queue in self._queues(owner)])
-            if owner in self._state.partitioned:
-                self._totals[owner] = total
-        return total
+        partitioned = self._state.partitioned.get(owner)
+        if partitioned is None:
+            return self._leased_in(owner)
+        counts = self._counts.setdefault(owner, {})
+        if len(counts) < len(partitioned.queues):
+            counts.update({key: self._leased_in(key) for key in partitioned.queues if key not in counts})
+        return sum(counts.values())
+
+    def _leased_in(self, key: str) -> int:
+        queue = self._state.queues.peek(key)
+        return 0 if queue is None else queue.leased
 
     def _owner(self, key: str) -> str:
         name = key.rpartition(".")[0]
         partitioned = self._state.partitioned.get(name)
         return name if partitioned is not None and key in partitioned.queues else key
 
-    def _queues(self, owner: str) -> Sequence[QueueRecord]:
+    def _queues(self, owner: str) -> Iterator[QueueRecord]:
         """Return the queues that share the owner's limit. Deleted queues are left out."""
         partitioned = self._state.partitioned.get(owner)
         found = map(self._state.queues.peek, [owner] if partitioned is None else partitioned.queues)
-        return [queue for queue in found if queue is not None]
+        return filter(None, found)
 
-    def _drop_total(self, key: str) -> None:
-        if self._totals:
-            self._totals.pop(self._owner(key), None)
+    def _drop_count(self, key: str) -> None:
+        if self._counts:
+            self._counts.get(self._owner(key), {}).pop(key, None)
 
     @override
     def on_lease(self, queue: QueueRecord, count: int) -> None:
-        self._drop_total(queue.key)
+        self._drop_count(queue.key)
 
     @override
-    def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
-        self._drop_total(queue.key)
+    def on_limits_change(self, meta: Meta, queue: QueueRecord, queue_count: int) -> None:
+        self._drop_count(queue.key)
 
     @override
     def on_queue_delete(self, key: str) -> None:
-        self._totals.pop(key, None)
+        self._counts.pop(key, None)
 
     @override
     def on_lease_end(self, queue: QueueRecord, ranges: list[MessageRange]) -> None:
@@ -101,12 +107,17 @@ class LeaseLimits(Feature):
         owner = self._owner(queue.key)
         if owner not in self._leased_before:
             self._leased_before[owner] = self.leased(owner)
-        self._totals.pop(owner, None)
+        self._drop_count(queue.key)
 
     @override
     def after_command(self, meta: Meta) -> Iterator[QueueRecord]:
-        """Yield the queues whose messages can be leased, now that fewer messages count against their limit."""
+        """Yield the queues whose messages can be leased, now that fewer messages count against their limit.
+
+        Of a partitioned queue, only the first such partition is yielded, because 64 effects would make each ack slow.
+        The API wakes the long polls of the other partitions too.
+        """
         leased_before, self._leased_before = self._leased_before, {}
         for owner, before in leased_before.items():
-            if owner in self.limits and self.leased(owner) < before:
-                yield from (queue for queue in self._queues(owner) if leasable(self._state, queue, whole_groups=True))
+            if owner in self.limits and self.leased(owner) < min(before, self.limits[owner]):
+                waiting = (queue for queue in self._queues(owner) if queue.ready)
+                yield from islice((queue for queue in waiting if leasable(self._state, queue, whole_groups=True)), 1)

@@ -248,7 +248,16 @@ def lease(state: State, meta: Meta, command: Lease) -> tuple[Reply, list[Effect]
             record.next_lease_partition = (offset + 1) % record.count
             table.put(record)
             return reply, effects
+        if offset == record.next_lease_partition and _is_at_shared_limit(state, reply.queue_number):
+            break
     return Leased(record.number, 0, [], 0), effects
+
+
+def _is_at_shared_limit(state: State, queue_number: int) -> bool:
+    """Return whether a feature, such as `max_leased`, allows no lease from this partition, and so from none."""
+    features = state.hooks.by_queue[queue_number]
+    queue = state.queues.by_number(queue_number) if features else None
+    return queue is not None and not all(feature.leasable_count(queue, 1) for feature in features)
 
 
 PARTITIONED_HANDLERS[DeleteQueue] = delete

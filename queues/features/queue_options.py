@@ -204,7 +204,7 @@ def define_with_options(
     if table.lease_rules(key) != rules_before:
         reorders, effects = (key in fair_queues) != was_fair, []
         for queue_key in partition_keys or [key]:
-            effects += _change_limits(state, meta, queue_key, reorders=reorders)
+            effects += _change_limits(state, meta, queue_key, len(partition_keys) or 1, reorders=reorders)
     return QueueDefinedWithOptions(reply.queue_number, reply.created, reply.settings, options), effects
 
 
@@ -240,14 +240,14 @@ def _validate(state: State, command: DefineQueueWithOptions, options: dict[str, 
     return None
 
 
-def _change_limits(state: State, meta: Meta, key: str, *, reorders: bool) -> list[Effect]:
+def _change_limits(state: State, meta: Meta, key: str, queue_count: int, *, reorders: bool) -> list[Effect]:
     """Notify the features that the queue's limits changed and, with `reorders`, that it became fair or stopped
     being fair.
     """
     queue = state.queues.get_flushed(key)
     assert queue is not None, key
     for feature in state.hooks.features:
-        feature.on_limits_change(meta, queue)
+        feature.on_limits_change(meta, queue, queue_count)
         if reorders:
             feature.on_order_change(meta, queue)
     state.queues.mark_changed(queue)

@@ -105,10 +105,10 @@ class GroupLimits(Feature):
         return notify_all
 
     @override
-    def on_limits_change(self, meta: Meta, queue: QueueRecord) -> None:
+    def on_limits_change(self, meta: Meta, queue: QueueRecord, queue_count: int) -> None:
         """Apply changed rate limits to the first groups now, and to the other groups in later steps."""
         if queue.settings.max_leased_per_group is not None:
-            self._begin_regrouping(queue, meta.wall_ms, 1)
+            self._begin_regrouping(queue, meta.wall_ms, queue_count)
         self.returned_heads.notify_again(queue)
 
     @override

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -29,6 +30,9 @@ from raftq.queues.commands import (
     Slots,
     Transact,
 )
+from raftq.queues.features.groups import group_limits
+from raftq.queues.features.groups.group_limits import GroupLimits
+from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.queue_options import OPTIONS
 from raftq.queues.replies import DONE, GONE, Leased, QueueReady, Refused
 from raftq.replication.commands import SetVersion
@@ -114,6 +118,25 @@ def test_partitions_share_one_limit(driver: Driver) -> None:
     define(driver, 3, partitions=2)
     fill(driver)
     assert count(driver.lease()) == 3
+
+
+def test_an_ack_and_a_lease_at_the_limit_do_not_try_every_partition(driver: Driver) -> None:
+    define(driver, 1, partitions=16)
+    for offset in range(16):
+        fill(driver, f"{QUEUE}.{offset}")
+    leased = driver.lease()
+    with patch.object(LeaseLimits, "allowed", autospec=True, side_effect=LeaseLimits.allowed) as allowed:
+        assert count(driver.lease()) == 0
+        driver.settle(leased, 0)
+    assert driver.effects == [QueueReady(f"{QUEUE}.0", 1)]
+    assert allowed.call_count < 16
+
+
+def test_partitions_share_one_step_when_the_limit_changes(driver: Driver) -> None:
+    define(driver, 1, partitions=16, max_leased_per_group=1)
+    with patch.object(GroupLimits, "regroup", autospec=True, side_effect=GroupLimits.regroup) as regroup:
+        define(driver, 2, max_leased_per_group=1)
+    assert sum(call.args[2] for call in regroup.call_args_list) <= group_limits.REGROUPED_MAX
 
 
 def test_a_lease_of_whole_groups_or_of_named_groups_keeps_the_limit(driver: Driver) -> None:

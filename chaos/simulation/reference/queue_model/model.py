@@ -75,7 +75,11 @@ class Model(ModelState):
         leased_before = {queue: queue.leased_against_limit() for queue in self.queues.values()}
         reply = self.reply_to(meta, command)
         for queue, leased in leased_before.items():
-            queue.announce_all = queue.announce_all or queue.leased_against_limit() < leased
+            if (
+                queue.leased_against_limit() < leased
+            ):  # of several partitions, only the first with messages is announced
+                waiting = (one for one in queue.partitions or [queue] if one.leasable() or one.first_before_leased())
+                queue.announce_all = queue.announce_all or next(waiting, None) is queue
         return reply, self._effects(before)
 
     def _effects(self, before: dict[str, tuple[bool, int, set[Message]]]) -> list[replies.Effect]:

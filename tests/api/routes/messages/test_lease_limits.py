@@ -53,3 +53,16 @@ async def test_an_ack_wakes_one_of_many_long_polls(
     await client("PATCH", "/v1/queues/jobs", {"max_leased": None})
     await client.enqueue(*range(20))
     assert all(await asyncio.gather(*waiting))
+
+
+async def test_an_ack_wakes_a_long_poll_on_any_partition(client: Client) -> None:
+    client.replica.apply(SetVersion(VERSION_MAX))
+    await client("PUT", "/v1/queues/jobs", {"max_leased": 1, "partitions": 3})
+    for body in "abcdef":
+        await client.enqueue(body)
+    [first] = await client.lease()
+    poll = asyncio.create_task(client("POST", "/v1/queues/jobs.2/lease", {"wait_seconds": 60}))
+    await until(lambda: client.node.api.shared.waiters.waiting() == 1)
+    await client("POST", "/v1/queues/jobs/ack", {"receipts": [first["receipt"]]})
+    assert client.node.api.shared.waiters.waiting() == 0
+    assert len((await poll).json["messages"]) == 1
