@@ -210,6 +210,9 @@ class QueueRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Number of partitions, which are queues named `name.0`, `name.1` and so on. It can be set only when the queue is
     #: created.
     partitions: Partitions | None | UnsetType = UNSET
+    #: Not a setting: it is accepted so that a program can send back the settings that it has read. If it has an
+    #: `until_ms`, `"paused": true` is ignored, so that the pause still ends.
+    pause: dict[str, Any] | UnsetType = UNSET
 
 
 class EmptyRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):

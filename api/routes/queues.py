@@ -200,9 +200,11 @@ def _settings(ctx: RequestContext, payload: QueueRequest) -> tuple[QueueSettings
     values: dict[str, Any] = {}
     for name in payload.__struct_fields__:
         value = getattr(payload, name)
-        if value is not UNSET and name != "partitions" and name not in _OPTION_SETTINGS:
+        if value is not UNSET and name not in ("partitions", "pause") and name not in _OPTION_SETTINGS:
             field, read = _CONVERSIONS.get(name, (name, _identity))
             values[field] = None if value is None else read(value)
+    if payload.paused is True and isinstance(payload.pause, dict) and payload.pause.get("until_ms") is not None:
+        del values["paused"]  # the program read the settings during a timed pause, which must not become permanent
     if isinstance(payload.dead_letter_queue, str):
         # Require `produce` on the dead-letter queue. Otherwise a token could write to any queue through dead letters.
         auth.require(ctx, "produce", payload.dead_letter_queue)

@@ -34,7 +34,7 @@ PEEKED = {"state", "due_ms", "worker", "leased_at_ms"}
 PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.NewMessage, request_schemas.MessageRequest, {"eta"}),
     (models.NextMessage, request_schemas.FollowUpRequest, {"eta"}),
-    (settings.QueueSettings, request_schemas.QueueRequest, set()),
+    (settings.QueueSettings, request_schemas.QueueRequest, {"pause"}),
     (settings.Condition, request_schemas.Condition, set()),
     (transactions.Enqueue, request_schemas.EnqueueOperation, {"auto_create"}),
     # A leased message has its own type, which adds the deadline.

@@ -20,8 +20,8 @@ def fields(kind: type[msgspec.Struct]) -> set[str]:
 
 
 def test_settings_have_the_fields_of_the_api() -> None:
-    assert fields(QueueSettings) == fields(QueueRequest)
-    assert typing.get_type_hints(QueueChanges).keys() == fields(QueueRequest) - {"partitions"}
+    assert fields(QueueSettings) == fields(QueueRequest) - {"pause"}
+    assert typing.get_type_hints(QueueChanges).keys() == fields(QueueRequest) - {"partitions", "pause"}
     assert typing.get_type_hints(QueueState).keys() == fields(QueueRequest) | {"name"}
 
 
