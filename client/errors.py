@@ -29,6 +29,7 @@ OLDER_NODE_HINT = (r"^max_leased: there is no such field.*", "max_leased needs r
 #: Pairs of pattern and replacement that turn the HTTP requests in a node's error text into the equivalent Python calls.
 IN_PYTHON = (
     OLDER_NODE_HINT,
+    (r"^seconds: there is no such field$", "a pause with `seconds` needs raftq 0.5.0: upgrade every node"),
     (r"PUT /v1/queues/([\w.-]*\w)", r'client.queue("\1").define()'),
     (r"PUT /v1/topics/([\w.-]*\w)", r'client.define_topic("\1")'),
     (r"PUT /v1/schedules/([\w.-]*\w)", r'client.define_schedule("\1", ...)'),
