@@ -397,6 +397,8 @@ class Cause(Model, kw_only=True):
     #: A one-line summary, if the finding affects all queues. None for other findings.
     headline: str | None = None
     queue: str | None = None
+    #: If `queue` is a partition, and a pause or a setting is the cause: the queue to resume or change.
+    partitioned_queue: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None

@@ -130,6 +130,7 @@ def causes() -> str:
     lines = ["| type | example | appears when | what helps |", "|---|---|---|---|"]
     for name, row in TEMPLATES.items():
         facts = _Facts(_DEFAULT_FACTS | _FACTS_BY_TYPE.get(name, {}))
+        facts["whole_queue"] = facts["queue"]
         text, advice = row.text.format_map(facts), row.help.format_map(facts)
         lines.append(f"| `{name}`, {row.level} | {text} | {row.condition} | {advice} |")
     return "\n".join(lines)

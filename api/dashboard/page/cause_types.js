@@ -7,6 +7,8 @@ import { may } from "./permissions.js";
 import { togglePause } from "./queue_actions.js";
 import { urlOf, withFilter } from "./routing.js";
 
+const resume = (cause) => togglePause(cause.partitioned_queue ?? cause.queue, true);
+
 const tab = (path) => (cause) => urlOf("queues", cause.queue, path);
 const message = (cause) => withFilter(urlOf("queues", cause.queue), { state: "any", message: cause.message });
 
@@ -27,8 +29,8 @@ const CAUSE_TYPES = {
   "failing-queue": { title: "All jobs fail", button: "Show workers", open: tab("workers") },
   "failing-worker": { title: "One worker fails", button: "Show workers", open: tab("workers") },
   "all-delayed": { title: "All messages are delayed", button: "Show them", open: delayed },
-  paused: { title: "Paused", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
-  "timed-pause": { title: "Paused for a time", button: "Resume", act: (cause) => togglePause(cause.queue, true) },
+  paused: { title: "Paused", button: "Resume", act: resume },
+  "timed-pause": { title: "Paused for a time", button: "Resume", act: resume },
   full: { title: "Full", button: "Show settings", open: tab("settings") },
   "group-limit": { title: "Groups are at their limit" },
   "large-group": { title: "One group has most messages" },

@@ -13,6 +13,7 @@ from time import monotonic
 
 from msgspec.structs import astuple
 
+from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.activity_log import ActivityLog, query_last_pauses
 from raftq.api.monitoring.causes import batch_rules, failure_rules, node_rules, queue_rules
@@ -208,8 +209,10 @@ class CauseFinder:
         )
 
         def evaluate(chunk: Sequence[QueueDiagnostics]) -> list[Finding]:
+            view = self._node.replica.stale()
             findings: list[Finding] = []
             for queue in chunk:
+                names = view.names(queue.key)
                 facts = QueueFacts(
                     queue,
                     now_ms,
@@ -220,7 +223,8 @@ class CauseFinder:
                     reasons.get(queue.key, ()),
                     self._recent_minutes(queue, now_ms),
                     detailed,
-                    self._node.replica.stale().largest_group(queue.key) if detailed else None,
+                    view.largest_group(queue.key) if detailed else None,
+                    partitioned_queue=identifiers.queue_name(names[-1]) if len(names) > 1 else None,
                 )
                 findings += self._apply_rules(facts)
             return findings

@@ -78,6 +78,8 @@ class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
     #: One line that describes a failure that affects all queues. Causes with a headline come first.
     headline: str | None = None
     queue: str | None = None
+    #: If `queue` is a partition, and a pause or a setting is the cause: the queue to resume or change.
+    partitioned_queue: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None
@@ -178,21 +180,21 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{queue}` {paused}. {wait}.{operator}",
         "`{queue}` {paused}. {wait}.",
-        "`raftq queues resume {queue}` lets consumers lease again.",
+        "`raftq queues resume {whole_queue}` lets consumers lease again.",
         "messages wait in a queue whose pause has no end",
     ),
     "timed-pause": CauseTemplate(
         "look",
         "{who} has paused `{queue}` until {until}, for another {left}. {wait}.",
         "`{queue}` is paused until {until}, for another {left}. {wait}.",
-        "It resumes by itself. `raftq queues resume {queue}` ends the pause now.",
+        "It resumes by itself. `raftq queues resume {whole_queue}` ends the pause now.",
         "messages wait in a queue that an operator or a worker has paused for a time",
     ),
     "full": CauseTemplate(
         "look",
         "`{queue}` is full: it has {has} of at most {most}, and refuses more.",
         "",
-        "Start more workers, or raise the limit with `raftq queues set {queue}`.",
+        "Start more workers, or raise the limit with `raftq queues set {whole_queue}`.",
         "the queue has reached `max_messages` or `max_bytes`",
     ),
     "group-limit": CauseTemplate(
@@ -215,14 +217,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "look",
         "`{queue}` is at its rate limit: at most {most} leased in {window}. {wait}.",
         "",
-        "Wait. More workers do not help. `raftq queues set {queue}` can raise the limit.",
+        "Wait. More workers do not help. `raftq queues set {whole_queue}` can raise the limit.",
         "you ask about a queue whose rate limit lets no message be leased now",
     ),
     "lease-limit": CauseTemplate(
         "look",
         "`{queue}` is at its concurrency limit: `max_leased` allows {most} to be leased at once. {wait}.",
         "",
-        "Wait. More workers do not help. `raftq queues set {queue} --max-leased NUMBER` raises the limit.",
+        "Wait. More workers do not help. `raftq queues set {whole_queue} --max-leased NUMBER` raises the limit.",
         "a queue has reached `max_leased`, and you ask about it, its backlog grows, or one of its workers is reported",
     ),
     "dead-letters": CauseTemplate(
@@ -323,6 +325,8 @@ def make_finding(
     """
     template = TEMPLATES[kind]
     redacted_text = template.redacted_text or template.text
+    # A single partition cannot be resumed or changed, so such advice names the partitioned queue.
+    facts["whole_queue"] = facts.get("partitioned_queue") or facts.get("queue")
     variants = [
         Cause(
             type=kind,

@@ -69,6 +69,8 @@ class QueueFacts(msgspec.Struct, frozen=True, gc=False):
     detailed: bool
     #: In a fair queue, the group with the most messages. Set only if `detailed`.
     largest_group: LargestGroup | None = None
+    #: If the queue is a partition, the name of its partitioned queue.
+    partitioned_queue: str | None = None
 
 
 def find(facts: QueueFacts) -> Iterator[Finding]:
@@ -176,6 +178,7 @@ def _lease_limit_cause(facts: QueueFacts, limit: int) -> Finding:
         facts.queue.key,
         None,
         queue=_queue_name(facts),
+        partitioned_queue=facts.partitioned_queue,
         waiting=waiting,
         most=format_count(limit, "message", "messages"),
         wait=_format_waiting(waiting),
@@ -226,6 +229,7 @@ def _paused_cause(facts: QueueFacts) -> Finding:
         queue.key,
         since_ms,
         queue=_queue_name(facts),
+        partitioned_queue=facts.partitioned_queue,
         paused="is paused" if since_ms is None else f"has been paused since {format_time(since_ms, facts.now_ms)}",
         waiting=queue.ready,
         wait=_format_waiting(queue.ready) if queue.ready else "No message waits",
@@ -241,6 +245,7 @@ def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Findin
         queue.key,
         pause.since_ms,
         queue=_queue_name(facts),
+        partitioned_queue=facts.partitioned_queue,
         worker=pause.by if pause.is_by_worker and pause.by else None,
         who=f"The {role} `{pause.by}`" if pause.by else f"An unknown {role}",
         until=format_time(until_ms, facts.now_ms),
@@ -285,7 +290,15 @@ def _full_cause(facts: QueueFacts) -> Finding | None:
         current, limit = f"{queue.bytes:,}", f"{settings.max_bytes:,} bytes"
     else:
         return None
-    return make_finding("full", queue.key, None, queue=_queue_name(facts), has=current, most=limit)
+    return make_finding(
+        "full",
+        queue.key,
+        None,
+        queue=_queue_name(facts),
+        partitioned_queue=facts.partitioned_queue,
+        has=current,
+        most=limit,
+    )
 
 
 def _all_delayed_cause(facts: QueueFacts) -> Finding:

@@ -104,3 +104,27 @@ async def test_the_cause_names_the_worker_only_to_readers(client: Client) -> Non
     client.node.tokens_required = True
     [cause] = await all_causes(client, headers=bearer(client, "produce:jobs"))
     assert "crm-1" not in str(cause)
+
+
+@pytest.mark.parametrize(
+    ("settings", "action", "body", "kind", "command"),
+    [
+        ({}, "pause", {}, "paused", "resume jobs`"),
+        ({}, "pause", {"seconds": 600}, "timed-pause", "resume jobs`"),
+        ({"max_leased": 1}, "lease", {}, "lease-limit", "set jobs --max-leased"),
+        ({"max_messages": 2}, "lease", {}, "full", "set jobs`"),
+    ],
+)
+async def test_advice_for_a_partition_names_the_queue_that_can_be_changed(
+    client: Client, settings: dict[str, int], action: str, body: dict[str, int], kind: str, command: str
+) -> None:
+    await client("PUT", QUEUE, {"partitions": 2, **settings})
+    for number in range(2):
+        await client("POST", f"{QUEUE}/messages", {"body": number, "group": "a"})
+    await client("POST", f"{QUEUE}/{action}", body)
+    causes = [cause for cause in (await client("GET", f"{QUEUE}/causes")).json["causes"] if cause["type"] == kind]
+    assert causes
+    for cause in causes:
+        assert cause["queue"] in ("jobs.0", "jobs.1")
+        assert cause["partitioned_queue"] == "jobs"
+        assert f"`raftq queues {command}" in cause["help"]
