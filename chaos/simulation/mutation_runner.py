@@ -25,6 +25,9 @@ from raftq.cpu_cores import usable_cores
 
 #: Number of seeds tried before a mutation counts as missed.
 SEEDS_MAX: Final = 60
+#: A node that crashes with one of these exceptions shows that the mutation no longer fits the code around it, for
+#: example after a rename. That does not count as finding the mutation.
+_OUTDATED_ERRORS: Final = ("AttributeError(", "NameError(", "TypeError(")
 
 
 class Trial(NamedTuple):
@@ -53,8 +56,10 @@ class TrialResult(NamedTuple):
     @property
     def passed(self) -> bool:
         """Whether the trial had the expected result: its mutation was found, or it is a control that found nothing."""
-        failed = self.result is not None and self.result.failure is not None
-        return failed != bool(self.trial.control)
+        failure = None if self.result is None else self.result.failure
+        if failure is None:
+            return bool(self.trial.control)
+        return not self.trial.control and not any(error in failure.details for error in _OUTDATED_ERRORS)
 
     @property
     def line(self) -> str:

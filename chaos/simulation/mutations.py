@@ -118,6 +118,7 @@ _ALL: Final = (
         "step-during-a-commit",
         "A node takes in messages while a record is being written.",
         Edit("replication.cycle", "if self._closed or self._write_started_at is not None:", "if self._closed:"),
+        seed=1,
     ),
     _mutation(
         "forget-the-vote",
@@ -143,7 +144,7 @@ _ALL: Final = (
             "Applier.apply",
             lambda old: lambda applier, committed: (old(applier, committed), applier.checkpoint()),
         ),
-        seed=20,
+        seed=2,
         weather="outages",
     ),
     _mutation(
@@ -227,7 +228,7 @@ _ALL: Final = (
         "vote-twice-in-a-term",
         "A node votes for every candidate of a term.",
         Edit("replication.raft.elections", "            and self.vote in (None, node)\n", ""),
-        seed=1,
+        seed=2,
     ),
     _mutation(
         "depose-a-leader-with-full-links",
@@ -244,7 +245,7 @@ _ALL: Final = (
         _leader("self.has_valid_clock(node) and self._declined.get(node, now) <= now", "fit(node)"),
         _leader("def most_advanced(self)", "def most_advanced(self, fit=lambda _node: True)"),
         _leader(" and target != self.id and not self.transferring:", " and target != self.id:"),
-        Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.is_fit)"),
+        Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.has_valid_clock)"),
         seed=19,
     ),
     # Mutations of reads, and of responses to clients

@@ -80,6 +80,14 @@ def test_a_missed_mutation_and_a_failed_control_do_not_pass() -> None:
     assert "`raftq simulate --seed 2`" in failed.line
 
 
+def test_a_mutation_that_crashes_on_a_missing_name_does_not_count_as_found() -> None:
+    row = Trial("made", Options())
+    crashed = TrialResult(row, result(row, 0, Failure("no crash", "n2: AttributeError('is_fit')", 3.0, 5)), 1)
+    assert not crashed.passed
+    assert "is_fit" in crashed.line
+    assert TrialResult(row, result(row, 0, Failure("no crash", "n2: AssertionError('log')", 3.0, 5)), 1).passed
+
+
 def test_the_known_seed_is_tried_first() -> None:
     seeds = list(Trial("made", Options(), 7).seeds)
     assert seeds[:3] == [7, 0, 1]
