@@ -122,7 +122,10 @@ class Consumer:
         self._prefetcher.suspend()
 
     def release_prefetched(self) -> None:
-        """Called by a worker that has paused the queue, so that it does not start the messages it has leased ahead."""
+        """Release all prefetched messages.
+
+        Called by a worker that has paused the queue, so that no job starts during the pause.
+        """
         self._prefetcher.release_all()
 
     def resume_prefetch(self) -> None:

@@ -65,11 +65,11 @@ class Delivery:
     acked_without_result = False
     #: True after a node has confirmed the ack. Only the worker reads this.
     acked = False
-    #: True if the handler's circuit breaker was open when the job began, so that an exception counts no failure. Only
-    #: the worker reads this.
+    #: True if the handler's circuit breaker was open when the job began. If the job then raises, its message is
+    #: released without counting a failure. Only the worker reads this.
     circuit_breaker_open = False
-    #: True while the program holds the message and has done nothing that might settle it. Used to warn of unsettled
-    #: messages.
+    #: True while the program has the message and has done nothing that might settle it. If the delivery is garbage
+    #: collected in this state, a warning is logged.
     _is_open = False
     #: Hook that a worker sets to turn a nack into a reject when the message has no retries left.
     _nack_interceptor: Callable[[str | None], Awaitable[bool]] | None = None
@@ -82,13 +82,14 @@ class Delivery:
         self.enqueued_at_ms, self.dead_letter = message.enqueued_at_ms, message.dead_letter
         self.nack_reason, self.progress, self.fence = message.nack_reason, message.progress, message.fence
         self.batch, self.needs_result = message.batch, message.needs_result
-        #: The receipt, for internal use. Unlike reading `receipt`, reading this does not disable the warning about an
-        #: unsettled message.
+        #: The receipt, for the client's own use. When the program reads the public `receipt`, it may settle the message
+        #: elsewhere, so that disables the warning about an unsettled message. Reading this attribute does not.
         self.own_receipt = message.receipt
-        #: Length of the lease, and the earliest event loop time at which it may expire.
+        #: Duration of the lease, and the earliest event loop time at which the lease may expire.
         self.lease_seconds, self.until = lease_seconds, until
         self._leases = leases
-        #: The lease's record in the memory shared with the lease guard process, or None if it is not guarded.
+        #: Where this lease is stored in the memory shared with the helper process that extends leases while this
+        #: process is blocked. None if the helper process does not know the lease.
         self.place: GuardSlot | None = None
         self._settling = False
         #: True once a node has confirmed the settlement.
@@ -96,10 +97,11 @@ class Delivery:
         self._lost: str | None = None
         #: The task that runs the innermost `async with delivery` block.
         self._task: asyncio.Task[Any] | None = None
-        #: The task's `cancelling()` count when it entered the block, and whether `lose` has cancelled the task since.
+        #: The task's number of pending cancellations (`Task.cancelling()`) when it entered `async with delivery`, and
+        #: whether `lose` has cancelled the task since. Together they tell a lost lease from other cancellations.
         self._cancelling, self._cancelled = 0, False
-        #: Task and `cancelling()` count of each enclosing block: a handler may open its own block inside the worker's
-        #: block.
+        #: The saved `_task` and `_cancelling` of each enclosing `async with delivery` block. These blocks can nest,
+        #: because a handler may open its own inside the one that the worker has opened.
         self._outer_blocks: list[tuple[asyncio.Task[Any] | None, int]] = []
 
     def __repr__(self) -> str:
@@ -283,9 +285,10 @@ class Delivery:
             self._task.cancel()
 
     def work_in(self, task: asyncio.Task[Any] | None) -> None:
-        """Called by a worker inside its `async with` block, to set the task that is cancelled if the lease is lost.
+        """Set the task that is cancelled if the lease is lost.
 
-        Any nested blocks are discarded.
+        Called by a worker inside its own `async with delivery` block. Any such blocks that the handler has left open
+        are forgotten.
         """
         self._task, self._cancelling, self._cancelled = task, 0, False
         del self._outer_blocks[1:]
@@ -309,7 +312,7 @@ class Delivery:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if not self._outer_blocks:
-            # the worker has abandoned the task that runs this block
+            # The worker has abandoned this task because it ignored its cancellation, and has taken over the message.
             raise LeaseLost(self._too_late_message("ack")) from error
         task, cancelling = self._task, self._cancelling
         assert task is not None
@@ -321,8 +324,10 @@ class Delivery:
                 self._leases.drop(self)  # a message that could not be settled is redelivered after its lease expires
 
     async def _settle_on_exit(self, error: BaseException | None, task: asyncio.Task[Any], cancelling: int) -> None:
-        """Settle the message when `task` leaves an `async with` block, unless it is already settled or an outer block
-        will settle it.
+        """Settle the message when `task` leaves an `async with delivery` block, unless the message is already settled
+        or an outer block will settle it.
+
+        cancelling: the value of `task.cancelling()` when the task entered the block.
         """
         if self._lost is not None:
             by_others = (task.uncancel() if self._cancelled else task.cancelling()) > cancelling

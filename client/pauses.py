@@ -17,7 +17,8 @@ PauseLength = float | str | bytes | timedelta | datetime
 
 #: Length of a pause whose value is missing or unreadable.
 DEFAULT_SECONDS = 60.0
-#: Length of a pause whose value is 0 or in the past. Without a pause, workers would repeat the refused call at once.
+#: Length of the pause if the requested length is 0 or its end time is in the past. Without any pause, workers would at
+#: once call the service that has just asked them to back off.
 ELAPSED_SECONDS = 1.0
 
 _log = Log("raftq.worker")
@@ -38,7 +39,11 @@ class PauseQueue(Exception):
         super().__init__(f"pause the queue for {self.seconds:g} s")
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle as the base class, so that a subclass with other arguments also arrives from a handler process."""
+        """Pickle the exception as a plain `PauseQueue`.
+
+        A handler in a child process sends its exception to the worker, where a subclass with other constructor
+        arguments could not be unpickled.
+        """
         return PauseQueue, (self.seconds,)
 
 
@@ -54,9 +59,10 @@ def requested_pause_seconds(error: BaseException) -> float | None:
 
 
 def pause_length_seconds(value: PauseLength | None) -> float:
-    """Return a valid length for a pause.
+    """Convert the value to the length of a pause in seconds, within the allowed limits.
 
-    Never raises: the value often comes from another server, and an error would count as a failure of the message.
+    Never raises for an invalid value. The value often comes from another server's `Retry-After` header, and an
+    exception here would count as a failure of the message.
     """
     try:
         seconds = DEFAULT_SECONDS if value is None else _to_seconds(value)

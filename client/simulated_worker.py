@@ -32,7 +32,8 @@ from raftq.client.worker.parameters import check_intact
 from raftq.client.worker.thread_pool import Outcome, has_type, refuse_lazy
 from raftq.client.worker.worker import Worker
 
-#: A job counts as endless after a chain of this many runs, each caused by the previous one.
+#: The simulation reports an endless loop after this many handler runs in a row, each caused by the previous one, for
+#: example as its retry or as a message that it enqueued.
 DEPTH_MAX = 1000
 
 Steps = Generator[Coroutine[Any, Any, Outcome], Outcome, None]
@@ -62,7 +63,8 @@ class SimulatedWorker:
         self._worker, self._jobs, self._messages = worker, jobs, messages
         self._handlers = worker.child_program(()).handlers
         self._breakers, self._follow_failures = breakers, follow_failures
-        #: Message id -> length of the chain of runs that led to this message during the current `work` call.
+        #: Message id -> number of handler runs that led to this message, each caused by the previous one, during the
+        #: current `Recorder.work` call. Used to detect endless loops.
         self._depths: dict[str, int] = {}
 
     def run(self, seconds: float | None) -> Awaitable[None]:
@@ -160,7 +162,9 @@ class SimulatedWorker:
                 self._settle(job, handler, *lease.settlement)
         for caused in (message, *self._messages[recorded_before:]):
             self._depths[caused.id] = depth + 1
-        if is_outage:  # the breaker expires, so its releases cannot be endless
+        # A release by the circuit breaker does not count towards the limit that detects endless loops. The breaker
+        # expires, so such releases cannot go on forever.
+        if is_outage:
             self._depths[message.id] = depth
 
     def _breaker(self, queue: str, handler: Handler) -> CircuitBreaker | None:
@@ -254,7 +258,7 @@ async def _outcome(work: Awaitable[Any]) -> Outcome:
 
 def _stored_result(handler: Handler, delivery: Delivery, lease: _Lease, result: Any) -> Any:
     """Return the result as other programs would read it. Raises Rejected if it is needed but cannot be stored."""
-    # the handler passed on the return value of a delivery method or of `enqueue`
+    # The handler returned what a call such as `delivery.ack()` or `enqueue` returned, so unwrap that awaitable.
     if has_type(result, CompletedAwaitable):
         result = result._await_result()
     try:
@@ -294,10 +298,10 @@ def _resume(steps: Steps, outcome: Outcome) -> Coroutine[Any, Any, Outcome] | No
 
 @contextmanager
 def _outside_of_the_loop() -> Iterator[bool]:
-    """Hide the event loop of an async test, and yield whether there is one.
+    """Hide the running event loop of an async test during the `with` block, and yield whether there is one.
 
-    In a real worker, a synchronous handler runs without a loop and may block, which `enqueue` and Django's models
-    refuse to do inside a loop.
+    In a real worker, a synchronous handler runs in a thread without a loop. It may make blocking calls, such as
+    `enqueue` and Django queries, which raise an error if they see a running loop.
     """
     loop = asyncio._get_running_loop()
     asyncio._set_running_loop(None)

@@ -74,18 +74,23 @@ class Feature:
     # Hooks for ready messages
 
     def on_ready(self, queue: QueueRecord, message_range: MessageRange) -> bool:
-        """Called when messages become ready. Return True to take ownership of them, or False to leave them to the core.
+        """Called when messages become ready. Return True if the feature will track them and decide when they can be
+        leased.
 
-        A feature that owns ready messages offers them to leases through `next_ready_key`.
+        The feature then owns these messages, and offers them to leases through `next_ready_key`. Return False to leave
+        them in the queue's normal delivery order.
         """
         return False
 
     def ready_ranges(self, queue: QueueRecord, priority: int, number: int) -> Iterator[MessageRange]:
-        """Yield the ready messages that the feature owns, from sequence number `number` on."""
+        """Yield the ready messages that this feature has claimed in `on_ready` or `before_take`, from sequence number
+        `number` on.
+        """
         return iter(())
 
     def find_ready_range(self, queue: QueueRecord, priority: int, number: int) -> MessageRange | None:
-        """Return a range that contains this ready message, if the feature owns it.
+        """Return a `MessageRange` that contains this ready message, or None if this feature does not manage the
+        message.
 
         The cost must not grow with the size of the queue.
         """
@@ -98,10 +103,11 @@ class Feature:
         """
 
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
-        """Return the key (see `keys.position_key`) of the first ready message that the feature owns and that the
-        selection may take.
+        """Return the key (see `keys.position_key`) of the first ready message that this feature manages and that
+        `selection` may take, or None.
 
-        If the selection has `enqueued_ms_max`, the record at this key must be a `MessageRange`.
+        If `selection.enqueued_ms_max` is set, as in a search for messages past retention, the caller reads the record
+        at this key to find the message's age. The record must then be a `MessageRange`.
         """
 
     def take_ready(self, queue: QueueRecord, key: bytes, selection: LeaseSelection) -> None:
@@ -147,8 +153,10 @@ class Feature:
         return ranges
 
     def find_expired(self, queue: QueueRecord, message_range: MessageRange) -> range | None:
-        """Return the sequence numbers of the range's first run of messages that expired while they were leased or
-        delayed. These messages must not become ready.
+        """Return the sequence numbers of the first consecutive messages in `message_range` whose TTL has passed, or
+        None.
+
+        Their TTL ran out while they were leased or delayed, so they must not become ready again.
         """
 
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
@@ -157,9 +165,9 @@ class Feature:
     # Hooks for finished messages
 
     def on_ack(self, meta: Meta, queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
-        """Called when messages are acked.
+        """Called when messages are acked, before they are deleted from storage.
 
-        `slots` is the bitmap of their slots in the lease. The messages are not freed yet.
+        `slots` is a bitmap, in which bit i is set if the i-th message of the lease is among them.
         """
 
     def on_drop(
@@ -212,15 +220,14 @@ class Feature:
         """
 
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
-        """Called after the queue got new settings. `queue_count` is the number of queues that the command changes
-        together.
+        """Called after the queue got new settings. Return True to wake long polls for all ready messages of the queue.
 
-        Return True to wake long polls for all ready messages of the queue.
+        `queue_count` is the number of queues that the command changes together, as with the partitions of one queue.
         """
         return False
 
     def after_define(self, queue: QueueRecord, command: SettingsCommand) -> None:
-        """Called after `on_define`, if a definition changed the settings. A pause also changes them without one."""
+        """Called after `on_define` if a `DefineQueue` command changed the settings, but not if a pause changed them."""
 
     def on_limits_change(self, meta: Meta, queue: QueueRecord, queue_count: int) -> None:
         """Called when the result of `leasable_count` may have changed for all messages of the queue, for example after
@@ -231,12 +238,17 @@ class Feature:
         """Called when the queue becomes fair (serves its groups round robin), or stops being fair."""
 
     def before_clear(self, queue: QueueRecord) -> None:
-        """Called before a purge or a deletion removes all messages of the queue and retires its number."""
+        """Called before a purge or a deletion removes all messages of the queue.
+
+        `queue.number` is unused afterwards.
+        """
 
     def on_queue_delete(self, key: str) -> None:
-        """Called when a queue, or a partitioned name, is deleted."""
+        """Called when a queue is deleted, and also for the name that stands for all partitions of a
+        partitioned queue.
+        """
 
-    # Hooks for commands, called only on request
+    # Hooks that run during a command only if the feature has added itself to a pending list of `Hooks`
 
     def on_flush(self) -> None:
         """Write the changes that the feature has buffered during a command, before the leasable messages are counted.

@@ -34,7 +34,8 @@ from raftq.queues.replies import Effect
 from raftq.replication.replica import NotLeader, Stopping
 
 _tickets = count()
-#: Suffix of a queue key that names the separate wait queue for leases of whole groups. No real key ends like this.
+#: Long polls that lease several messages of a group at once (`LeaseGroups`, used for SQS FIFO queues) wait separately
+#: from the other long polls of a queue, under the queue key plus this suffix. No real key ends like this.
 _WHOLE_GROUPS = "/whole groups"
 #: Stands in for this node's id in the leader's round robin over nodes.
 _LOCAL_NODE = ""
@@ -46,8 +47,13 @@ class Waiter:
     __slots__ = ("abandoned", "awake", "future", "groups", "queue_name", "ticket")
 
     def __init__(self, lease: Lease, version: int) -> None:
-        """`version` is the cluster's machine version. Older nodes have no separate wait queue for whole groups."""
-        #: Name of its wait queue: the key of the queue, possibly followed by `_WHOLE_GROUPS`.
+        """`version` is the version of the cluster's state machine.
+
+        Before AWS_VERSION, a `LeaseGroups` waits together with the other leases, because older nodes have no separate
+        wait queue for it.
+        """
+        #: Name of the wait queue that this long poll is in: the key of the message queue, followed by `_WHOLE_GROUPS`
+        #: for a `LeaseGroups`.
         self.queue_name = lease.queue
         if isinstance(lease, LeaseGroups) and version >= AWS_VERSION:
             self.queue_name += _WHOLE_GROUPS
@@ -67,7 +73,7 @@ class Waiter:
 
 
 class _LocalWaiters:
-    """The waiters of one wait queue that are on this node, in order of arrival."""
+    """The long polls on this node that wait for messages of one queue, in order of arrival."""
 
     __slots__ = ("_waiters", "awake")
 
@@ -84,7 +90,8 @@ class _LocalWaiters:
         self._waiters[waiter] = None
         if waiter.awake:
             self.end_turn(waiter)
-            # Older waiters that were also woken may already be back at the head. Keep them ahead of this waiter.
+            # Move this waiter back to the front. Older waiters that were also woken in vain may already be there, so
+            # keep them ahead of it.
             older = list(takewhile(lambda other: other.ticket < waiter.ticket, self._waiters))
             for moved in (waiter, *reversed(older)):
                 self._waiters.move_to_end(moved, last=False)
@@ -105,8 +112,9 @@ class _LocalWaiters:
 
 
 class _RemoteWaiters:
-    """The leader's view of a follower's waiters for one queue: the reported counts, adjusted for the wake-ups sent
-    since.
+    """The leader's view of one follower's long polls for one queue: how many are waiting, and how many are awake.
+
+    These are the counts that the follower last reported, adjusted for the wake-ups that the leader has sent since.
     """
 
     __slots__ = ("awake", "waiting")
@@ -128,7 +136,7 @@ class _WaitQueue:
         self.local = _LocalWaiters()
         #: Node id -> its waiters, in round-robin order. Only the leader has entries for other nodes.
         self.by_node: OrderedDict[str, _LocalWaiters | _RemoteWaiters] = OrderedDict({_LOCAL_NODE: self.local})
-        #: This node's counts (waiting, awake) as the leader currently knows them.
+        #: How many of this node's long polls are (waiting, awake), as far as the leader currently knows.
         self.reported = (0, 0)
         #: This node's waiters for specific group keys, in order of arrival.
         self.group_waiters: dict[Waiter, None] = {}
@@ -149,7 +157,9 @@ class _WaitQueue:
         return woken
 
     def reset(self) -> None:
-        """Wake all waiters of this node, and discard the counts that the nodes have exchanged."""
+        """Wake all long polls of this queue on this node, and forget the counts of long polls exchanged with other
+        nodes.
+        """
         self.by_node = OrderedDict({_LOCAL_NODE: self.local})
         self.reported = (0, 0)
         while self.local.waiting:
@@ -234,7 +244,8 @@ class Waiters:
         """Wake the waiters of the queues in which an applied log entry may have made messages ready."""
         if not self._wait_queues:
             return
-        # Wait queues whose ready messages must be counted. Each is counted once, however many partitions changed.
+        # Names of the wait queues (lists of long polls) for which the number of ready messages must be read from the
+        # tables. Each is read once, however many of its partitions changed.
         to_count: dict[str, None] = {}
         prefixes: dict[str, None] = {}
         for effect in effects:
@@ -290,7 +301,9 @@ class Waiters:
                     self._distribute(name, self._ready(name))
                     self._after_change(name)
                 if not self._node.leads():
-                    self.wake_all()  # the lost peer may be the leader, which has then forgotten this node's waiters
+                    # The lost peer may be the leader, which has then forgotten this node's long polls. Waking them
+                    # makes them register again.
+                    self.wake_all()
             case _:
                 self.wake_all()
 

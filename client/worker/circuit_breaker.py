@@ -1,7 +1,8 @@
 """The circuit breaker of a handler, which keeps an outage of a dependency from using up the retries of good messages.
 
-An open breaker slows its handler down instead of stopping it. A released message returns to its old position, so a
-breaker that only sent an occasional probe would get the same poison message each time, and never close.
+An open breaker slows its handler down instead of stopping it. A classic breaker, which lets only an occasional trial
+job through, would not work here. A released message returns to its old position in the queue, so each trial could get
+the same poison message, and the breaker would never close.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ FAILURES_TO_OPEN = 5
 RELEASED_MAX = 10_000
 #: Interval between the starts of two jobs while the breaker is open.
 START_INTERVAL_SECONDS = 0.1
-#: An open breaker releases a failed message for 1 s at its first delivery, and then twice as long each time up to this.
+#: Maximum redelivery delay of a message that fails while the breaker is open. The delay is 1 s after the first
+#: delivery, and doubles with each further delivery.
 RELEASE_SECONDS_MAX = 30.0
-#: Minimum interval between two log lines about an opening. If only some calls fail, a breaker may open and close many
-#: times a second.
+#: Minimum interval between two warnings that the breaker has opened. If only some jobs fail, a breaker may open and
+#: close many times a second.
 LOG_INTERVAL_SECONDS = 10.0
 
 #: `expired`: the breaker was open for all of `circuit_breaker_seconds`. It has no effect until a success closes it.
@@ -39,9 +41,10 @@ _log = Log("raftq.worker")
 
 
 class LastAttemptFailed(Rejected):
-    """A handler that tracks its own retries has reported the message as failed for good.
+    """Raised by a handler that counts its own retries, when the last attempt for a message has failed.
 
-    The message is rejected, but unlike another `Rejected`, the failure helps to open the breaker.
+    The message is rejected. Unlike a plain `Rejected`, this exception counts towards the failures that open the circuit
+    breaker.
     """
 
 
@@ -57,15 +60,19 @@ class CircuitBreaker:
         #: Ids of the messages that were released after a failed job, oldest first.
         self._released: OrderedDict[str, None] = OrderedDict()
         self._opened_at, self._opening_error = 0.0, ""
-        #: Time of the last log line about an opening, and whether the current opening still lacks its line.
+        #: When the warning that the breaker is open was last logged, and whether that warning is still owed for the
+        #: most recent opening.
         self._logged_at, self._is_unlogged = -math.inf, False
         #: While the breaker is open, the earliest time at which the next job may start.
         self.next_start_at = -math.inf
-        #: True if the worker paces the leases of the whole queue, so that `admit` has nothing to limit.
+        #: True if the worker already slows down leasing for the whole queue while the breaker is open (`LeasePacer`).
+        #: `admit` then lets every job start.
         self.paces_queue = False
 
     def state(self) -> State:
-        """Return the current state, and log the changes that are due by now."""
+        """Return the current state. An open breaker expires here once its time is up, and pending
+        warnings are logged.
+        """
         if self._state == "open":
             now = self._clock()
             has_expired = now >= self._opened_at + self._seconds
@@ -91,7 +98,10 @@ class CircuitBreaker:
         return f"the circuit breaker of {self.name} on {self.queue}"
 
     def admit(self) -> bool:
-        """Return whether a job may start now. If not, release its message for `deferral_seconds`."""
+        """Return whether a job may start now.
+
+        If not, the caller must release the message with the delay from `deferral_seconds`.
+        """
         if self.paces_queue or self.state() != "open":
             return True
         if (now := self._clock()) < self.next_start_at:
@@ -124,7 +134,8 @@ class CircuitBreaker:
             self._failures += 1
             if self._failures == FAILURES_TO_OPEN:
                 self._open(error)
-        # A job that began during the outage may time out only after another job has closed the breaker.
+        # Also check whether the breaker was open when the job began. A job that began during the outage may time out
+        # after another job has closed the breaker, and must still not count as a failure.
         if is_rejected or not (self.state() == "open" or delivery.circuit_breaker_open):
             return False
         self._released[delivery.id] = None
@@ -133,10 +144,14 @@ class CircuitBreaker:
         return True
 
     def _is_first_attempt(self, delivery: Delivery) -> bool:
-        """Later attempts never open the breaker, or a few poison messages would open it again and again.
+        """Return whether the message has neither failed before nor been released by this breaker.
 
-        `deliveries` cannot tell them apart: it also counts leases of prefetched messages that were released unused, and
-        the releases of other workers. A worker that starts during an outage may see only such messages.
+        Only first attempts count towards opening the breaker. Otherwise the retries of a few poison messages would open
+        it again and again.
+
+        `delivery.deliveries` cannot identify a first attempt, because it also counts prefetched messages that were
+        released unused, and releases by other workers. A worker that starts during an outage may see only such
+        messages, and its breaker would never open.
         """
         return not delivery.failures and delivery.id not in self._released
 
@@ -159,7 +174,10 @@ class CircuitBreakers:
         self._breakers: dict[tuple[Hashable, str], CircuitBreaker] = {}
 
     def get(self, handler: Hashable, queue: str, name: str, seconds: float) -> CircuitBreaker:
-        """name: of the function. A handler that calls several functions has a breaker for each."""
+        """Return the breaker of the function `name` in this handler, creating it if needed.
+
+        A handler that dispatches to several functions has one breaker for each.
+        """
         if (breaker := self._breakers.get((handler, name))) is None:
             breaker = self._breakers[handler, name] = CircuitBreaker(queue, name, seconds, self._clock)
         return breaker
@@ -171,7 +189,8 @@ class CircuitBreakers:
 async def release(delivery: Delivery, delay_seconds: float | None = None, pause_seconds: float | None = None) -> None:
     """Release a message with a delay, or with a pause of its queue. Raises the errors of `Delivery.release`.
 
-    A cluster with an old node refuses the delay. The worker then holds the message for up to a second instead.
+    A cluster with an old node refuses the delay. The worker then sleeps for up to a second itself, and releases the
+    message without a delay.
     """
     try:
         await delivery.release(delay_seconds=delay_seconds, pause_seconds=pause_seconds)
@@ -186,8 +205,9 @@ def release_seconds(delivery: Delivery) -> float:
 
 
 def deferral_seconds(delivery: Delivery) -> float:
-    """Return the delay for a message that `admit` has turned away.
+    """Return the redelivery delay for a message whose job the open breaker did not allow to start.
 
-    Without the jitter, such messages would return together and in the same order, and only the first would ever run.
+    The delay has jitter. Without it, such messages would return together and in the same order, and only the first
+    would ever run.
     """
     return round(release_seconds(delivery) * random.uniform(0.5, 1), 1)  # noqa: S311 - jitter, not a secret

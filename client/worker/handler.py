@@ -57,9 +57,11 @@ SETTINGS_CACHE_SECONDS = 10.0
 #: Wraps every call of a handler: `async def middleware(delivery, proceed): await proceed()`.
 Middleware = Callable[[Delivery, Callable[[], Awaitable[None]]], Awaitable[None]]
 
-#: How to treat a message that may be crashing workers (a poison message). `alone`: run it with no other job, because
-#: its next failure is its last and other messages may have caused the earlier crashes. `give up`: it already ran alone,
-#: and its worker died again.
+#: How to treat a message that may be crashing workers (a poison message):
+#: - `none`: run it normally.
+#: - `alone`: run it with no other job. One more failure would dead-letter it, and other messages may have caused the
+#:   earlier crashes.
+#: - `give up`: reject it, since it has already run alone and its worker died again.
 Isolation = Literal["none", "alone", "give up"]
 
 _STORABLE = "Return None or up to 64 KiB of JSON, or give its batch result_seconds=0 if nothing reads the results"
@@ -73,7 +75,8 @@ class Retries(NamedTuple):
     maximum: int | None = None
     #: Delay before the first retry, which doubles for each further retry. None: the queue's `backoff`.
     backoff_seconds: float | None = None
-    #: How long an open circuit breaker keeps failures from using up retries. None or 0: no breaker.
+    #: The longest time that the circuit breaker stays open. While it is open, failures do not use up retries. None or
+    #: 0: no breaker.
     circuit_breaker_seconds: float | None = None
 
     def delay_seconds(self, failures: int) -> float:
@@ -134,7 +137,8 @@ class Handler:
         #: Whether the function runs in a child process. None: it does if the worker has `processes` and the function is
         #: not async.
         self.process: bool | None = None
-        #: The message kind that this handler serves, which `kind_routing.select_handler` matches.
+        #: `kind` is the value of the message attribute `kind` that routes messages to this handler. `has_own_kind` is
+        #: true if the program has set it explicitly, and false if it is derived from the body's type.
         self.has_own_kind = kind is not None
         takes = self.parameters.body
         self.kind = kind if kind or takes is None else kind_of(takes.kind)
@@ -174,10 +178,11 @@ class Handler:
         )
 
     async def isolation(self, delivery: Delivery, context: HandlerContext) -> Isolation:
-        """Return whether the message may be a poison message that has to run in isolation.
+        """Decide whether to run the message normally, run it with no other job, or give up on it as a poison message.
 
-        When a worker dies, the leases of all its messages expire, and each message counts a failure. So before a
-        message is dead-lettered because of expired leases, it gets one attempt with no other job running.
+        When a worker dies, the leases of all its messages expire, and each message counts a failure, although only one
+        may have caused the crash. So before a message is dead-lettered because of expired leases, it gets one attempt
+        with no other job running.
         """
         if not delivery.failures:
             return "none"
@@ -286,7 +291,8 @@ class Handler:
         """
         settings = await context.client.queue_settings(delivery.queue)
         dead = settings["dead_letter_queue"]
-        # the queue lost its setting: it was deleted and created again
+        # The handler names a dead-letter queue, but its queue no longer has one, for example because the queue was
+        # deleted and created again. Restore the setting.
         if dead is None and self.dead_letter_queue is not None:
             retries = self.retries.maximum
             dead = await queue_setup.ensure_dead_letter_queue(
@@ -319,8 +325,8 @@ class Handler:
     async def _log_if_stuck(
         self, delivery: Delivery, reason: str, context: HandlerContext, error: BaseException | None
     ) -> None:
-        """Log an error if the message has failed as often as a dead-letter queue would allow, and its queue has no
-        limit, so that it is retried forever.
+        """Log an error if the message has failed FAILURES_MAX times, the default limit for dead-lettering, but will be
+        retried forever because its queue has neither a dead-letter queue nor `max_failures`.
         """
         if delivery.failures + 1 >= queue_setup.FAILURES_MAX:
             settings = await self._queue_settings(delivery.queue, context.client)
@@ -385,7 +391,9 @@ class Handler:
         if work is not self.work:
             delivery.take(work)
 
-        async def call() -> None:  # stores its outcome in a list, since a task that has cancelled itself has no result
+        # The outcome is stored in a list instead of being returned, because a task that the handler has cancelled from
+        # within has no result.
+        async def call() -> None:
             delivery.work_in(asyncio.current_task())
             outcomes.append(await self._outcome(handler_delivery, context, work))
             if work.timeout_seconds is not None:
@@ -401,12 +409,13 @@ class Handler:
             timed_out = await _wait_or_time_out(task, delivery, work, CLEAN_UP_SECONDS if in_process else 0.0)
         except asyncio.CancelledError as error:
             timed_out, cancelled = False, error
-        # always wait for a job in a process, since cancelling kills that process
+        # Never abandon a job that runs in a child process. Cancelling it kills that process, so the wait always ends.
         await cancel_and_wait(task, self.name, always=in_process)
         delivery.work_in(asyncio.current_task())
         outcome = outcomes[0] if outcomes else Outcome(error=asyncio.CancelledError())
         if outcome.error is not None:
-            # the worker will nack the message itself, and that nack must not be intercepted
+            # The job has failed, so the worker nacks the message itself. Remove the hook that turns the handler's own
+            # nacks into rejects.
             handler_delivery.intercept_nack(None)
         if isinstance(outcome.error, asyncio.CancelledError):
             if cancelled is not None:
@@ -439,14 +448,17 @@ class Handler:
 
     @contextmanager
     def _thread_scope(self, delivery: HandlerDelivery, context: HandlerContext) -> Iterator[None]:
-        """The context that is entered in the handler's thread, around the function.
+        """Wrap a call in the handler's thread: give it a new Flask application context, and report when it has
+        returned.
 
-        If there are middlewares, the function shares their Flask application context instead of getting a new one.
+        If there are middlewares, the function shares their application context instead of getting a new one.
         """
         with nullcontext() if self.is_async or context.middlewares else per_job_context.app_context():
             yield
         if not self.is_async:
-            delivery.finish()  # done in this thread, since the event loop may be blocked and see the result much later
+            # Report the end of the job from this thread, so that its timeout no longer limits the lease. The event loop
+            # may be blocked and see the result much later.
+            delivery.finish()
 
     async def _proceed(self, delivery: HandlerDelivery, context: HandlerContext, work: WorkSpec) -> Any:
         """Call the middleware chain, with the first middleware outermost and the function innermost.

@@ -22,16 +22,21 @@ from raftq.replication.state_machine import Meta
 
 
 class LeaseLimits(Feature):
-    """Enforces `max_leased`. The *owner* of a limit is the queue itself, or the partitioned name of a partition."""
+    """Enforces `max_leased`.
+
+    The partitions of a partitioned queue share one limit, so their *owner* is the name of the partitioned queue. Any
+    other queue is its own owner.
+    """
 
     def __init__(self, state: State) -> None:
         self._state = state
-        #: Key of a queue, a partitioned name or a partition -> its `max_leased`, if it has one.
+        #: Key of a queue, a partitioned queue or a partition -> its `max_leased`, if it has one.
         self.limits = state.component(QueueOptions).by_name["max_leased"]
         #: Cache: partitioned name -> partition -> its leased messages. Without it, each lease and ack would read every
         #: partition. A partition's entry is dropped before each change of its count.
         self._counts: dict[str, dict[str, int]] = {}
-        #: Owner -> its leased messages before the current command, for the owners in which the command ended a lease.
+        #: Key of a queue (for a partition, of its partitioned queue) -> its number of leased messages before the
+        #: current command. Has only the queues in which the command ended a lease.
         self._leased_before: dict[str, int] = {}
 
     @override
@@ -43,7 +48,7 @@ class LeaseLimits(Feature):
         return self.allowed(queue.key, count)
 
     def allowed(self, key: str, count: int) -> int:
-        """Return how many of `count` messages can be leased now from a queue, partition or partitioned name."""
+        """Return how many of `count` messages `max_leased` allows to be leased now from this queue or partition."""
         limit = self.limits.get(key)
         return count if limit is None or not count else max(min(count, limit - self.leased(key)), 0)
 
@@ -68,7 +73,9 @@ class LeaseLimits(Feature):
         return name if partitioned is not None and key in partitioned.queues else key
 
     def _queues(self, owner: str) -> Iterator[QueueRecord]:
-        """Return the queues that share the owner's limit. Deleted queues are left out."""
+        """Return the queues that share one limit: all partitions if `owner` is a partitioned queue, or else that queue
+        alone. Deleted queues are left out.
+        """
         partitioned = self._state.partitioned.get(owner)
         found = map(self._state.queues.peek, [owner] if partitioned is None else partitioned.queues)
         return filter(None, found)
@@ -99,7 +106,11 @@ class LeaseLimits(Feature):
         self._before_decrease(queue)
 
     def _before_decrease(self, queue: QueueRecord) -> None:
-        """Request `after_command`: an ack makes no message ready, so the core would wake no long poll."""
+        """Remember the leased count before it drops, and schedule `after_command` to wake long polls.
+
+        An ack frees capacity under `max_leased`, but makes no message ready. The core wakes long polls only for newly
+        ready messages, so it would wake none.
+        """
         if queue.key not in self.limits:
             return
         if not self._leased_before:

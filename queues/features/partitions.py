@@ -37,7 +37,8 @@ PARTITIONS_MAX = 64
 
 class PartitionedRecord(msgspec.Struct, array_like=True, gc=False):
     key: str
-    #: A number allocated like a queue number. Cached replies for the partitioned name are stored under it.
+    #: A number allocated like a queue number. Replies to requests on the partitioned queue as a whole are cached under
+    #: it, to make retries idempotent.
     number: int
     #: Number of partitions.
     count: int
@@ -72,7 +73,7 @@ class Partitions(Feature):
         self._names[record.key] = PartitionedName(record.number, record.partitions, record.created_index)
 
     def get(self, key: str) -> PartitionedRecord | None:
-        """Return the record of a partitioned name, or None. Call `put` after changing it."""
+        """Return the record of a partitioned queue, or None. Call `put` after changing the record."""
         return self._by_key.get(key)
 
     def require(self, key: str) -> PartitionedRecord:
@@ -87,19 +88,19 @@ class Partitions(Feature):
         self._txn.delete(PARTITIONED + record.key.encode())
 
     def parent_of(self, key: str) -> PartitionedRecord | None:
-        """Return the record of the partitioned name that this queue is a partition of, or None."""
+        """Return the record of the partitioned queue that has `key` as one of its partitions, or None."""
         record = self._by_key.get(key.rpartition(".")[0])
         return record if record is not None and key in record.partitions else None
 
 
-#: Command type -> its handler for a partitioned name as a whole. Most other commands on such a name are forwarded to
-#: one partition, or refused.
+#: Command type -> its handler when the command addresses a partitioned queue as a whole. Most other commands on a
+#: partitioned queue are forwarded to one partition, or refused.
 PARTITIONED_HANDLERS: dict[type[Any], Handler] = {}
 
 
 def handler(state: State, command: Any) -> Handler | None:
-    """Return the special handler for a command on a partitioned name or on a partition, or None if the normal handler
-    applies.
+    """Return the special handler for a command on a partitioned queue or on one of its partitions, or None if the
+    normal handler applies.
     """
     key = getattr(command, "queue", None)
     if key is None or key in state.partitioned:
@@ -160,7 +161,8 @@ def define(state: State, meta: Meta, command: DefineQueue) -> tuple[QueueDefined
     new_settings = None
     for definition in per_partition:
         reply, more = queue_lifecycle.define(state, meta, definition, record.count)
-        # all partitions would refuse alike, so this is the first, and nothing was changed
+        # A refusal here applies to all partitions alike. So it occurs at the first partition, before anything was
+        # changed.
         if isinstance(reply, Refused):
             return reply, []
         new_settings = reply.settings
@@ -228,7 +230,9 @@ def purge(state: State, meta: Meta, command: PurgeQueue) -> tuple[Purged | Refus
     count = 0
     for key in state.partitioned[command.queue].queues:
         reply, _ = HANDLERS[type(command)](state, meta, replace(command, queue=key))
-        if isinstance(reply, Refused):  # only the version check refuses, at the first partition, so nothing was changed
+        # Only the check of the machine version can refuse a purge. It fails at the first partition, before anything was
+        # changed.
+        if isinstance(reply, Refused):
             return reply, []
         assert isinstance(reply, Purged), reply
         count += reply.messages

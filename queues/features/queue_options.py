@@ -43,10 +43,11 @@ class QueueOption(NamedTuple):
     setting: str
     minimum: int
     maximum: int
-    #: What the API shows for a queue without the option, in the stored unit. False declares a flag, stored as 1.
+    #: The value that the API shows for a queue without the option, in the stored unit. The default False makes the
+    #: option a boolean, which is stored as 1 when it is on.
     default: int | None = None
-    #: The first machine version that supports the option, and what needs that version, in the plural, for the error
-    #: text. A new option needs a version that is not released yet.
+    #: `since` is the first machine version that supports the option. A new option needs a version that is not released
+    #: yet. `feature_name` names the feature, in the plural, in the error that an older cluster returns.
     since: int = 9
     feature_name: str = "Results and rate limits"
     #: Whether a change of the value calls `Feature.on_limits_change` and wakes long polls. The rate limits do not need
@@ -81,7 +82,7 @@ OPTIONS = {
         "max_leased", 1, 1_000_000, since=12, feature_name="Queues with max_leased", affects_leases=True
     ),
 }
-#: Stands for an option that does not exist: no value is in its range.
+#: Used in place of an unknown option. Its maximum is below its minimum, so validation refuses every value.
 _UNKNOWN = QueueOption("", 0, -1)
 #: Refusal text for a per-group rate limit on a queue without `max_leased_per_group`.
 GROUP_RATE_NEEDS_GROUPS = "group_rate_limit: needs max_leased_per_group, with which group keys count"

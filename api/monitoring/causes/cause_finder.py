@@ -36,17 +36,19 @@ _CACHE_SECONDS = 1.0
 _QUEUES_PER_REQUEST = 250
 #: Maximum number of leases that are examined per queue.
 _LEASES_MAX = 50
-#: Number of queues whose failure streaks are examined in one scan step. Each may have 200 workers.
+#: Number of queues whose runs of consecutive failed jobs are examined before yielding to the event loop. The number is
+#: small because each queue may have such a run for each of 200 workers.
 _STREAKS_PER_STEP = 10
-#: Pause before batches are scanned again, as a multiple of the last scan's duration. A scan can be expensive: 10,000
-#: batches may be running, each with a cause.
+#: Pause before the batches of jobs are scanned again, as a multiple of the last scan's duration. A scan can be
+#: expensive, because 10,000 batches may be running, each with a problem to report.
 _BATCH_SCAN_PAUSE_FACTOR = 10
 #: Time budget per search for counting dead-letter reasons. The next search continues with the remaining queues.
 _REASON_COUNT_SECONDS = 0.3
-#: How long the causes of all queues are reused while no queue changes. Few causes disappear without a change.
+#: How long the diagnosis of all queues is reused while no queue changes. This is acceptable because few problems
+#: disappear without a change of their queue.
 _IDLE_CACHE_SECONDS = 15.0
-#: How long the causes of an idle queue are cached while its facts stay the same. The short time applies if the queue
-#: has no causes yet, or if their texts say when a message is due.
+#: How long the diagnosis of an idle queue is cached while its inputs stay the same. The short time applies if no
+#: problem was found yet, or if the queue has delayed messages, because the text may then say how soon one is due.
 _QUEUE_CACHE_MS, _QUEUE_CACHE_LONG_MS = 30_000, 600_000
 
 
@@ -59,9 +61,11 @@ class CauseFinder:
         self._dead_letter_reasons = DeadLetterReasons(scanner, lambda: node.replica.stale())
         #: Queue key -> cached state, for each queue that has messages.
         self._queues: dict[str, QueueDiagnostics] = {}
-        #: Queue key -> facts and causes of an idle queue (no leases, no failing message).
+        #: Queue key -> (inputs of the diagnostic rules, their findings) for each idle queue, that is, a queue without
+        #: leases and without a failing message.
         self._idle_cache: dict[str, tuple[QueueFacts, Sequence[Finding]]] = {}
-        #: Number of the last queue change that was processed: both caches include it, or its queue is in `_dirty`.
+        #: The state machine numbers the changes of queues. This is the number of the last change that was processed:
+        #: the changed queue was either reloaded into `_queues` and dropped from `_idle_cache`, or is in `_dirty`.
         self._last_change = 0
         #: Keys of the queues that must be read again, and the cursor of the scan that lists all queues (None: the scan
         #: is done).
@@ -131,9 +135,9 @@ class CauseFinder:
         return await self._scanner.map_in_steps(keys, evaluate, _STREAKS_PER_STEP)
 
     async def _refresh_queues(self) -> None:
-        """Reload the cached state of changed queues.
+        """Reload the cached state of the queues that have changed.
 
-        If clients disconnect before it finishes, the next search resumes the work.
+        If this is cancelled because its client disconnects, the next call resumes the work.
         """
         self._last_change, changed = self._node.replica.stale().changes(self._last_change)
         if changed != []:
@@ -146,7 +150,7 @@ class CauseFinder:
             await self._scanner.step(self._list_next_page)
         await self._scanner.map_in_steps(
             list(self._dirty), self._reload_queues, 1
-        )  # one queue per step, because a queue can cost 250 records or a large message
+        )  # one queue at a time, because reloading a queue may read 250 records or a large message
 
     def _list_next_page(self) -> None:
         """List the next page of queues, and mark the non-empty queues as dirty."""
@@ -249,10 +253,11 @@ class CauseFinder:
         ]
 
     def _average_lease_ms(self, queue: QueueDiagnostics, leases: Sequence[LeaseFacts]) -> int | None:
-        """Return the average lease duration in the hour before the oldest lease began, or since then if that hour had
-        no acks.
+        """Return the average lease duration in milliseconds, or None if no message was acked.
 
-        By Little's law, the duration is the number of leased messages divided by the ack rate.
+        The average is taken over the hour before the oldest of `leases` began. If that hour had no acks, it is taken
+        over the time since then. By Little's law, the duration is the number of leased messages divided by the ack
+        rate.
         """
         now_ms, since_ms = self._node.replica.wall_ms(), leases[0].lease.since_ms
         if now_ms - since_ms < HOUR_MS // 2:
@@ -268,13 +273,13 @@ class CauseFinder:
         return None
 
     def _apply_rules(self, facts: QueueFacts) -> Sequence[Finding]:
-        """Return the causes of a queue.
+        """Run the diagnostic rules on a queue, and return their findings.
 
-        Results for idle queues are cached: evaluating 3,000 of them would take 50 ms each time.
+        The findings for idle queues are cached, because evaluating 3,000 such queues would take 50 ms each time.
         """
         queue = facts.queue
         has_timed_pause = queue.pause is not None and queue.pause.until_ms is not None
-        # not cacheable: these rules and texts depend on the current time
+        # Bypass the cache: in these cases, the findings and their texts depend on the current time.
         if facts.detailed or queue.leased or queue.failing is not None or has_timed_pause:
             return list(queue_rules.find(facts))
         cached, findings = self._idle_cache.get(queue.key, (None, ()))
@@ -296,7 +301,9 @@ class CauseFinder:
             return ()
         values = self._history.queue_samples(queue, (GROWING_MINUTES + 2) * MINUTE_MS).values
         if not all(values["acked"][-GROWING_MINUTES - 1 : -1]):
-            return ()  # no rule needs these minutes, and garbage-collecting them for 100,000 queues would be slow
+            # The slow-consumer rule needs acks in every minute. Build no unused statistics, because garbage-collecting
+            # them for 100,000 queues would be slow.
+            return ()
         rows = zip(values["enqueued"][:-1], values["acked"][:-1], values["ready"][:-1], strict=True)
         return [
             MinuteStats(enqueued or 0, acked or 0, ready or 0)
@@ -305,9 +312,11 @@ class CauseFinder:
         ]
 
     async def _scan_pages(self, find: Callable[[str | None], tuple[list[Finding], str | None]]) -> list[Finding]:
-        """Collect the causes of all pages, one page per scan step.
+        """Call `find` for one page of records after another, yielding to the event loop between pages. Return all
+        findings.
 
-        find: takes a cursor, and returns the causes of the next page and the next cursor.
+        find: takes a cursor, and returns the findings of the next page and the next cursor, or None after the last
+        page.
         """
         findings, cursor = await self._scanner.step(partial(find, None))
         while cursor is not None:

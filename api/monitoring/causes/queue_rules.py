@@ -54,7 +54,7 @@ class QueueFacts(msgspec.Struct, frozen=True, gc=False):
     queue: QueueDiagnostics
     now_ms: int
     consumers: ConsumerActivity
-    #: The queue's oldest leases. Empty unless they are old enough for `worker_rules`, or `detailed` is set.
+    #: The queue's oldest leases. Empty unless the oldest is old enough to suggest a hung worker, or `detailed` is set.
     leases: Sequence[LeaseFacts]
     #: Average lease duration. None if no message was acked recently, or `leases` is empty.
     average_lease_ms: int | None
@@ -87,7 +87,8 @@ def find(facts: QueueFacts) -> Iterator[Finding]:
     elif queue.holds_dead_letters:
         yield _dead_letters_cause(facts)
     elif queue.reached_max_leased is not None and waiting:
-        # A queue at its limit works as configured, so the list of all queues shows it only if it falls behind.
+        # A queue that has reached `max_leased` works as configured. So report the limit only if the client queries this
+        # one queue, if one of its workers is reported, or if the queue keeps growing.
         if facts.detailed or worker_findings or _slow_consumers_cause(facts) is not None:
             yield _lease_limit_cause(facts, queue.reached_max_leased)
     elif not worker_findings:
@@ -238,7 +239,10 @@ def _paused_cause(facts: QueueFacts) -> Finding:
 
 
 def _timed_pause_cause(facts: QueueFacts, pause: Pause, until_ms: int) -> Finding:
-    """A pause that ends by itself has its own type, so that it triggers no alert for forgotten pauses."""
+    """Report a pause that ends by itself.
+
+    It has its own cause type, so that it triggers no alert for forgotten pauses.
+    """
     queue, role = facts.queue, "worker" if pause.is_by_worker else "operator"
     finding = make_finding(
         "timed-pause",

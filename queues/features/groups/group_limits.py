@@ -49,7 +49,8 @@ from raftq.replication.state_machine import Meta
 
 #: Maximum value of a queue's `max_leased_per_group`.
 LEASED_PER_GROUP_MAX = 1_000
-#: Number of groups and messages that the command that changes the limit updates itself. `Expire` steps do the rest.
+#: When `max_leased_per_group` changes, the command itself updates at most this many groups and messages. Later `Expire`
+#: commands update the rest.
 REGROUPED_MAX = 1_000
 #: Refusal text for adding or removing `max_leased_per_group` while the queue has messages.
 NOT_EMPTY = (
@@ -95,8 +96,9 @@ class GroupLimits(Feature):
     @override
     def on_define(self, meta: Meta, queue: QueueRecord, before: QueueSettings, queue_count: int) -> bool:
         limits = before.max_leased_per_group, queue.settings.max_leased_per_group
-        # If an earlier change of the limit is still being applied, wake long polls for all ready messages: a lease may
-        # have given up before it reached them.
+        # If an earlier change of the limit has not reached all groups yet, wake long polls for all ready messages. A
+        # lease skips only a limited number of groups that are not updated yet, so it may have returned empty although
+        # messages were leasable.
         notify_all = None not in limits and limits[0] != limits[1] and queue.regroup_due_ms is not None
         if None not in limits and limits[0] != limits[1]:
             self._begin_regrouping(queue, meta.wall_ms, queue_count)
@@ -106,14 +108,14 @@ class GroupLimits(Feature):
 
     @override
     def on_limits_change(self, meta: Meta, queue: QueueRecord, queue_count: int) -> None:
-        """Apply changed rate limits to the first groups now, and to the other groups in later steps."""
+        """Apply changed rate limits to the first groups now, and to the other groups in later `Expire` commands."""
         if queue.settings.max_leased_per_group is not None:
             self._begin_regrouping(queue, meta.wall_ms, queue_count)
         self.returned_heads.notify_again(queue)
 
     @override
     def before_clear(self, queue: QueueRecord) -> None:
-        """Cancel the regrouping that applies a changed limit, if one is running."""
+        """Cancel the background work that applies a changed `max_leased_per_group` group by group, if it is running."""
         if queue.regroup_due_ms is not None:
             self._wall_timers.remove(queue.regroup_due_ms, keys.queue_prefix(GROUP, queue.number))
         queue.regroup_due_ms, queue.regroup_cursor = None, b""
@@ -126,7 +128,10 @@ class GroupLimits(Feature):
 
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[bool | None] | None:
-        """Return True for each message with a group key, so that it never shares a block with messages without one."""
+        """Return True for each new message with a group key, and None for the others.
+
+        Messages with different values are stored in separate blocks, so a block never mixes the two kinds.
+        """
         if queue.settings.max_leased_per_group is None:
             return None
         return [True if group_of(message) else None for message in unpack(part.blob)]
@@ -153,19 +158,26 @@ class GroupLimits(Feature):
 
     @override
     def leasable_count(self, queue: QueueRecord, count: int, whole_groups: bool = False) -> int:
-        """For a `LeaseGroups`, add 1 for each priority that has messages in RETURNED_HEAD."""
+        """Return `count`, plus extra messages that only a lease of whole groups (`LeaseGroups`) can take.
+
+        These are requeued messages that are ahead of all leased messages of their group. They count as 1 for each
+        priority that has any.
+        """
         return count + len(self.returned_heads.first_keys(queue)) if whole_groups else count
 
     @override
     def next_ready_key(self, queue: QueueRecord, priority: int, selection: LeaseSelection) -> bytes | None:
-        """Return a key in ELIGIBLE or RETURNED_HEAD, or in MEMBER if the selection is for retention, which ignores
-        group limits.
+        """Return the table key of the next message to take from this priority, or None.
+
+        For a lease, the key is in ELIGIBLE or RETURNED_HEAD. Retention ignores group limits, so it gets a key in
+        MEMBER, which lists all ready messages of groups.
         """
         if selection.enqueued_ms_max is not None:
             return next((key for key, _ in self._txn.scan(*keys.priority_bounds(MEMBER, queue.number, priority))), None)
         is_round_robin = self._rotation.is_active(queue)
         if is_round_robin and self._rotation.first(queue.number, priority) is not None:
-            return None  # a returned head has no round-robin turn, so groups that have a turn go first
+            # Serve the round robin first. Requeued messages in RETURNED_HEAD are not part of it, and come last.
+            return None
         first = None if is_round_robin else self._first_keys.of(queue.number, priority).get()
         return (
             keys.earlier(first, self.returned_heads.first(queue.number, priority)) if selection.whole_groups else first
@@ -212,7 +224,7 @@ class GroupLimits(Feature):
         low = key + turn[keys.QUEUE_PREFIX_BYTES : keys.QUEUE_PREFIX_BYTES + 1]
         found = next(iter(self._txn.scan(low, key + record.frontier)), None)
         if found is None or (not found[0].startswith(low) and self._state.cluster.version >= EXACT_TURNS_VERSION):
-            # the round robin of a fair queue gave a turn to a group that has no message for it
+            # The round robin's counts were too high: this group has no leasable message of this priority.
             self._rotation.drop(queue.number, keys.position_of(turn)[0], group)
             selection.record_skips(1)
             return
@@ -228,9 +240,10 @@ class GroupLimits(Feature):
             self.take_ready(queue, key, selection)
 
     def group_key_of(self, queue: QueueRecord, message_range: MessageRange) -> bytes:
-        """Return the group key of the range's first message, or b"" if it has none or the queue does not limit groups.
+        """Return the group key of the first message in `message_range`, or b"" if it has none or the queue does not
+        limit groups.
 
-        Either all messages of a range have group keys, or none has.
+        Either all messages of a `MessageRange` have group keys, or none has.
         """
         if not message_range.in_side_table or queue.settings.max_leased_per_group is None:
             return b""
@@ -303,7 +316,9 @@ class GroupLimits(Feature):
         return key, record
 
     def _add(self, queue: QueueRecord, message_range: MessageRange, group: bytes) -> None:
-        """Add one ready message to its group, as eligible or as blocked."""
+        """Add one ready message to its group: as eligible if the group's limit allows it to be leased now, else as
+        blocked.
+        """
         member = keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
         self._txn.put(member, records.encode(message_range))
         key, record = self._key_and_record(queue, group)
@@ -339,10 +354,10 @@ class GroupLimits(Feature):
         record.eligible -= 1
 
     def _lookup(self, queue: QueueRecord, eligible: bytes, skips_max: int) -> MessageRange | int:
-        """Return the message at this key of ELIGIBLE or RETURNED_HEAD, or an int if its group has reached a lowered
-        limit.
+        """Return the message at this key of ELIGIBLE or RETURNED_HEAD if it may be leased.
 
-        The int is the number of messages that were moved out of ELIGIBLE, at least 1 and at most `skips_max`.
+        If the group's limit was lowered and is already reached, move the group's excess messages out of that table
+        instead, and return their number: at least 1 and at most `skips_max`.
         """
         group = self._txn.get(eligible)
         if group is None:
@@ -375,8 +390,11 @@ class GroupLimits(Feature):
         return group, GROUP_END
 
     def _next_blocked(self, queue: QueueRecord, group: bytes, end: bytes) -> MessageRange | None:
-        """Return the group's first blocked message before the position `end`, provided that the group has no eligible
-        message left.
+        """Return the group's first message before the position `end` that only the per-group limit keeps from being
+        leased.
+
+        Return None if there is none, if the group still has a message within its limit, or if its rate limit is
+        reached.
         """
         key, record = self._key_and_record(queue, group)
         if record.eligible or not record.blocked or not self._rates.allowed(queue, 1, group):
@@ -387,7 +405,7 @@ class GroupLimits(Feature):
         return None
 
     def _lease_blocked(self, queue: QueueRecord, group: bytes, message_range: MessageRange) -> None:
-        """Lease a message that `_next_blocked` returned."""
+        """Lease a message beyond its group's limit, as `LeaseGroups` may. The message comes from `_next_blocked`."""
         key, record = self._key_and_record(queue, group)
         self._remove_blocked(
             queue, key, record, keys.position_key(MEMBER, queue.number, message_range.priority, message_range.first)
@@ -419,7 +437,8 @@ class GroupLimits(Feature):
         key, record = self._key_and_record(queue, self.group_key_of(queue, message_range))
         if tables.position_in_group(member) < record.frontier:
             if record.blocked and queue.key in self._rotation.fair_queues:
-                # promote first, or the group could become empty and lose its round-robin turn
+                # Make the next message eligible before removing this one. Otherwise the group could have no eligible
+                # message for a moment, and lose its place in the round robin.
                 self._promote(queue, key, record)
             self._remove(queue, key, record, member)
             return message_range
@@ -436,7 +455,9 @@ class GroupLimits(Feature):
 
     @override
     def on_delay_change(self, queue: QueueRecord, message_range: MessageRange, change: int) -> None:
-        """Count delayed messages that hold back their group. Only messages that were delivered before do so."""
+        """Adjust the group's count of messages that are delayed for a retry, which can block the later messages of the
+        group. Messages in their initial delay do not count.
+        """
         if message_range.deliveries and (group := self.group_key_of(queue, message_range)):
             self.get_for_update(queue, group).held_back += change
 
@@ -458,9 +479,10 @@ class GroupLimits(Feature):
     def _rebalance(
         self, queue: QueueRecord, key: bytes, record: GroupRecord, capacity: int, count_max: int | None = None
     ) -> int:
-        """Promote or demote messages until `capacity` messages of the group are eligible. Return how many were moved.
+        """Move messages between eligible (leasable now) and blocked, until `capacity` messages of the group are
+        eligible.
 
-        `count_max` limits the number of moved messages.
+        Move at most `count_max` messages, and return how many were moved.
         """
         promoted = min(capacity - record.eligible, record.blocked)
         moved = abs(promoted) if count_max is None else min(abs(promoted), count_max)
@@ -478,12 +500,13 @@ class GroupLimits(Feature):
             return
         self._txn.delete(key)
         if queue.regroup_due_ms is not None and self._state.cluster.version >= EXACT_TURNS_VERSION:
-            # Remove the group's round-robin turns now: the turns of a stale group are not updated, and `regroup` visits
-            # only groups that have a record.
+            # Remove the empty group from the round robin now. While a changed limit is being applied, the round robin
+            # is not updated for groups that `regroup` has not reached, and `regroup` will never reach this group,
+            # because its record is deleted.
             self._rotation.clear(queue.number, tables.group_of(key))
 
     def _promote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
-        """Make the group's first blocked message eligible."""
+        """Make the group's first message that the per-group limit has blocked available for leasing."""
         found, _ = next(iter(self._txn.scan(key + record.frontier, key + GROUP_END)))
         position = found[len(key) :]
         self._mark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
@@ -492,7 +515,7 @@ class GroupLimits(Feature):
         queue.blocked -= 1
 
     def _demote(self, queue: QueueRecord, key: bytes, record: GroupRecord) -> None:
-        """Make the group's last eligible message blocked."""
+        """Block the group's last leasable message, so that the group stays within its limit."""
         found, _ = next(iter(self._txn.scan(key + b"\0", key + record.frontier, reverse=True)))
         position = found[len(key) :]
         self._unmark_eligible(queue, record, keys.queue_prefix(MEMBER, queue.number) + position, tables.group_of(key))
@@ -510,9 +533,10 @@ class GroupLimits(Feature):
         )
 
     def _begin_regrouping(self, queue: QueueRecord, now_ms: int, queue_count: int) -> None:
-        """Apply a new limit to the first groups now, and to the other groups in later steps.
+        """Apply a new per-group limit to the first groups now, and to the other groups in later `Expire` commands.
 
-        `queue_count` is the number of queues whose limit this command changes. They share the budget.
+        `queue_count` is the number of queues whose limit this command changes. The work that is done now
+        (`REGROUPED_MAX`) is divided among them.
         """
         self.before_clear(queue)
         queue.regroup_cursor = b"\0"
@@ -567,10 +591,10 @@ def _is_stale(queue: QueueRecord, key: bytes) -> bool:
 
 
 def _regroup(step: ExpiryStep, queue: QueueRecord, _key: bytes) -> None:
-    """Apply a changed limit to more groups, within one `Expire` step.
+    """Apply a changed per-group limit to more groups, within the budget of one `Expire` command.
 
-    After the last group, wake long polls for all ready messages: in the meantime a lease may have given up before it
-    reached them.
+    After the last group, wake long polls for all ready messages. A lease skips only a limited number of groups that are
+    not updated yet, so it may have returned empty although messages were leasable.
     """
     step.before_change(queue)
     step.budget -= max(step.state.component(GroupLimits).regroup(queue, step.budget), 1)
@@ -591,7 +615,7 @@ def _slide_rate_window(step: ExpiryStep, key: bytes) -> None:
         groups.get_for_update(queue, group)
     moved = rates.slide_window(key)
     if group:
-        step.budget -= moved  # up to this many messages of the group become eligible, which costs work
+        step.budget -= moved  # Up to this many messages of the group become leasable, and each of them costs work.
     else:
         groups.returned_heads.notify_again(queue)
         step.always_notify(queue)

@@ -49,7 +49,8 @@ class TaskHandler(Handler):
             return self.retries, self.work
         if name not in self._options:
             try:
-                task = await context.threads.call(import_string, name)  # the first import may take long
+                # import in a thread, since the first import may be slow
+                task = await context.threads.call(import_string, name)
             except Exception:  # running the task will raise the error again
                 task = None
             if not isinstance(task, Task):
@@ -94,7 +95,7 @@ def run_task_once(backend: RaftqBackend, queue: str, delivery: Delivery, job: Jo
         try:
             value = normalize_json(value)
             stored = build_done(job, value, result) if backend.supports_get_result else None
-        # do not retry: that would repeat the work, and return the same value
+        # Reject instead of retrying, since a retry would repeat the work and return the same invalid value.
         except (TypeError, ValueError) as invalid:
             raise Rejected(
                 f"the task did its work, but its return value is not JSON of up to 64 KiB: {invalid}"

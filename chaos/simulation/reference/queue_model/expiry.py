@@ -110,7 +110,7 @@ def _select_expired(queue: Queue, which: Queue | ExpiringMessages, count: int, b
 
 
 def due_by_lease_time(model: ModelState, meta: Meta) -> list[tuple[Any, Queue, int | str]]:
-    """Return the timers that are due by lease time: lease deadlines, and windows of rate limits.
+    """Return the due lease deadlines and rate-limit timers. Both use the monotonic lease clock, and not wall time.
 
     Each item is (sort key, queue, lease id or group key). The sort key begins with the due time.
     """

@@ -45,7 +45,8 @@ from raftq.queues.reply_cache import SHARED_MS_MAX, SHARED_VERSION
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
 from raftq.replication.state_machine import Meta
 
-#: Base commands that share their reply cache entries with the commands that extend them.
+#: Command types whose subclasses are cached under the base type in the reply cache. So a retry is recognized even if it
+#: uses another variant of the same command.
 _BASE_COMMANDS: Final = (
     Ack,
     Nack,
@@ -239,7 +240,10 @@ class Model(ModelState):
         return bool(due_by_lease_time(self, meta) or due_by_wall_time(self, meta))
 
     def next_due(self) -> tuple[int | None, int | None]:
-        """Return the lease time and the wall time at which the next timer of each clock is due."""
+        """Return when the next timer is due on each of the two clocks: (monotonic lease clock, wall clock).
+
+        A value is None if that clock has no timer.
+        """
         for_ever = Meta(0, 0, 0, 1 << 63, 1 << 63)
         leases, others = (
             [due[0][0] for due in found]
@@ -248,7 +252,10 @@ class Model(ModelState):
         return min(leases, default=None), min(others, default=None)
 
     def deliveries(self, leased: Leased) -> list[Message | None]:
-        """Return the leased messages by slot. For a retried request, a slot that the lease no longer holds is None."""
+        """Return the messages of a lease reply, in the order of the lease.
+
+        For a retried request, a message that the lease no longer holds is replaced by None.
+        """
         if not leased.repeated:
             return list(self.last_leased) if leased.ranges else []
         found = [queue for queue in self.queues.values() if queue.number == leased.queue_number]
