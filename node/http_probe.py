@@ -27,7 +27,7 @@ class Credentials(NamedTuple):
     ca_file: Path | None = None
 
     def __repr__(self) -> str:
-        return f"Access(ca_file={self.ca_file!r})"
+        return f"Credentials(ca_file={self.ca_file!r})"
 
 
 NO_CREDENTIALS = Credentials()

@@ -24,8 +24,6 @@ from raftq.queues.views.view import QueueCounters, QueueInfo, View
 
 #: The periods in seconds over which rates are measured, in the order of the fields of `Rates`.
 PERIODS = (10, 60)
-#: Number of recent operator actions on a queue that are searched for pauses, to show them in the queue's history.
-_ACTIONS_MAX = 200
 
 
 async def of_queue(ctx: RequestContext) -> Response:
