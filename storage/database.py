@@ -212,8 +212,9 @@ class Database:
         return self._free_pages.reusable_bytes
 
     def bytes_to_reclaim(self, reserve_bytes: int) -> int:
-        """Return how many bytes of free LMDB pages to give back to the file system, or 0 if more checkpoints would not
-        help.
+        """Return how many bytes of free LMDB pages to give back to the file system.
+
+        Pages are given back after checkpoints. Return 0 if further checkpoints would release no more pages.
 
         The target for free disk space is twice the size of the data (for a snapshot file, and the database loaded from
         it), plus four times `reserve_bytes`, which is the level of free space below which operators are alerted.

@@ -22,9 +22,9 @@ from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord, WorkerL
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
-#: Placeholder in a lease record that was recreated after it expired, for the lease's other messages, which are no
-#: longer known. It matches no real message: no message has this sequence number, and a leased message has at least one
-#: delivery.
+#: Extending an expired lease recreates its record with only the message that is extended. This placeholder fills the
+#: slots of the lease's remaining messages. It matches no real message: its sequence number, `NUMBER_MAX - 1`, is never
+#: assigned, and its delivery count is 0, while a leased message has at least 1.
 _UNKNOWN: Final = MessageRange(0, 0, False, 0, keys.NUMBER_MAX - 1, 1, 0, 0, 0)
 
 

@@ -6,7 +6,10 @@ import { h } from "./dom.js";
 import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 
-/** After confirmation, change the queue's muted types. `types` maps the currently muted types to the new list. */
+/**
+ * After confirmation, change which types of problems are no longer reported for the queue. `types` maps the currently
+ * muted types to the new list.
+ */
 const change = (queue, { title, text, button, types }) => {
   let muted = [];
   return requestDialog({
@@ -30,7 +33,7 @@ export const mute = (queue, type) =>
     types: (muted) => [...muted.filter((other) => other !== type), type],
   });
 
-/** Render a queue's muted types, each with an Unmute button. `onChange` is called after its dialog closes. */
+/** Render the problem types that are muted for a queue, with Unmute buttons. `onChange` runs after the dialog closes. */
 export const mutedTypes = (queue, muted, onChange) => {
   const unmute = (type) => async () => {
     const title = `List “${causeTitle({ type })}” again for ${queue}?`;

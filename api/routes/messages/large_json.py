@@ -110,7 +110,9 @@ class _DuplicateKeyTracker:
             shard[key] = index
 
     def drop_overwritten(self, output: list[bytes]) -> Steps[int]:
-        """Remove the overwritten keys and their values from the output, and return their number."""
+        """Of each key that occurs twice in a JSON object, remove the earlier member from the output. Return how many
+        members were removed.
+        """
         while self._index_by_key:
             if len(self._index_by_key.pop()) > _KEYS_PER_STEP:
                 yield
