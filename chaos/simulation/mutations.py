@@ -246,7 +246,7 @@ _ALL: Final = (
         _leader("def most_advanced(self)", "def most_advanced(self, fit=lambda _node: True)"),
         _leader(" and target != self.id and not self.transferring:", " and target != self.id:"),
         Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.has_valid_clock)"),
-        seed=19,
+        seed=27,
     ),
     # Mutations of reads, and of responses to clients
     _mutation(
