@@ -118,8 +118,8 @@ def test_a_touch_shows_the_values_of_a_moment(browser: Any, url: str) -> None:
     told(page, lambda ago: 7 if ago > 1800 else 3)
     page.goto(url)
     drawn(page)
-    box = plot(page).bounding_box()
-    page.touchscreen.tap(box["x"] + box["width"] / 4, box["y"] + 50)
+    # Relative to the chart, which moves when sections above it load.
+    plot(page).tap(position={"x": plot(page).bounding_box()["width"] / 4, "y": 50})
     page.get_by_text("in 7", exact=True).wait_for()
     context.close()
 
