@@ -57,9 +57,9 @@ async def test_a_node_may_end_while_its_links_are_cut(
     monkeypatch.setenv("RAFTQ_IMAGE", IMAGE)
     struck = DockerCluster(tmp_path, 1)
 
-    async def too_late(*words: str, given: bytes) -> None:
+    async def too_late(*words: str, stdin: bytes) -> None:
         await struck.kill("n1")
-        await loopback_disk.run_command(*words, stdin=given)
+        await loopback_disk.run_command(*words, stdin=stdin)
 
     try:
         await struck.set_up()
