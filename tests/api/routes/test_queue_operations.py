@@ -45,7 +45,7 @@ async def test_pause_and_resume_change_no_other_setting(client: Client) -> None:
     resumed = await client("POST", f"{JOBS}/resume")
     assert (resumed.json["paused"], resumed.json["lease_seconds"]) == (False, 5)
     assert len(await client.lease()) == 1
-    assert (await client("POST", f"{JOBS}/pause", {"seconds": 1})).json["field"] == "seconds"
+    assert (await client("POST", f"{JOBS}/pause", {"minutes": 1})).json["field"] == "minutes"
 
 
 async def test_a_message_is_deleted_by_its_id(client: Client) -> None:

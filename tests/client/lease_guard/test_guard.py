@@ -146,7 +146,7 @@ async def test_a_guard_that_was_killed_is_logged_once(caplog: pytest.LogCaptureF
     for _ in range(3):
         guard.heartbeat()
     [warning] = caplog.messages
-    assert "has ended" in warning
+    assert "has exited" in warning
 
 
 def test_a_program_without_an_interpreter_has_no_guard(monkeypatch: pytest.MonkeyPatch) -> None:
