@@ -518,6 +518,14 @@ def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float,
     """
     node = apart.run(_started(large))
     shared = node.api.shared
+    # The first watcher of events starts a scan of all queues, whose steps would be measured too. Its first event
+    # follows that scan.
+    first = socket.create_connection(("127.0.0.1", node.port), timeout=60)
+    first.sendall(HANDSHAKE % b"/v1/events")
+    received = b""
+    while b'"cluster"' not in received:
+        received += (data := first.recv(4096))
+        assert data
     clients = [socket.create_connection(("127.0.0.1", node.port)) for _ in range(300)]
 
     def begin() -> None:
@@ -530,11 +538,12 @@ def _parts_of_websockets(apart: Apart, large: Tables, path: str) -> tuple[float,
 
     try:
         gc.disable()
-        _longest_part(apart, lambda: None, lambda: shared.counters.connections == len(clients))
-        begun = _longest_part(apart, begin, lambda: len(shared.websockets) == len(clients))
-        return begun, _longest_part(apart, end, lambda: not shared.websockets)
+        _longest_part(apart, lambda: None, lambda: shared.counters.connections == len(clients) + 1)
+        begun = _longest_part(apart, begin, lambda: len(shared.websockets) == len(clients) + 1)
+        return begun, _longest_part(apart, end, lambda: len(shared.websockets) == 1)
     finally:
         gc.enable()
+        first.close()
         apart.run(node.api.stop())
 
 
