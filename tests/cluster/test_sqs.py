@@ -25,7 +25,7 @@ from tests.docs import blocks
 # The programs know one follower: it must not lead by the time the leader is killed.
 pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("lasting_leader")]
 
-PROGRAMS = Path(__file__).parents[1] / "sqs" / "programs"
+PROGRAMS = Path(__file__).parents[1] / "api" / "sqs" / "programs"
 #: The last version whose boto3 speaks the query protocol.
 QUERY = ("boto3==1.28.80", "botocore==1.31.80", "urllib3<2.1")
 NODE = "@aws-sdk/client-sqs@3.917.0"
