@@ -90,7 +90,7 @@ class Backup(Protocol):
 
 
 class Node(Protocol):
-    """What the API needs from its node. `node/` implements it, and the API tests have a small fake."""
+    """The interface through which the API uses its node. `node/` implements it, and the API tests use a fake."""
 
     @property
     def replica(self) -> Replica[View]: ...

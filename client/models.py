@@ -619,7 +619,7 @@ class Action(Model, kw_only=True):
     by: str
     #: Id of the token.
     token: str | None = None
-    #: What was done, such as `paused`, `changed` or `messages deleted`.
+    #: The action, such as `paused`, `changed` or `messages deleted`.
     did: str
     #: Type of the affected object: queue, topic, schedule, token or node.
     kind: str

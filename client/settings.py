@@ -97,7 +97,7 @@ class BackoffState(TypedDict):
 
 
 class PauseState(TypedDict):
-    """Who paused a queue, and until when."""
+    """The origin and the end time of a queue's pause."""
 
     source: Literal["operator", "worker"]
     #: Name of the worker or of the operator's token. None if it is unknown, or if the caller's token lacks the scope

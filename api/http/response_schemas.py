@@ -46,7 +46,7 @@ class Backoff(ResponseStruct):
 
 
 class Pause(ResponseStruct):
-    """Who paused a queue, and until when."""
+    """The origin and the end time of a queue's pause."""
 
     #: Who paused the queue. operator: someone called the pause route. worker: a worker released a message with
     #: `pause_seconds`.
@@ -653,11 +653,11 @@ class Action(ResponseStruct, forbid_unknown_fields=False):
     """
 
     at_ms: Milliseconds
-    #: Who did it: the name of the token, or the address of a client without a token.
+    #: The actor: the name of the token, or the address of a client without a token.
     by: str
     #: Id of the token.
     token: str | None
-    #: What was done, such as `paused`, `changed` or `messages deleted`.
+    #: The action, such as `paused`, `changed` or `messages deleted`.
     did: str
     #: Kind of the affected resource: queue, topic, schedule, token or node.
     kind: str

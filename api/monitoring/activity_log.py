@@ -95,7 +95,7 @@ class ActivityLog:
         return self._pauses.get(queue)
 
     def pauses(self, queues: Iterable[str]) -> dict[str, Action]:
-        """Return queue key -> the last action that paused the queue, for those of `queues` that were paused on this
+        """Return queue key -> the last action that paused the queue, for each of `queues` that was paused on this
         node.
 
         To include the pauses made on other nodes, use `query_last_pauses`.

@@ -161,7 +161,7 @@ def _without_muted(node: Node, findings: Sequence[Finding]) -> list[Finding]:
 
 
 def _muted_types(view: View, key: str) -> list[CauseType]:
-    """Return the types that are muted for a queue, under its own name or that of its partitioned queue."""
+    """Return the cause types that are muted for a queue, under its own name or that of its partitioned queue."""
     muted = [kind for name in view.names(key) for kind in view.metadata(name).get(_MUTED_KEY, "").split()]
     return [kind for kind in TEMPLATES if kind in muted] if muted else []
 

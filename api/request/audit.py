@@ -38,7 +38,7 @@ Kind = Literal["queue", "topic", "schedule", "token", "node"]
 
 
 class RouteActivity(NamedTuple):
-    """What the log of operator actions records for a successful request to a route.
+    """The default activity log entry for a successful request to a route.
 
     An example is `RouteActivity("messages deleted", "queue")`.
     """
@@ -51,7 +51,7 @@ class RouteActivity(NamedTuple):
 
 
 class RequestActivity(NamedTuple):
-    """What the log of operator actions records for one request, where that differs from the default of its route."""
+    """The activity log entry for one request, if it differs from the default entry of the request's route."""
 
     #: The action to record, such as "paused". None means the route's default action, and "" means record nothing.
     action: str | None = None

@@ -82,7 +82,7 @@ class Route:
     #: True if the route is exempt from the limit on requests in flight, because clients use it to find the leader or
     #: check the node's health.
     skips_admission: bool = False
-    #: What the log of operator actions records for a successful request. None if it records nothing.
+    #: The activity log entry for a successful request. None if the route is not logged.
     activity: RouteActivity | None = None
     #: The route's group in the OpenAPI document. The operation id consists of the tag and the handler's name.
     tag: str = ""
