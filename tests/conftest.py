@@ -42,11 +42,22 @@ _LONG = (
     "chaos/simulation/test_clients.py",
     "chaos/simulation/test_simulation.py",
 )
+#: These files take minutes. They start first, so that no process of a parallel run is left alone with one at the end.
+_SLOWEST = (
+    "cluster/test_openapi.py",
+    "cluster/test_membership.py",
+    "cluster/test_shop.py",
+    "hostile/test_hostile.py",
+    "queues/test_model.py",
+    "release/test_build.py",
+)
 _ON_CLUSTERS = ("bench", "chaos", "cli", "cluster", "hostile", "power")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     here = Path(__file__).parent
+    slowest = {here / name for name in _SLOWEST}
+    items.sort(key=lambda item: item.path not in slowest)
     for item in items:
         path = item.path.relative_to(here)
         if path.parts[0] in _ON_CLUSTERS:

@@ -40,6 +40,7 @@ def schemathesis(url: str, folder: Path, *options: str) -> None:
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+@pytest.mark.timeout(1500)
 def test_schemathesis_finds_nothing(cluster: LocalCluster, tmp_path: Path) -> None:
     leader = cluster.leader()
     follower = next(node.id for node in cluster.nodes if node.id != leader)

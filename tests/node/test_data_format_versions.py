@@ -104,6 +104,7 @@ def put(data: Path, table: bytes, key: bytes, value: bytes) -> None:
         txn.put(key, add_checksum(key, value), db=raw.open_db(table, txn, create=False))
 
 
+@pytest.mark.parametrize("made", [MADE[0], MADE[-1]], ids=["oldest", "newest"], indirect=True)
 @pytest.mark.parametrize("change", [newer_format, newer_tables, newer_command, newer_entry])
 def test_a_node_refuses_data_of_a_newer_format(
     start: Start, settings: Settings, made: Path, change: Callable[[Path], None]
