@@ -21,7 +21,7 @@ import raftq
 from raftq.api.app import Api
 from raftq.api.interfaces import Backup, BackupRefused, Limits, NodeMetric
 from raftq.api.request import advertised_urls
-from raftq.node import first_token, listen_sockets, startup_checks
+from raftq.node import damage, first_token, listen_sockets, startup_checks
 from raftq.node.backups import Backups
 from raftq.node.config import Config
 from raftq.node.identity import Identity
@@ -152,6 +152,7 @@ class Node:
 
     def _on_fatal(self, error: BaseException) -> None:
         if not self.failed.done():
+            damage.remember(self.folder, error)  # now, because the process may be killed while it stops
             self.failed.set_result(error)
 
 

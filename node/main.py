@@ -18,6 +18,7 @@ import uvloop
 
 from raftq.node import (
     addresses,
+    damage,
     data_folders,
     identity,
     listen_sockets,
@@ -32,6 +33,7 @@ from raftq.node.lifecycle import Node
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.raft.follower import Diverged
 from raftq.replication.replica import Fenced
+from raftq.storage import damage_record
 from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
@@ -53,6 +55,7 @@ def run(config: Config, *, until_stdin_closes: bool) -> int:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             runner.run(_serve(config, until_stdin_closes=until_stdin_closes))
     except Exception as error:
+        damage.remember(config.data, error)
         return _report_failure(config, error)
     _log.info("stopped")
     return Exit.STOPPED
@@ -67,6 +70,7 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
     api_socket = listen_sockets.bind(config.api_listen, "api_listen")
     config = listen_sockets.with_bound_port(config, api_socket)
     data_folders.refuse_cluster_folder(config.data)
+    damage_record.check(config.data)
     environment = Environment(
         config.data, accept=lambda named: identity.check_owner(named, config.data, config.cluster_id, config.node_id)
     )
@@ -121,8 +125,8 @@ async def _root_cause(node: Node, error: BaseException) -> BaseException:
     if isinstance(error, AssertionError):
         try:
             digest(node.environment)
-        except StorageError as damage:
-            return damage
+        except StorageError as storage_error:
+            return storage_error
     return error
 
 

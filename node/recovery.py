@@ -25,6 +25,7 @@ from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, REGULAR
 from raftq.replication.raft.membership import Configuration, Member
 from raftq.replication.raft.metadata_keys import FENCED, MEMBERSHIP, ROSTER, decode_clocks
+from raftq.storage import damage_record
 from raftq.storage.data_folder_reader import FolderReader
 from raftq.storage.database import from_u64, u64
 from raftq.storage.errors import EnvironmentDamaged
@@ -55,7 +56,8 @@ class FolderSummary(NamedTuple):
     changed_ms: int
     #: Why the folder was fenced (permanently excluded from the cluster), or "" if it was not.
     fenced: str
-    #: Description of the corruption that makes the rest of the log unreadable, or "" if there is none.
+    #: Description of the corruption that makes the rest of the log unreadable, or that the node has recorded.
+    #: "" if there is none.
     damage: str
     #: File and offset of a torn (incomplete) record at the end of the log, which is ignored.
     torn: tuple[Path, int] | None
@@ -135,6 +137,7 @@ def _summarize(reader: FolderReader) -> FolderSummary:
                 clocks = entries.clocks(command, 1)
                 if not is_incarnation_entry(command):
                     changed_ms = clocks.wall_ms
+        damage_record.check(reader.folder)
     except EnvironmentDamaged as error:
         damage = damage or error
     return FolderSummary(

@@ -19,7 +19,7 @@ import lmdb
 
 from raftq.storage.address_space import MAP_BYTES_MAX, largest_map_bytes
 from raftq.storage.checksums import add_checksum, verify_checksum
-from raftq.storage.errors import EnvironmentDamaged, open_failure, reading
+from raftq.storage.errors import EnvironmentDamaged, UnknownFormat, open_failure, reading
 from raftq.storage.free_pages import FreePages
 from raftq.storage.fsync import create_folder
 from raftq.storage.lmdb_page_check import check_reachable
@@ -124,7 +124,7 @@ class Database:
         with self._lmdb.begin() as txn:
             existing = set(self._lmdb.dbs(txn))
         if (existing and existing != set(_TABLES)) or self._lmdb.stat()["entries"] != len(existing):
-            raise EnvironmentDamaged(f"{self.folder}: contains data that raftq did not write")
+            raise UnknownFormat(f"{self.folder}: contains data that raftq did not write")
         if self._read_only:
             if not existing:
                 raise EnvironmentDamaged(f"{self.folder}: has no format version")
@@ -145,7 +145,7 @@ class Database:
             raise EnvironmentDamaged(f"{self.folder}: has no format version")
         self.format = from_u64(stored)
         if self.format > FORMAT_VERSION:
-            raise EnvironmentDamaged(
+            raise UnknownFormat(
                 f"{self.folder}: has format {self.format}, but this raftq supports only {FORMAT_VERSION}: "
                 "use a newer raftq"
             )

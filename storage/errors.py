@@ -32,6 +32,18 @@ class EnvironmentDamaged(StorageError):
     """
 
 
+class TablesDiffer(EnvironmentDamaged):
+    """The checksums are valid, but the tables differ from those of a majority that agrees and runs the same release."""
+
+
+class UnknownFormat(EnvironmentDamaged):
+    """A newer raftq or another program wrote the data, which may be intact."""
+
+
+class FilesMismatch(EnvironmentDamaged):
+    """The tables or the log are missing, or come from different copies of the folder. Each may be intact."""
+
+
 class EnvironmentBusy(StorageError):
     """Another process, or another Environment in this process, has the folder open."""
 
@@ -85,7 +97,9 @@ def open_failure(folder: Path, exc: OSError | lmdb.Error) -> StorageError:
     """Return the StorageError that explains why the data in `folder` cannot be opened."""
     code = exc.errno if isinstance(exc, OSError) else exc.code
     if isinstance(exc, lmdb.Error) and isinstance(exc, _DAMAGE):
-        return EnvironmentDamaged(f"{folder}: the data is damaged, or was not written by raftq: {exc}")
+        is_raftq = any(folder.glob("log.*")) and not isinstance(exc, lmdb.VersionMismatchError)
+        kind = EnvironmentDamaged if is_raftq else UnknownFormat
+        return kind(f"{folder}: the data is damaged, or was not written by raftq: {exc}")
     if code in (errno.EACCES, errno.EPERM) and not os.path.exists(folder):  # noqa: PTH110 - Path.exists may raise
         make = f"as root, run `install -d -o {os.geteuid()} {shlex.quote(str(folder))}`"
         return EnvironmentUnusable(f"{folder}: no permission to create this folder: {make}")

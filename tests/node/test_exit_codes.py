@@ -24,6 +24,7 @@ from raftq.node import http_probe
 from raftq.node.exit_codes import Exit
 from raftq.node.polling import wait_until
 from raftq.node_process import RAFTQ
+from raftq.storage import damage_record
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import FORMAT_VERSION, u64
 from tests.node.conftest import Node, Settings
@@ -131,6 +132,7 @@ def test_damaged_data(start: Start, settings: Settings, file: str, value: bytes,
     assert value in found
     path.write_bytes(found.replace(value, value[:-1] + bytes([value[-1] ^ 1])))
     assert_ends(start(settings.flags), Exit.DAMAGED, settings["data"], said)
+    assert damage_record.read(Path(settings["data"]))
 
 
 def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, settings: Settings) -> None:
@@ -172,6 +174,7 @@ def test_a_damaged_message_ends_the_node_that_reads_it(start: Start, settings: S
     code, lines = damaged.end()
     assert code == Exit.DAMAGED, lines
     assert "'tables' is damaged" in lines[-1], lines
+    assert_ends(start(settings.flags), Exit.DAMAGED, "was found damaged", "'tables' is damaged")
 
 
 def test_data_of_another_program(start: Start, settings: Settings) -> None:
@@ -179,6 +182,7 @@ def test_data_of_another_program(start: Start, settings: Settings) -> None:
     folder.mkdir()
     (folder / "data.mdb").write_bytes(b"something else" * 4096)
     assert_ends(start(settings.flags), Exit.DAMAGED, settings["data"])
+    assert damage_record.read(folder) is None
 
 
 def can_mount() -> bool:
