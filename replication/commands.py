@@ -1,6 +1,7 @@
 """Control commands of the replication layer, which every state machine receives in `StateMachine.control`.
 
-Their msgpack tags share one number space with the state machine's own commands: 10, 11 and 12 are reserved.
+Their msgpack tags share one number space with the state machine's own commands: 10 to 12 and 113 to 116 are
+reserved.
 """
 
 from __future__ import annotations
@@ -38,21 +39,46 @@ class Incarnate(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag
     """
 
 
+class Void(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=113, gc=False):
+    """Ends a halt: no node applies the entry `index`, which raised an exception, or any later entry before this one.
+
+    It is always the first command of its entry. The state machine should quarantine `owner`.
+    """
+
+    index: int
+    #: The result of `StateMachine.owner_of_failure`. None if the owner is unknown.
+    owner: str | None
+    #: The name of the exception's class.
+    error: str
+    #: Where the exception was raised. It contains no data of users.
+    text: str
+
+
+class Retry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=114, gc=False):
+    """Releases all nodes from their promise not to apply the entry `index`, so that they try it again.
+
+    It is alone in its entry, and the state machine does not receive it.
+    """
+
+    index: int
+
+
+#: The commands that `StateMachine.control` receives.
 Control = TakeDigest | SetVersion | Incarnate
 
 #: The tags of the control commands. The tag is the second byte of an encoded command; the first is the msgpack array
 #: header.
-TAGS: Final = (10, 11, 12)
+TAGS: Final = (10, 11, 12, 113, 114)
 
-_decoder = msgspec.msgpack.Decoder(Control)
+_decoder = msgspec.msgpack.Decoder(Control | Void | Retry)
 
 encode = encoding.as_msgpack
 
 
-def decode(data: bytes | memoryview) -> Control:
+def decode(data: bytes | memoryview) -> Control | Void | Retry:
     """Decode a command whose tag is in `TAGS`. Raises UnknownCommand."""
     try:
-        command: Control = _decoder.decode(data)
+        command: Control | Void | Retry = _decoder.decode(data)
     except msgspec.DecodeError as error:
         raise UnknownCommand(f"{UnknownCommand.__doc__} ({error})") from error
     return command

@@ -70,6 +70,10 @@ class Stopping(ReplicaError):
     """Not applied: the node is shutting down."""
 
 
+class Halted(ReplicaError):
+    """Not applied: the state machine raised an exception, and this node serves no client until that is resolved."""
+
+
 class ChangeRefused(ReplicaError):
     """Not applied: this membership change is not possible now. The message says why, and what to do."""
 
@@ -137,6 +141,19 @@ class MemberProblem(msgspec.Struct, frozen=True):
     text: str = ""
 
 
+class Halt(msgspec.Struct, frozen=True):
+    """A member that has stopped applying the log, because the state machine raised an exception."""
+
+    node: str
+    #: Log index of the entry that failed.
+    index: int
+    #: The name of the exception's class, and where it was raised.
+    error: str
+    text: str
+    #: The result of `StateMachine.owner_of_failure`.
+    owner: str | None
+
+
 class Status(msgspec.Struct):
     node_id: str
     cluster_id: str
@@ -158,6 +175,8 @@ class Status(msgspec.Struct):
     leaderless_seconds: float = 0.0
     #: On the leader: the health problems of the members that respond.
     troubles: list[MemberProblem] = []
+    #: The members that are halted, including this node, as far as they are connected to it.
+    halts: list[Halt] = []
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:

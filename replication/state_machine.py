@@ -108,9 +108,9 @@ class DueWork(NamedTuple):
 class StateMachine(Generic[View]):
     """Base class of a replicated state machine. A subclass must implement only `decode`, `apply` and `view`.
 
-    A command is an `array_like` `msgspec.Struct` with an integer `tag`; the tags 10 to 12 are reserved for control
-    commands. A command must equal what its encoding decodes to, with the same types, because the node on which it was
-    proposed applies the original object, and the other nodes decode it.
+    A command is an `array_like` `msgspec.Struct` with an integer `tag`; the tags 10 to 12 and 113 to 116 are reserved
+    for control commands. A command must equal what its encoding decodes to, with the same types, because the node on
+    which it was proposed applies the original object, and the other nodes decode it.
     """
 
     #: Types of the replies and of their details. A follower needs them to decode the replies that the leader sends.
@@ -132,8 +132,8 @@ class StateMachine(Generic[View]):
         """Apply a committed command without modifying it, and return its reply: a value that msgspec can encode.
 
         `asked` is true if a client may be waiting for the reply, which may then be a `DetailedReply`. An invalid
-        command must get a reply that says so. An exception shuts the node down: raise one only for a broken invariant,
-        or UnknownCommand.
+        command must get a reply that says so. An exception halts the node (see `halts`): raise one only for a broken
+        invariant. UnknownCommand shuts the node down.
         """
         raise NotImplementedError
 
@@ -153,6 +153,38 @@ class StateMachine(Generic[View]):
     def weight_of(self, command: Any) -> int:
         """Return the estimated cost of applying a command, in units of about 20 µs."""
         return 1
+
+    # Called after an exception in `apply`, `control` or `end_entry`
+
+    @property
+    def supports_void(self) -> bool:
+        """Whether `control` accepts `commands.Void` at the current version. If not, a failed entry is never voided.
+
+        It must be false for every version at which a node may respond to a command before `end_entry`.
+        """
+        return False
+
+    def owner_of_failure(self, command: Any) -> str | None:
+        """Return the name of what is at fault, such as a queue, or None if that is unknown.
+
+        This is called on the object that raised the exception, before its changes are discarded. `command` is the
+        command that failed, or None if `end_entry` did. The engine shows the name to operators, and passes it back
+        in `commands.Void`.
+        """
+        return None
+
+    def is_quarantined(self, owner: str) -> bool:
+        """Return whether an earlier `commands.Void` has quarantined `owner`, so that another one would not help.
+
+        This is called on a new object, with the state before the failed entry.
+        """
+        return False
+
+    def mute(self, *, muted: bool) -> None:
+        """Stop or resume all effects outside the tables, such as notifications.
+
+        A new object is muted while it repeats entries that this process has already applied.
+        """
 
     # Called only on the leader
 

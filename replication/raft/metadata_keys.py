@@ -13,6 +13,8 @@ MEMBERSHIP: Final = "membership"
 FENCED: Final = "fenced"
 #: Key of what this node remembers about its peers' data folders, encoded by `peer_roster.Roster.encode`.
 ROSTER: Final = "roster"
+#: Key of the entries that this node has promised not to apply, encoded by `halts.promises.encode`.
+PROMISES: Final = "promises"
 #: Format of the two timestamps of the last applied entry (`entries.Clocks`).
 CLOCKS: Final = struct.Struct(">QQ")
 

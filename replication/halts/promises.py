@@ -1,0 +1,56 @@
+"""A node's promises not to apply an entry, and the entries of the log that end them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from raftq.replication import commands, entries
+from raftq.replication.commands import Retry, Void
+from raftq.replication.raft import metadata_keys
+from raftq.replication.raft.journal import REGULAR
+
+
+class Promise(msgspec.Struct, frozen=True):
+    """The promise not to apply the entry `index` until a `Retry` with a log index above `since` is committed."""
+
+    index: int
+    #: Log index of the `Retry` after which the entry failed again, or 0.
+    since: int
+    #: As in `commands.Void`.
+    owner: str | None
+    error: str
+    text: str
+    #: The release of raftq in which the entry failed.
+    release: str
+    #: True if an earlier process of this node may have applied the entry, and responded to its clients.
+    maybe_applied: bool
+
+
+def encode(promises: Iterable[Promise]) -> bytes:
+    return msgspec.msgpack.encode(list(promises))
+
+
+def stored(named: Mapping[str, bytes]) -> list[Promise]:
+    """Return the promises in the named values of a log. Those at or below the applied index no longer matter."""
+    data = named.get(metadata_keys.PROMISES)
+    return msgspec.msgpack.decode(data, type=list[Promise]) if data else []
+
+
+def decision_in(entry: bytes) -> Void | Retry | None:
+    """Return the `Void` or `Retry` with which this log entry begins, if any."""
+    if entry[:1] != REGULAR:
+        return None
+    _, encoded = entries.decode(entry, 1)
+    if not encoded or encoded[0][1] not in commands.TAGS:
+        return None
+    command = commands.decode(encoded[0])
+    return command if isinstance(command, Void | Retry) else None
+
+
+def voided_ranges(log: Iterable[tuple[int, bytes]]) -> list[range]:
+    """Return the indexes of the entries that are skipped, given (index, entry) of a log. Each range ends before its
+    `Void`, which is applied.
+    """
+    return [range(found.index, index) for index, entry in log if isinstance(found := decision_in(entry), Void)]
