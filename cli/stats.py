@@ -19,13 +19,14 @@ if TYPE_CHECKING:
 QUEUE_COLUMNS = ("queue", "ready", "leased", "delayed", "in/s", "out/s", "oldest")
 #: Maximum number of `raftq why` findings that are printed below the counts.
 _CAUSES_MAX = 3
+_TIMINGS = {"wait_seconds": "wait time", "run_seconds": "run time"}
 
 
 @click.command()
 @queue_argument(required=False)
 @queue_options
 def stats(queue: str | None) -> None:
-    """Show the counts of one queue, or of all queues together."""
+    """Show the counts, wait time and run time of one queue, or of all queues together."""
 
     async def find(client: AsyncClient) -> tuple[dict[str, Any], list[Cause] | None]:
         return dict(await client.stats(queue)), None if wants_json() else await known_causes(client, queue)
@@ -34,7 +35,8 @@ def stats(queue: str | None) -> None:
     if print_if_json(counts):
         return
     totals, rates = counts.pop("totals", {}), counts.pop("rates", {})
-    lines = [(name, format_value(value)) for name, value in counts.items()]
+    timings = [(title, format_percentiles(counts.pop(name))) for name, title in _TIMINGS.items() if name in counts]
+    lines = [*((name, format_value(value)) for name, value in counts.items()), *timings]
     if queue is not None and (when := estimate_drain_time(counts, rates.get("last_60_seconds", {}))):
         lines.append(("empty", when))
     print_table(lines)
@@ -46,6 +48,16 @@ def stats(queue: str | None) -> None:
         click.echo(f"{cause.level}: {cause.text}")
     if causes:
         click.echo(f"To see what helps: raftq why {queue or ''}".rstrip())
+
+
+def format_percentiles(percentiles: Mapping[str, float] | None) -> str:
+    if percentiles is None:
+        return "-"
+    median, p99 = (
+        f"{seconds * 1000:.0f} ms" if seconds < 1 else format_duration(seconds)
+        for seconds in (percentiles["p50"], percentiles["p99"])
+    )
+    return f"median {median}, p99 {p99} (last 5 minutes)"
 
 
 def estimate_drain_time(counts: Mapping[str, Any], rates: Mapping[str, float]) -> str | None:

@@ -50,6 +50,13 @@ class Rates(TypedDict):
     last_60_seconds: Rate
 
 
+class Percentiles(TypedDict):
+    """Median and 99th percentile of a duration over the last 5 to 6 minutes, in seconds."""
+
+    p50: float
+    p99: float
+
+
 class _Scope(TypedDict, total=False):
     #: Present only in the statistics of a single queue.
     name: str
@@ -58,7 +65,17 @@ class _Scope(TypedDict, total=False):
     queues: int
 
 
-class Stats(_Scope):
+class _Timings(TypedDict, total=False):
+    """Nodes before 0.5.0 send neither field."""
+
+    #: Time from the enqueue of a message, or the end of its initial delay, to its first lease. None without recent
+    #: leases.
+    wait_seconds: Percentiles | None
+    #: Time from a lease to its ack. None without recent acks.
+    run_seconds: Percentiles | None
+
+
+class Stats(_Scope, _Timings):
     """Statistics of one queue, or of all queues together."""
 
     #: Number of ready messages, including those that wait behind other messages of their group.

@@ -6,7 +6,15 @@ raises an exception that makes the node exit, instead of returning a reply.
 
 from __future__ import annotations
 
-from typing import NoReturn
+import struct
+from typing import Final, NoReturn
+
+#: The exceptions that a mistake in an observer can raise. An observer only reads the tables, so the node continues.
+#: Errors of the storage are not among them: those must stop the node, whoever has read the table.
+OBSERVER_BUGS: Final = (
+    *(ArithmeticError, AssertionError, AttributeError, LookupError, NameError),
+    *(RuntimeError, StopIteration, TypeError, ValueError, struct.error),
+)
 
 
 class InvariantBroken(Exception):

@@ -1,7 +1,7 @@
 """Adapts the queue state machine to the replication engine, and adds the work that only the leader does.
 
 The leader proposes commands for due timers and schedules, refuses commands that would have no effect, and applies
-backpressure to large leases. Every node also reports failures and acks to `FailureStreaks`, which only observes them.
+backpressure to large leases. Every node also reports jobs to `FailureStreaks` and `JobTimings`, which only observe.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from raftq.queues.features.transactions import Transact
 from raftq.queues.leases import Ack, Lease, Leased, ReleaseLater
 from raftq.queues.machine import Machine
 from raftq.queues.views.failure_streaks import FailureStreaks
+from raftq.queues.views.job_timings import JobTimings
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
@@ -38,6 +39,7 @@ from raftq.replication.state_machine import (
 
 #: Commands that can release messages with a delay.
 _MAY_DELAY: Final = (ReleaseLater, Transact)
+_MAY_ACK: Final = (Ack, Transact)
 
 
 class QueueMachine(Machine, StateMachine[View]):
@@ -66,16 +68,23 @@ class QueueMachine(Machine, StateMachine[View]):
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
         self._hooks.features += (self._streaks,)
+        self._timings = self._state.component(JobTimings)
 
     def apply(self, meta: Meta, command: Command, *, asked: bool) -> Any:
         if isinstance(command, _MAY_DELAY) or (
             isinstance(command, Ack) and command.queue_number in self._streaks.by_number
         ):
             self._streaks.before_command(meta, command)
+        run_times = self._timings.before_ack(meta, command) if isinstance(command, _MAY_ACK) else None
         reply, effects = self.run(meta, command)
         if effects:
             self._effects += effects
-        if asked and type(reply) is Leased:
+        if run_times and reply.has_effect():
+            self._timings.after_ack(run_times)
+        if type(reply) is not Leased:
+            return reply
+        self._timings.after_lease(meta, reply)
+        if asked:
             deliveries = self.deliveries(reply)
             return DetailedReply(
                 reply, deliveries, sum([len(delivery.data) for delivery in deliveries if delivery is not None])

@@ -134,6 +134,13 @@ class Rates(ResponseStruct):
     last_60_seconds: Rate
 
 
+class Percentiles(ResponseStruct):
+    """Median and 99th percentile of a duration over the last 5 to 6 minutes, in seconds. Busy queues are sampled."""
+
+    p50: float
+    p99: float
+
+
 class Counts(ResponseStruct):
     """Number of messages in each state, and their total size in bytes."""
 
@@ -144,6 +151,11 @@ class Counts(ResponseStruct):
     bytes: Count
     #: Age of the oldest ready message. null when no message is ready.
     oldest_ready_seconds: float | None
+    #: Time from the enqueue of a message, or the end of its initial delay, to its first lease. null without recent
+    #: leases.
+    wait_seconds: Percentiles | None
+    #: Time from a lease to its ack. null without recent acks.
+    run_seconds: Percentiles | None
     totals: Totals
     rates: Rates
 

@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
+from raftq.queues.views.job_timings import Timings
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
 
@@ -33,6 +34,7 @@ class Scrape(NamedTuple):
     oldest_seconds: float | None
     #: (type, level) -> number of causes of stuck work. None if the causes are unknown.
     causes: Mapping[tuple[CauseType, Level], int] | None
+    timings: Timings = Timings(None, None)
 
 
 #: Limit settings for which `raftq_limits_met_total` counts how often they were hit.
@@ -178,6 +180,27 @@ OLDEST = (
     "raftq_queue_oldest_ready_age_seconds",
     "Age of the oldest ready message, without its initial delay. 0 when no message is ready.",
 )
+#: (metric name, help) of the percentiles, in the order of `timing_values`.
+TIMINGS = tuple(
+    (
+        f"raftq_queue_{kind}_{percentile}_seconds",
+        f"{title} of the time {span}, in the last 5 minutes. Absent without {events}.",
+    )
+    for kind, span, events in (
+        ("wait", "until a message's first lease", "leases"),
+        ("run", "from lease to ack", "acks"),
+    )
+    for percentile, title in (("p50", "Median"), ("p99", "99th percentile"))
+)
+
+
+def timing_values(timings: Timings) -> list[float | None]:
+    """Return the value of each metric in `TIMINGS`."""
+    return [None if ms is None else ms / 1000 for found in timings for ms in found or (None, None)]
+
+
+def _timing(index: int) -> Callable[[Scrape], float | None]:
+    return lambda scrape: timing_values(scrape.timings)[index]
 
 
 def total_name(total: str) -> str:
@@ -266,6 +289,8 @@ def _queue_families() -> Iterator[Family]:
         yield Family(name, "gauge", f"{text}{suffix}.", _cluster_sum(count))
     text = f"{OLDEST[1]}{suffix}. With more than 100 queues, it may be out of date for a while."
     yield _gauge(OLDEST[0], text, lambda s: s.oldest_seconds)
+    for index, (name, text) in enumerate(TIMINGS):
+        yield _gauge(name, f"{text}{suffix}.", _timing(index))
     for total, text in QUEUE_TOTALS.items():
         yield Family(total_name(total), "counter", f"{text}{suffix}, including deleted ones.", _cluster_sum(total))
 
@@ -324,9 +349,10 @@ def _take_scrape(shared: SharedState, causes: Mapping[tuple[CauseType, Level], i
     status = replica.status()
     try:
         sums = replica.stale().sums()
+        timings = replica.stale().timings(None, replica.wall_ms())
         since_ms = shared.oldest.ready_ms(replica)
     except NotLeader:
         return Scrape(shared, status, None, None, causes)
     if since_ms is None:
-        return Scrape(shared, status, sums, None if sums["ready"] else 0.0, causes)
-    return Scrape(shared, status, sums, age_seconds(since_ms, replica.wall_ms()), causes)
+        return Scrape(shared, status, sums, None if sums["ready"] else 0.0, causes, timings)
+    return Scrape(shared, status, sums, age_seconds(since_ms, replica.wall_ms()), causes, timings)

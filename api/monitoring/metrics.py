@@ -22,7 +22,7 @@ from raftq.api.monitoring import metric_families
 from raftq.api.monitoring.causes.cause_types import CauseType, Level
 from raftq.api.monitoring.causes.metrics_summary import CauseLabels
 from raftq.api.monitoring.diagnosis_routes import cause_labels
-from raftq.api.monitoring.metric_families import OLDEST, QUEUE_COUNTS, QUEUE_TOTALS, total_name
+from raftq.api.monitoring.metric_families import OLDEST, QUEUE_COUNTS, QUEUE_TOTALS, TIMINGS, timing_values, total_name
 from raftq.api.monitoring.monitoring_state import MonitoringState, monitoring_state
 from raftq.api.request import auth
 from raftq.api.request.context import RequestContext
@@ -69,7 +69,8 @@ async def _render(shared: MonitoringState) -> bytes:
 
 class _Row(NamedTuple):
     queue: str
-    values: tuple[float, ...]
+    #: None: the queue has no series of that metric.
+    values: tuple[float | None, ...]
 
 
 #: (metric name, kind, help) for each element of `_Row.values`.
@@ -77,6 +78,7 @@ DETAILED = (
     *((name, "gauge", text) for name, text in QUEUE_COUNTS.values()),
     *((total_name(total), "counter", text) for total, text in QUEUE_TOTALS.items()),
     (OLDEST[0], "gauge", OLDEST[1]),
+    *((name, "gauge", text) for name, text in TIMINGS),
 )
 #: (name, kind, help) of the two metrics that follow the per-queue counts in the output. The metric for causes of stuck
 #: work has the labels `type` and `level` in addition to `queue`.
@@ -142,7 +144,9 @@ async def _render_detailed(shared: MonitoringState, prefix: str, queue: str | No
 
 def _metric_lines(name: str, column: int, rows: list[_Row]) -> bytes:
     # Queue names contain no character that needs escaping in a label.
-    return "".join([f'{name}{{queue="{queue}"}} {values[column]}\n' for queue, values in rows]).encode()
+    return "".join(
+        [f'{name}{{queue="{queue}"}} {values[column]}\n' for queue, values in rows if values[column] is not None]
+    ).encode()
 
 
 def _filter_causes(key_prefix: str, queues: Container[str], causes: Iterable[CauseLabels]) -> list[CauseLabels]:
@@ -169,7 +173,7 @@ def _read_one_queue(replica: Replica[View], queue: str, prefix: str) -> list[_Ro
     if info is None or not queue.startswith(prefix):
         return []
     values = tuple(view.counter_values(info.key).values())
-    return [_to_row(QueueCounters(info.key, values, info.oldest_ready_ms, info.created_index), replica.wall_ms())]
+    return [_to_row(view, QueueCounters(info.key, values, info.oldest_ready_ms, info.created_index), replica.wall_ms())]
 
 
 async def _read_queues(replica: Replica[View], scanner: Scanner, prefix: str) -> tuple[list[_Row], bool]:
@@ -186,11 +190,14 @@ async def _read_queues(replica: Replica[View], scanner: Scanner, prefix: str) ->
 
 
 def _read_page(replica: Replica[View], prefix: str, count: int, cursor: str | None) -> tuple[list[_Row], str | None]:
-    page, cursor = replica.stale().counters_page(identifiers.namespace(), prefix, count, cursor)
-    now_ms = replica.wall_ms()
-    return [_to_row(counters, now_ms) for counters in page], cursor
+    view, now_ms = replica.stale(), replica.wall_ms()
+    page, cursor = view.counters_page(identifiers.namespace(), prefix, count, cursor)
+    return [_to_row(view, counters, now_ms) for counters in page], cursor
 
 
-def _to_row(counters: QueueCounters, now_ms: int) -> _Row:
+def _to_row(view: View, counters: QueueCounters, now_ms: int) -> _Row:
     age = age_seconds(counters.oldest_ready_ms, now_ms) or 0.0
-    return _Row(identifiers.queue_name(counters.key), (*counters.values, age))
+    return _Row(
+        identifiers.queue_name(counters.key),
+        (*counters.values, age, *timing_values(view.timings(counters.key, now_ms))),
+    )

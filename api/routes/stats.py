@@ -79,8 +79,14 @@ def _values(info: QueueInfo) -> dict[str, int]:
 
 def _fields(view: View, key: str | None, values: dict[str, int], oldest_ms: int | None, now_ms: int) -> dict[str, Any]:
     """Return the fields of `Counts`. `key` is None for all queues together."""
+    wait, run = (
+        found and response_schemas.Percentiles(found.p50_ms / 1000, found.p99_ms / 1000)
+        for found in view.timings(key, now_ms)
+    )
     return {name: values[name] for name in COUNTS} | {
         "oldest_ready_seconds": age_seconds(oldest_ms, now_ms),
+        "wait_seconds": wait,
+        "run_seconds": run,
         "totals": response_schemas.Totals(**{name: values[name] for name in TOTALS}),
         "rates": response_schemas.Rates(*(_rate(view, key, seconds, now_ms) for seconds in PERIODS)),
     }

@@ -5,12 +5,11 @@ leader knows what the old one knew. A node that restarts or loads a snapshot sta
 
 Invariants: the tracker only reads the tables, and no command depends on it. A queue has a record only while it has a
 streak, so the acks of healthy queues never reach the tracker. The tracker runs while commands are applied, where an
-exception would stop every node. So each of its entry points catches `_BUGS`.
+exception would stop every node. So each of its entry points catches `OBSERVER_BUGS`.
 """
 
 from __future__ import annotations
 
-import struct
 from collections import OrderedDict
 from collections.abc import Mapping
 from typing import Final
@@ -22,6 +21,7 @@ from raftq.queues import keys, records
 from raftq.queues.command_base import QueueCommand
 from raftq.queues.features.transactions import Transact
 from raftq.queues.hooks import AttemptOutcome, Feature
+from raftq.queues.invariants import OBSERVER_BUGS
 from raftq.queues.leases import Ack, ReleaseLater
 from raftq.queues.reads import Reads
 from raftq.queues.records import MessageRange, QueueRecord, WorkerLeaseRecord
@@ -31,13 +31,6 @@ from raftq.queues.views.diagnostics import diagnose
 from raftq.replication.state_machine import Meta
 
 _log = structlog.get_logger("raftq.causes")
-
-#: The exceptions that a mistake in the tracker can raise. Errors of the storage are not among them: those must stop the
-#: node, whoever has read the table.
-_BUGS: Final = (
-    *(ArithmeticError, AssertionError, AttributeError, LookupError, NameError),
-    *(RuntimeError, StopIteration, TypeError, ValueError, struct.error),
-)
 
 #: Maximum number of streaks of queues and workers together, at up to 3 KB each. The queues that failed least recently
 #: are evicted.
@@ -157,7 +150,7 @@ class FailureStreaks(Feature):
                     self._delaying_command = meta.index, meta.position
                 elif isinstance(operation, Ack) and operation.queue_number in self.by_number:
                     self._before_ack(meta, self.by_number[operation.queue_number], operation)
-        except _BUGS as error:
+        except OBSERVER_BUGS as error:
             self._on_bug(error)
 
     def _before_ack(self, meta: Meta, queue: QueueStreaks, ack: Ack) -> None:
@@ -204,7 +197,7 @@ class FailureStreaks(Feature):
             return
         try:
             self._add_jobs(meta.wall_ms, queue, ranges, lease_id, outcome, reason)
-        except _BUGS as error:
+        except OBSERVER_BUGS as error:
             self._on_bug(error)
 
     def _add_jobs(
@@ -244,7 +237,7 @@ class FailureStreaks(Feature):
         try:
             if queue.number in self.by_number:
                 self._remove(self.by_number[queue.number])
-        except _BUGS as error:
+        except OBSERVER_BUGS as error:
             self._on_bug(error)
 
     def _record_of(self, queue: QueueRecord, now_ms: int) -> QueueStreaks:

@@ -33,6 +33,7 @@ from raftq.queues.reads import (
 from raftq.queues.state import State
 from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
+from raftq.queues.views.job_timings import TimingReads
 from raftq.queues.views.next_lease_estimate import Lookahead
 
 __all__ = [
@@ -63,6 +64,7 @@ class View(
     ResultReads,
     ScheduleReads,
     HistoryReads,
+    TimingReads,
     TokenReads,
     TopicReads,
     Reads,

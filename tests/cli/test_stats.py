@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftq.cli.stats import estimate_drain_time
+from raftq.cli.stats import estimate_drain_time, format_percentiles
 
 
 @pytest.mark.parametrize(
@@ -19,3 +19,8 @@ from raftq.cli.stats import estimate_drain_time
 )
 def test_a_queue_says_when_it_is_empty(ready: int, come: float, done: float, when: str | None) -> None:
     assert estimate_drain_time({"ready": ready, "leased": 0}, {"enqueued": come, "acked": done}) == when
+
+
+def test_short_times_are_shown_in_milliseconds() -> None:
+    assert format_percentiles({"p50": 0.012, "p99": 4.25}) == "median 12 ms, p99 4.2 s (last 5 minutes)"
+    assert format_percentiles(None) == "-"

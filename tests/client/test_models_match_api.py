@@ -82,6 +82,7 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (stats.Stats, shown.AllStats, {"name", "paused"}),
     (stats.Totals, shown.Totals, set()),
     (stats.Rates, shown.Rates, set()),
+    (stats.Percentiles, shown.Percentiles, set()),
     (stats.Rate, shown.Rate, set()),
     (settings.TopicState, shown.Topic, set()),
     (settings.SubscriptionState, shown.Subscription, set()),

@@ -12,7 +12,7 @@ import yaml
 from prometheus_client import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
-from raftq.api.monitoring import metrics
+from raftq.api.monitoring import metric_families, metrics
 from raftq.api.state import oldest_message
 from raftq.node.metrics import METRICS
 from raftq.queues import commands
@@ -213,6 +213,7 @@ async def test_details_of_each_queue(client: Client) -> None:
     assert value(found, "raftq_detailed_cut") == 0
     names = {name.removesuffix("_total") for name, _, _ in metrics.DETAILED}
     assert set(found) == names | {"raftq_causes", "raftq_detailed_cut"}
+    names -= {name for name, _ in metric_families.TIMINGS}  # the fake node measures no timings
     assert names <= set(await scraped(client)), "the same names without a queue are the sums"
 
 

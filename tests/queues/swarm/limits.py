@@ -69,6 +69,9 @@ STEP_LIMITS: dict[str, tuple[int, ...]] = {
     "views.failure_streaks.WORKERS_MAX": (1, 2),
     "views.failure_streaks._LEASES_CACHED_MAX": _COUNTS,
     "views.failure_streaks._SAMPLES_MAX": _COUNTS,
+    "views.job_timings.BINS_MAX": _COUNTS,
+    "views.job_timings._COUNTED_QUEUES_MAX": _COUNTS,
+    "views.job_timings._ITEMS_MAX": _COUNTS,
 }
 
 #: Constants that split no work.

@@ -11,6 +11,7 @@ def read_all(load: Workload) -> None:
     for info in view.queues("default")[0]:
         key = info.key
         assert info.settings.paused or view.pause(key) is None
+        view.timings(key, view.wall_ms)
         view.lookahead(key).size(0, 30, 1 << 20)
         view.ready(key, [load.group()], whole_groups=True)
         if view.partitions(key) is None:

@@ -33,7 +33,7 @@ def _raise(error: Exception) -> None:
 
 
 class _Leader(QueueMachine):
-    """A node's state machine, except that a bug in `FailureStreaks` raises."""
+    """A node's state machine, except that a bug in `FailureStreaks` or `JobTimings` raises."""
 
     #: The reply and the effects of the latest command.
     outcome: tuple[Reply, list[Effect]]
@@ -41,6 +41,7 @@ class _Leader(QueueMachine):
     def __init__(self, tables: MemoryTxn) -> None:
         super().__init__(tables)
         self._streaks._on_bug = _raise  # type: ignore[method-assign]
+        self._timings._on_bug = _raise  # type: ignore[method-assign]
 
     def run(self, meta: Meta, command: Command) -> tuple[Reply, list[Effect]]:
         self.outcome = super().run(meta, command)

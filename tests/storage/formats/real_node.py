@@ -33,6 +33,7 @@ from tests.storage.formats import views
 HALF_DAY, MONTH = 12 * 3_600, 30 * 86_400
 #: Fields that depend on the moment or on the process.
 _CHANGING = {"deadline_ms", "due_ms", "fence", "index", "oldest_ready_seconds", "rates", "receipt", "ReceiptHandle"}
+_CHANGING |= {"run_seconds", "wait_seconds"}
 _CHANGING |= {"created_at_ms", "ApproximateFirstReceiveTimestamp", "title", "detail", "text"}
 
 

@@ -14,35 +14,17 @@ from raftq.api.monitoring.causes.cause_types import CauseType
 from raftq.api.monitoring.causes.older_nodes import ALL_TYPES, OLDER_TYPES
 from raftq.queues import commands
 from raftq.queues.commands import VERSION_MAX
-from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views import failure_streaks
 from raftq.queues.views.failure_streaks import FailureReads, FailureStreaks
 from raftq.replication.commands import SetVersion
-from raftq.replication.replica import ChangeRefused, Committed
-from raftq.replication.state_machine import DetailedReply, Meta
+from raftq.replication.replica import ChangeRefused
 from raftq.storage.errors import EnvironmentDamaged
 from tests.api.conftest import Client, Serve
+from tests.api.observed_machine import restart
 from tests.api.token_helpers import bearer
 
 CAUSES = "/v1/queues/jobs/causes"
 WORKERS = ("worker-1", "worker-2", "worker-3")
-
-
-def restart(client: Client) -> None:
-    """Give the node a new `QueueMachine` over its tables, and apply commands through it as a real node does."""
-    replica = client.replica
-    machine = replica.machine = QueueMachine(replica.machine._state.txn)
-
-    def apply(command: Any) -> Committed:
-        replica.index += 1
-        meta = Meta(replica.index, 0, 1, replica.clock_ms, replica.clock_ms)
-        reply, details = machine.apply(meta, command, asked=True), None
-        machine.end_entry(meta)
-        if isinstance(reply, DetailedReply):
-            reply, details = reply.reply, reply.details
-        return Committed(replica.index, 0, reply, details, replica.clock_ms, 0)
-
-    replica.apply = apply  # type: ignore[method-assign]
 
 
 @pytest.fixture

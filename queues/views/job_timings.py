@@ -1,0 +1,241 @@
+"""Measures in memory how long the jobs of each queue wait and run, for the percentiles in its statistics.
+
+The wait time of a message lasts from its enqueue, or the end of its initial delay, until its first lease. The run time
+lasts from a lease until its ack. Both are computed from the timestamps of log entries, never from a clock. So every
+node gets the same times, a new leader knows what the old one knew, and an entry that is applied late counts in the
+minute in which it was written. A new state machine starts without measurements, so no entry is counted twice.
+
+Invariants: the tracker only reads the tables, and no command depends on it. The tracker runs while commands are
+applied, where an exception would stop every node. So it catches `OBSERVER_BUGS` wherever it reads the tables.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, TypeVar
+
+import structlog
+
+from raftq.queues import leases
+from raftq.queues.features.transactions import Transact
+from raftq.queues.invariants import OBSERVER_BUGS
+from raftq.queues.leases import Ack, Leased
+from raftq.queues.reads.base import BaseReads
+from raftq.queues.records import WorkerLeaseRecord, decode_bits
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+
+_log = structlog.get_logger("raftq.stats")
+
+T = TypeVar("T")
+
+#: The percentiles cover the current minute and this many complete minutes before it.
+WINDOW_MINUTES: Final = 5
+_MINUTE_MS: Final = 60_000
+#: Maximum size of one minute's measurements, in histogram bins of about 50 bytes. A queue costs `_QUEUE_BINS` more.
+#: Beyond this size, the minute's further jobs count only in the sum over all queues.
+BINS_MAX: Final = 100_000
+_QUEUE_BINS: Final = 10
+#: Maximum number of queues whose commands are counted for sampling. The counts then start again.
+_COUNTED_QUEUES_MAX: Final = 10_000
+#: Maximum number of message ranges of one lease, and of leases of one ack, that are measured.
+_ITEMS_MAX: Final = 8
+#: Sampling: the first 64 leases and the first 64 acks of a queue in each minute are all measured. After them, one
+#: command in `_WEIGHTS[count // 64]` is measured and counts that many times, and finally one in `_BUSY_WEIGHT`.
+_WEIGHTS: Final = (1, 2, 4, 4, *[8] * 4, *[16] * 8)
+_BUSY_WEIGHT: Final = 32
+#: The multiples of the golden ratio, in 16 bits, choose the samples. Unlike "every 32nd command", they do not keep
+#: choosing the same worker when workers take turns.
+_GOLDEN_RATIO: Final = 40_503
+#: The key that stands for all queues together. No queue has this number.
+_ALL: Final = 0
+
+#: Bin -> number of messages. A bin is the middle of the durations that agree in their 5 highest bits, in ms. So it
+#: differs from each of these durations by at most 1/32.
+_Histogram = dict[int, int]
+_WAIT, _RUN = 0, 1
+#: One measurement: (`QueueRecord.ids_number`, duration in ms, number of messages that it stands for).
+Sample = tuple[int, int, int]
+
+
+class Percentiles(NamedTuple):
+    p50_ms: int
+    p99_ms: int
+
+
+class Timings(NamedTuple):
+    """The recent wait time and run time of a queue. None if no job was measured."""
+
+    wait: Percentiles | None
+    run: Percentiles | None
+
+
+class _Minute:
+    """The measurements of one minute of wall time."""
+
+    __slots__ = ("bins", "end_ms", "histograms")
+
+    def __init__(self, now_ms: int) -> None:
+        self.end_ms = (now_ms // _MINUTE_MS + 1) * _MINUTE_MS
+        #: `QueueRecord.ids_number` -> the queue's histograms, at `_WAIT` and `_RUN`. That number survives a purge, and
+        #: a queue that is deleted and created again gets another.
+        self.histograms: dict[int, tuple[_Histogram, _Histogram]] = {_ALL: ({}, {})}
+        self.bins = 0
+
+    def add(self, kind: int, samples: Iterable[Sample]) -> None:
+        for queue, duration_ms, messages in samples:
+            shift = duration_ms.bit_length() - 5
+            bin_ms = (
+                max(duration_ms, 0) if shift <= 0 or duration_ms < 0 else (duration_ms >> shift << 1 | 1) << shift - 1
+            )
+            total = self.histograms[_ALL][kind]
+            total[bin_ms] = total.get(bin_ms, 0) + messages
+            if self.bins >= BINS_MAX:
+                continue
+            if queue not in self.histograms:
+                self.histograms[queue] = {}, {}
+                self.bins += _QUEUE_BINS
+            histogram = self.histograms[queue][kind]
+            self.bins += bin_ms not in histogram
+            histogram[bin_ms] = histogram.get(bin_ms, 0) + messages
+
+
+class JobTimings:
+    """Samples the leases and acks that `QueueMachine` applies."""
+
+    def __init__(self, state: State) -> None:
+        self._state = state
+        #: The latest minutes that had leases or acks, the oldest first. `_current` is the last of them.
+        self._current = _Minute(0)
+        self.minutes = deque([self._current], maxlen=WINDOW_MINUTES + 1)
+        #: Queue number -> number of its leases, and of its acks, in the current minute.
+        self._leases: dict[int, int] = {}
+        self._acks: dict[int, int] = {}
+        self._has_logged_bug = False
+
+    def _on_bug(self, error: Exception) -> None:
+        if not self._has_logged_bug:
+            self._has_logged_bug = True
+            _log.error("a job was not timed because of an internal error: please report it", exc_info=error)
+
+    def _start_minute(self, now_ms: int) -> None:
+        self._current, self._leases, self._acks = _Minute(now_ms), {}, {}
+        self.minutes.append(self._current)
+
+    # `after_lease` and `before_ack` each contain the sampling decision, because a shared function would cost every
+    # message two more calls.
+
+    def after_lease(self, meta: Meta, leased: Leased) -> None:
+        """Measure the wait time of the messages that the latest command has leased for the first time."""
+        if not leased.ranges or leased.repeated:
+            return
+        if meta.wall_ms >= self._current.end_ms:
+            self._start_minute(meta.wall_ms)
+        count = self._leases.get(leased.queue_number, 0)
+        if not count and len(self._leases) >= _COUNTED_QUEUES_MAX:
+            self._leases.clear()
+        self._leases[leased.queue_number] = count + 1
+        weight = _WEIGHTS[count >> 6] if count < 1024 else _BUSY_WEIGHT
+        if (count * _GOLDEN_RATIO & 0xFFFF) * weight <= 0xFFFF:
+            try:
+                self._current.add(_WAIT, self._wait_times(meta, leased.queue_number, weight))
+            except OBSERVER_BUGS as error:
+                self._on_bug(error)
+
+    def _wait_times(self, meta: Meta, queue_number: int, weight: int) -> list[Sample]:
+        state, last = self._state, self._state.last_lease
+        queue = state.queues.peek_number(queue_number)
+        assert queue is not None, queue_number
+        offsets, step = _spread(range(len(last.ranges)), meta)
+        samples = []
+        for offset in offsets:
+            message_range, block = last.ranges[offset], last.blocks[offset]
+            if message_range.deliveries > 1:
+                continue
+            # An auto-ack has already deleted the end of its messages' delay, so their wait counts from the enqueue.
+            if block is not None and (last.auto_ack_reasons is not None or not message_range.in_side_table):
+                start_ms = block.enqueued_at_ms
+            else:
+                start_ms = state.waiting.ages.start_ms(queue_number, message_range)
+            samples.append((queue.ids_number, meta.wall_ms - start_ms, message_range.count * step * weight))
+        return samples
+
+    def before_ack(self, meta: Meta, command: Ack | Transact) -> list[Sample] | None:
+        """Return run times of the messages that the command is about to ack. Pass them to `after_ack` if it does."""
+        if isinstance(command, Transact):
+            acks, step = _spread([item for item in command.operations if isinstance(item, Ack)], meta)
+            return [(queue, ms, n * step) for ack in acks for queue, ms, n in self.before_ack(meta, ack) or ()]
+        if meta.wall_ms >= self._current.end_ms:
+            self._start_minute(meta.wall_ms)
+        count = self._acks.get(command.queue_number, 0)
+        if not count and len(self._acks) >= _COUNTED_QUEUES_MAX:
+            self._acks.clear()
+        self._acks[command.queue_number] = count + 1
+        weight = _WEIGHTS[count >> 6] if count < 1024 else _BUSY_WEIGHT
+        if (count * _GOLDEN_RATIO & 0xFFFF) * weight <= 0xFFFF:
+            try:
+                return self._run_times(meta, command, weight)
+            except OBSERVER_BUGS as error:
+                self._on_bug(error)
+        return None
+
+    def _run_times(self, meta: Meta, ack: Ack, weight: int) -> list[Sample]:
+        queue = self._state.queues.peek_number(ack.queue_number) if 0 < ack.queue_number < 1 << 63 else None
+        name = self._state.partitioned.get(ack.queue)
+        if queue is None or (queue.key != ack.queue and (name is None or queue.key not in name.queues)):
+            return []  # the receipts belong to no queue, or to another one than the command names
+        chosen, step = _spread(ack.leases, meta)
+        samples = []
+        for receipts in chosen:
+            lease = leases.find(self._state, queue, ack.queue_number, receipts.lease_id)
+            if isinstance(lease, WorkerLeaseRecord):
+                held = leases.bits_of(receipts.slots, lease.count) & ~decode_bits(lease.settled)
+                if held:
+                    samples.append((queue.ids_number, meta.wall_ms - lease.since_ms, held.bit_count() * step * weight))
+        return samples
+
+    def after_ack(self, samples: list[Sample]) -> None:
+        self._current.add(_RUN, samples)
+
+
+def _spread(items: Sequence[T], meta: Meta) -> tuple[Sequence[T], int]:
+    """Return at most `_ITEMS_MAX` evenly spaced items, and the number of items that each stands for."""
+    step = -(-len(items) // _ITEMS_MAX) or 1
+    return items[(meta.index + meta.position) % step :: step], step
+
+
+def _percentiles(histograms: Iterable[_Histogram]) -> Percentiles | None:
+    """Return the percentiles of the sum of the histograms, by the nearest-rank method."""
+    merged: _Histogram = {}
+    for histogram in histograms:
+        for bin_ms, messages in histogram.items():
+            merged[bin_ms] = merged.get(bin_ms, 0) + messages
+    total, seen, median_ms = sum(merged.values()), 0, None
+    for bin_ms in sorted(merged):
+        seen += merged[bin_ms]
+        if median_ms is None and 2 * seen >= total:
+            median_ms = bin_ms
+        if median_ms is not None and 100 * seen >= 99 * total:
+            return Percentiles(median_ms, bin_ms)
+    return None
+
+
+class TimingReads(BaseReads):
+    """The query for the percentiles of wait time and run time."""
+
+    __slots__ = ()
+
+    def timings(self, key: str | None, now_ms: int) -> Timings:
+        """Return the recent timings of a queue, of all its partitions, or of all queues if `key` is None."""
+        numbers = [_ALL] if key is None else [queue.ids_number for queue in self._queue_records(key)]
+        found = [
+            minute.histograms[number]
+            for minute in self._state.component(JobTimings).minutes
+            if minute.end_ms > now_ms - WINDOW_MINUTES * _MINUTE_MS
+            for number in numbers
+            if number in minute.histograms
+        ]
+        if not found:
+            return Timings(None, None)
+        return Timings(*(_percentiles(pair[kind] for pair in found) for kind in (_WAIT, _RUN)))
