@@ -70,6 +70,7 @@ from raftq.queues.leases import (
     Extend,
     Lease,
     LeaseBy,
+    LeaseSlots,
     Nack,
     NackWithReason,
     Reject,
@@ -79,6 +80,7 @@ from raftq.queues.leases import (
     Slots,
 )
 from raftq.queues.queue_lifecycle import DefineQueue, DeleteQueue
+from raftq.queues.receipt_checks import CheckedSlots
 from raftq.queues.records import MAX_FAILURES, Backoff, QueueKey, QueueSettings
 from raftq.replication.commands import Control, UnknownCommand
 

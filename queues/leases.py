@@ -4,11 +4,12 @@ Owns the tables LEASE and DEADLINE. A receipt is (queue number, lease id, slot),
 message in its lease. Only the lease that holds a message can settle it: a late worker gets GONE. A lease's record stays
 until its deadline even when all its slots are settled, so that a repeated ack returns DONE. A lease expires through a
 command in the log (see `expiry`), not by a clock: until that command is applied, its worker can still settle it.
+A receipt also carries a check of the lease's messages: see `receipt_checks`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import ClassVar
 
 import msgspec
@@ -28,6 +29,7 @@ from raftq.queues.command_base import (
 from raftq.queues.delivery import LeasedRange
 from raftq.queues.hooks import AttemptOutcome
 from raftq.queues.lease_selection import LeaseSelection
+from raftq.queues.receipt_checks import CheckedSlots
 from raftq.queues.records import (
     LeaseRecord,
     MessageRange,
@@ -95,12 +97,16 @@ class Slots(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=Fals
     slots: list[int]
 
 
+#: The receipts of one lease in a command, without or with their check.
+LeaseSlots = Slots | CheckedSlots
+
+
 class Settle(QueueCommand):
     """Base class of the commands that settle leased messages or extend their lease."""
 
     queue: QueueKey
     queue_number: int
-    leases: list[Slots]
+    leases: Sequence[LeaseSlots]
 
 
 class Ack(Settle, tag=3):
@@ -343,7 +349,7 @@ def settle_weight(state: State, command: Settle) -> int:
     return 1 + len(command.leases) + slot_weight + int(slots * _weight_per_message(state, command.queue))
 
 
-def _count_slots(leases: list[Slots]) -> int:
+def _count_slots(leases: Sequence[LeaseSlots]) -> int:
     return sum([len(receipts.slots) for receipts in leases])
 
 
@@ -475,7 +481,7 @@ def dead_bytes(state: State, queue: QueueRecord, command: Nack | Reject) -> int:
     is_last_failure = retries.last_failure_test(queue) if isinstance(command, Nack) else None
     held: dict[int, tuple[LeaseRecord, int]] = {}
     for receipts in command.leases:
-        lease = find(state, queue, command.queue_number, receipts.lease_id)
+        lease = find(state, queue, command.queue_number, receipts)
         if lease is not None:
             bits = bits_of(receipts.slots, lease.count) & ~decode_bits(lease.settled)
             held[receipts.lease_id] = lease, bits | held.get(receipts.lease_id, (lease, 0))[1]
@@ -501,14 +507,14 @@ def _settle(
 
 
 def _settle_slots(
-    state: State, queue: QueueRecord, queue_number: int, receipts: Slots, action: SettleAction, acks: bool
+    state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots, action: SettleAction, acks: bool
 ) -> bytes:
     """Settle the messages that `receipts` names in one lease, and return one byte for each: DONE or GONE.
 
     A message that is named twice gets the same result twice. `acks` says that the command is an ack, which is
     idempotent: a message that this lease has acked before gets DONE again.
     """
-    lease = find(state, queue, queue_number, receipts.lease_id)
+    lease = find(state, queue, queue_number, receipts)
     if lease is None:
         return _GONE * len(receipts.slots)
     slots = bits_of(receipts.slots, lease.count)
@@ -523,15 +529,24 @@ def _settle_slots(
     return _results(receipts.slots, lease.count, slots, done)
 
 
-def find(state: State, queue: QueueRecord, queue_number: int, lease_id: int) -> LeaseRecord | None:
-    """Return the lease that a receipt names. Receipts come from clients and may contain anything."""
+def find(state: State, queue: QueueRecord, queue_number: int, receipts: LeaseSlots) -> LeaseRecord | None:
+    """Return the lease that the receipts name, unless it fails their check.
+
+    Receipts come from clients and may contain anything.
+    """
+    lease_id = receipts.lease_id
     if queue_number != queue.number or not 0 < lease_id <= state.cluster.last_lease:
         return None
     key = keys.lease(queue.number, lease_id)
-    if key in state.open_leases:
-        return state.open_leases[key]
-    value = state.txn.get(key)
-    return None if value is None else records.decode_lease(value)
+    lease = state.open_leases.get(key)
+    if lease is None:
+        value = state.txn.get(key)
+        if value is None:
+            return None
+        lease = records.decode_lease(value)
+    if isinstance(receipts, CheckedSlots) and not receipts.matches(lease):
+        return None
+    return lease
 
 
 def bits_of(slots: list[int], count: int) -> int:
@@ -623,9 +638,9 @@ def extend(state: State, meta: Meta, command: Extend) -> tuple[Settled | Refused
 
 
 def _extend_slots(
-    state: State, meta: Meta, queue: QueueRecord, queue_number: int, receipts: Slots, deadline_ms: int
+    state: State, meta: Meta, queue: QueueRecord, queue_number: int, receipts: LeaseSlots, deadline_ms: int
 ) -> bytes:
-    lease = find(state, queue, queue_number, receipts.lease_id)
+    lease = find(state, queue, queue_number, receipts)
     if lease is None:
         return _GONE * len(receipts.slots)
     slots = bits_of(receipts.slots, lease.count)

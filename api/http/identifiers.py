@@ -3,6 +3,9 @@
 A message id is `{queue number}-{priority}-{sequence number}`, and a receipt is `{queue number}.{lease id}.{slot}`. Both
 are opaque to clients. Each queue has a unique number, even if it reuses the name of a deleted queue. So an old id or
 receipt never refers to a message of a new queue.
+
+The check of a receipt (see `queues.receipt_checks`) precedes the queue number, which then has ten digits, as in
+`48213770000000001.7.0`. The published `RECEIPT_PATTERN` allows no fourth part, and lease ids have no digits to spare.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from functools import lru_cache
 from string import ascii_letters, digits
 
 from raftq.api.http import headers, problems
-from raftq.queues.commands import QueueKey, Slots
+from raftq.queues import receipt_checks
+from raftq.queues.commands import CheckedSlots, LeaseSlots, QueueKey, Slots
 from raftq.queues.replies import Leased
 from raftq.requests import ID_BYTES_MAX, NAME_CHARACTERS_MAX
 
@@ -31,6 +35,9 @@ NAMESPACES_PATTERN = rf"^(?!\.\.?$)([A-Za-z0-9._-]{{1,{NAME_CHARACTERS_MAX}}}|\*
 MESSAGE_ID_PATTERN = r"^(0|[1-9][0-9]{0,17})-[0-9]-(0|[1-9][0-9]{0,17})$"
 #: Exclusive upper bound of the numbers in message ids and receipts.
 _U63 = 1 << 63
+#: The first part of a receipt is its check times this factor, plus the queue number, which has 32 bits.
+_CHECK_FACTOR = 10**10
+_CHECKED = re.compile(r"[0-9]{11}").match
 _NUMBER = "(0|[1-9][0-9]{0,18})"
 _MESSAGE_ID = re.compile(f"{_NUMBER}-([0-9])-{_NUMBER}").fullmatch
 _LEASE = re.compile(rf"{_NUMBER}\.{_NUMBER}").fullmatch
@@ -132,8 +139,30 @@ def checked_message_id(field: str, text: str) -> tuple[int, int, int]:
     return position
 
 
-def receipt(leased: Leased, slot: int) -> str:
-    return f"{leased.queue_number}.{leased.lease_id}.{slot}"
+def receipt_prefix(leased: Leased, version: int) -> str:
+    """Return the start of the receipts of a new lease. Append a dot and a message's slot to get its receipt.
+
+    `version` is a machine version that the cluster has reached. Below `receipt_checks.VERSION`, there is no check.
+    """
+    check = receipt_checks.check_of(leased.ranges) if version >= receipt_checks.VERSION else 0
+    return f"{check * _CHECK_FACTOR + leased.queue_number}.{leased.lease_id}"
+
+
+def original_prefix(queue_number: int, lease: LeaseSlots) -> str:
+    """Return the `receipt_prefix` of the receipts from which `parse_receipts` made `lease`."""
+    check = lease.check if isinstance(lease, CheckedSlots) and isinstance(lease.check, int) else 0
+    return f"{check * _CHECK_FACTOR + queue_number}.{lease.lease_id}"
+
+
+def original_receipts(queue_number: int, lease: LeaseSlots) -> list[str]:
+    """Return the receipts from which `parse_receipts` made `lease`."""
+    prefix = original_prefix(queue_number, lease)
+    return [f"{prefix}.{slot}" for slot in lease.slots]
+
+
+def has_check(receipts: Iterable[str]) -> bool:
+    """Return whether one of the receipts has a check."""
+    return any(map(_CHECKED, receipts))
 
 
 def parse_message_id(text: str) -> tuple[int, int, int] | None:
@@ -150,20 +179,23 @@ def parse_message_id(text: str) -> tuple[int, int, int] | None:
 _SLOTS = {str(slot): slot for slot in range(1000)}
 
 
-def parse_receipts(receipts: Sequence[str]) -> dict[int, list[Slots]]:
+def parse_receipts(receipts: Sequence[str], version: int) -> dict[int, list[LeaseSlots]]:
     """Parse receipts, and group them by queue and lease, in the order of `receipts`.
 
     Return queue number -> one `Slots` for each lease: the lease id, and the indexes of the receipts' messages within
     that lease. The receipts must be distinct. Raises Problem 422 for the first malformed receipt.
+
+    `version` is the cluster's machine version. Below `receipt_checks.VERSION`, a receipt with a check must come from
+    another cluster. Its whole first part is then taken as the queue number, which no queue has.
     """
-    queues: dict[int, list[Slots]] = {}
+    queues: dict[int, list[LeaseSlots]] = {}
     leases: dict[str, list[int]] = {}
     for receipt in receipts:
         lease, _, slot = receipt.rpartition(".")
         try:
             slots = leases.get(lease)
             if slots is None:
-                slots = leases[lease] = _add_lease(queues, lease)
+                slots = leases[lease] = _add_lease(queues, lease, version)
             slots.append(_SLOTS[slot])
         except (KeyError, ValueError) as error:
             field = f"receipts[{receipts.index(receipt)}]"
@@ -179,7 +211,7 @@ def _explain_invalid_receipt(text: str) -> str:
     return f"{text[:60]!r} is not a receipt: send the whole receipt as the lease gave it, as 1.7.0"
 
 
-def _add_lease(queues: dict[int, list[Slots]], lease: str) -> list[int]:
+def _add_lease(queues: dict[int, list[LeaseSlots]], lease: str, version: int) -> list[int]:
     """Parse `{queue number}.{lease id}`, and add that lease to `queues`. Raises ValueError if the text is malformed.
 
     Return the lease's empty list of message indexes (slots), for the caller to fill.
@@ -188,6 +220,11 @@ def _add_lease(queues: dict[int, list[Slots]], lease: str) -> list[int]:
     queue_number, lease_id = map(int, match.groups()) if match is not None else (_U63, _U63)
     if max(queue_number, lease_id) >= _U63:
         raise ValueError(lease)
-    slots = Slots(lease_id, [])
+    slots: LeaseSlots
+    if queue_number < _CHECK_FACTOR or version < receipt_checks.VERSION:
+        slots = Slots(lease_id, [])
+    else:
+        check, queue_number = divmod(queue_number, _CHECK_FACTOR)
+        slots = CheckedSlots(lease_id, [], check)
     queues.setdefault(queue_number, []).append(slots)
     return slots.slots

@@ -21,6 +21,7 @@ from raftq.api.routes.messages import (
     enqueue,
     message_content,
     message_options,
+    receipt_checks,
     settlements,
     value_conversion,
 )
@@ -67,6 +68,9 @@ async def transact(ctx: RequestContext) -> Response:
     if ctx.token is not None and _lacks_partition(ctx, payload.operations):
         await up_to_date_view(ctx)
     await catch_up_for_targets(ctx, message_options.target_queues(messages))
+    settling = (getattr(item, kind) for item in payload.operations for kind in request_schemas.OPERATIONS)
+    receipts = (receipt for item in settling for receipt in getattr(item, "receipts", ()))
+    await receipt_checks.confirm_version_for(ctx, receipts)
     plans = [_plan(ctx, f"operations[{position}]", item) for position, item in enumerate(payload.operations)]
     if ctx.token is not None:
         await batch_access.authorize(ctx, messages)
@@ -142,7 +146,7 @@ def _plan(ctx: RequestContext, field: str, operation: request_schemas.OperationR
             return _PlannedOperation([_enqueue(ctx, queue, payload)], [], len(payload.messages))
         if not payload.receipts:
             raise problems.invalid("receipts", "give at least one")
-        queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)))
+        queues = identifiers.parse_receipts(list(dict.fromkeys(payload.receipts)), ctx.shared.version)
         factory = settlements.FACTORY_BUILDERS[kind](queue, payload, ctx.content_type)
         return _PlannedOperation([factory(number, leases) for number, leases in queues.items()], payload.receipts, 0)
 
@@ -216,8 +220,10 @@ def _gone_receipts(
 ) -> list[str]:
     """Return the receipts of the command that no longer refer to a leased message."""
     return [
-        f"{command.queue_number}.{referenced.lease_id}.{slot}"
+        receipt
         for referenced, statuses in zip(command.leases, results, strict=True)
-        for slot, status in zip(referenced.slots, statuses, strict=True)
+        for receipt, status in zip(
+            identifiers.original_receipts(command.queue_number, referenced), statuses, strict=True
+        )
         if status == replies.GONE
     ]

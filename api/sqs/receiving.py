@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from raftq.api.http import identifiers
 from raftq.api.http.problems import Problem
 from raftq.api.request.proposals import propose
-from raftq.api.routes.messages import leases
+from raftq.api.routes.messages import leases, receipt_checks
 from raftq.api.routes.messages.settlements import SettleFactory, settle
 from raftq.api.sqs import aws_identifiers, message_codec, query_protocol, shapes
 from raftq.api.sqs.aws_identifiers import ReceiptHandle
@@ -73,7 +73,7 @@ async def receive_message(request: SqsRequest, params: shapes.ReceiveMessageRequ
         if delivery is not None
     ]
     if visibility == 0:
-        slots = [commands.Slots(leased.reply.lease_id, list(range(len(leased.details))))]
+        slots = [receipt_checks.of_lease(request.ctx, leased.reply)]
         with suppress(ReplicaError):  # if the release fails, the lease expires in a second anyway
             await propose(
                 request.ctx, commands.NackToTail(key, leased.reply.queue_number, slots, 0), replies.Settled, key
@@ -125,7 +125,7 @@ async def _renew(request: SqsRequest, command: commands.WorkerLease, leased: Com
         return False
     reply = leased.reply
     extend = commands.Extend(
-        command.queue, reply.queue_number, [commands.Slots(reply.lease_id, held)], command.lease_ms
+        command.queue, reply.queue_number, [receipt_checks.of_lease(request.ctx, reply, held)], command.lease_ms
     )
     settled, _ = await propose(request.ctx, extend, replies.Settled, command.queue)
     for slot, result in zip(held, settled.results[0], strict=True):
@@ -170,9 +170,9 @@ def _to_message(
     # Leave the delivery count out of the receipt handle (0) until all nodes are upgraded, because older nodes cannot
     # parse a handle that includes it.
     deliveries = delivery.deliveries if request.ctx.node.replica.stale().version >= commands.ExtendLate.since else 0
-    handle = ReceiptHandle(
-        identifiers.receipt(reply, slot), reply.queue_number, delivery.priority, delivery.number, deliveries
-    )
+    # The receipt needs no check, because the handle names the message: see `_settle`.
+    receipt = f"{identifiers.receipt_prefix(reply, version=0)}.{slot}"
+    handle = ReceiptHandle(receipt, reply.queue_number, delivery.priority, delivery.number, deliveries)
     return shapes.Message(
         MessageId=message_id,
         ReceiptHandle=str(handle),
@@ -318,9 +318,21 @@ async def _delete_by_id(request: SqsRequest, key: str, handle: ReceiptHandle) ->
 
 
 async def _settle(request: SqsRequest, handles: list[ReceiptHandle], make: SettleFactory) -> set[str]:
-    """Settle the leases with the command that `make` builds. Return the receipts whose lease has expired."""
-    receipts = list(dict.fromkeys(handle.receipt for handle in handles))
-    results, *_ = await settle(request.ctx, receipts, make)
+    """Settle the leases with the command that `make` builds. Return the receipts whose lease has expired.
+
+    The command acts only if the leases hold the messages that the handles name.
+    """
+    numbers = {handle.receipt: handle.number for handle in handles}
+
+    def checked(queue_number: int, lease: commands.LeaseSlots) -> commands.LeaseSlots:
+        received = [numbers[receipt] for receipt in identifiers.original_receipts(queue_number, lease)]
+        return receipt_checks.with_numbers(request.ctx, lease.lease_id, lease.slots, received)
+
+    def make_checked(queue_number: int, slots: list[commands.LeaseSlots]) -> Any:
+        return replace(make(queue_number, slots), leases=[checked(queue_number, lease) for lease in slots])
+
+    receipts = list(numbers)
+    results, *_ = await settle(request.ctx, receipts, make_checked)
     return {receipt for receipt, result in zip(receipts, results, strict=True) if result == replies.GONE}
 
 
@@ -377,7 +389,9 @@ async def _change_visibility(
     gone: set[str] = set()
     for seconds in dict.fromkeys(seconds for _, seconds in changes):
 
-        def make(number: int, slots: list[commands.Slots], seconds: int = seconds) -> commands.Extend | commands.Nack:
+        def make(
+            number: int, slots: list[commands.LeaseSlots], seconds: int = seconds
+        ) -> commands.Extend | commands.Nack:
             if not seconds:
                 # A timeout of 0 is a nack. Give it an idempotency key, because a retry of the request would otherwise
                 # fail if another consumer has leased the message by then.
@@ -385,7 +399,7 @@ async def _change_visibility(
                 return commands.NackToTail(key, number, slots, 0, nack_key)
             if name.endswith(FIFO_SUFFIX):
                 return commands.Extend(key, number, slots, seconds * 1000)
-            messages = [[delivered[f"{number}.{item.lease_id}.{slot}"] for slot in item.slots] for item in slots]
+            messages = [[delivered[text] for text in identifiers.original_receipts(number, item)] for item in slots]
             return commands.ExtendLate(key, number, slots, seconds * 1000, None, messages, request.ctx.worker)
 
         gone |= await _settle(request, [handle for handle, timeout in changes if timeout == seconds], make)

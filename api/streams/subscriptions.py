@@ -180,9 +180,8 @@ class Subscriptions:
         ConnectionResetError.
         """
         ctx, reply, stream = subscription.ctx, committed.reply, self._stream
-        receipts = [
-            identifiers.receipt(reply, slot) for slot, item in enumerate(committed.details or ()) if item is not None
-        ]
+        prefix = identifiers.receipt_prefix(reply, ctx.shared.version)
+        receipts = [f"{prefix}.{slot}" for slot, item in enumerate(committed.details or ()) if item is not None]
         subscription.credit -= len(receipts)
         self._pushed.update(dict.fromkeys(receipts, subscription))
         while len(self._pushed) > PUSHED_MAX * len(self._all):

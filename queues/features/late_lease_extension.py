@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from raftq.queues import keys, records
 from raftq.queues.command_base import Effect, Refused, handles, unknown_queue
 from raftq.queues.features.lease_limits import LeaseLimits
-from raftq.queues.leases import Extend, Settled, Slots, extend, extend_weight, find
+from raftq.queues.leases import Extend, LeaseSlots, Settled, Slots, extend, extend_weight, find
 from raftq.queues.reads import Reads
 from raftq.queues.records import LeaseRecord, MessageRange, QueueRecord, WorkerLeaseRecord, decode_bits, encode_bits
 from raftq.queues.state import State
@@ -60,7 +60,7 @@ def extend_late(state: State, meta: Meta, command: ExtendLate) -> tuple[Settled 
 
 
 def _revive_lease(
-    state: State, meta: Meta, queue: QueueRecord, worker: str, receipts: Slots, messages: list[DeliveredMessage]
+    state: State, meta: Meta, queue: QueueRecord, worker: str, receipts: LeaseSlots, messages: list[DeliveredMessage]
 ) -> None:
     """Lease the messages of an expired lease again, under their old receipts, if they are still ready and the
     queue's `max_leased` allows it.
@@ -71,7 +71,7 @@ def _revive_lease(
     for slot, message in zip(receipts.slots, messages, strict=False):
         if slot < 0 or not _is_ready(state, queue, message) or not limits.allowed(queue.key, 1):
             continue
-        lease = find(state, queue, queue.number, receipts.lease_id)
+        lease = find(state, queue, queue.number, Slots(receipts.lease_id, [slot]))
         is_new_record = lease is None
         if lease is None:
             # The deadline is a placeholder: the caller extends the lease next, which sets the real deadline.

@@ -214,7 +214,7 @@ def _lease_holder(state: State, queue: QueueRecord, command: ReleaseAndPause) ->
     holds a message.
     """
     for receipts in command.leases:
-        lease = leases.find(state, queue, command.queue_number, receipts.lease_id)
+        lease = leases.find(state, queue, command.queue_number, receipts)
         if lease is not None and leases.bits_of(receipts.slots, lease.count) & ~records.decode_bits(lease.settled):
             return lease.worker if isinstance(lease, WorkerLeaseRecord) else ""
     return None

@@ -28,7 +28,7 @@ from raftq.queues.features import purges
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
-from raftq.queues.leases import DONE, Ack, Extend, Settled, Slots
+from raftq.queues.leases import DONE, Ack, Extend, LeaseSlots, Settled
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.reads import Delivery, Reads
 from raftq.queues.records import MessagePosition, MessageRange, QueueKey, QueueRecord
@@ -531,12 +531,12 @@ def extend(state: State, meta: Meta, command: ExtendAndReport) -> tuple[Settled 
     return Extended(reply.results, reply.deadline_ms, cancelled if any(map(any, cancelled)) else []), effects
 
 
-def _store_progress(state: State, queue: QueueRecord, receipts: Slots, results: bytes, progress: bytes) -> bytes:
+def _store_progress(state: State, queue: QueueRecord, receipts: LeaseSlots, results: bytes, progress: bytes) -> bytes:
     """Store the progress of the messages whose lease was extended.
 
     Return one byte per receipt: 1 if its message was cancelled.
     """
-    lease, jobs = leases.find(state, queue, queue.number, receipts.lease_id), state.component(Results)
+    lease, jobs = leases.find(state, queue, queue.number, receipts), state.component(Results)
     held = records.unsettled_slots(lease, leases.bits_of(receipts.slots, lease.count)) if lease else ()
     positions = {slot: (queue.number, message_range.priority, number) for slot, message_range, number in held}
     cancelled = bytearray()

@@ -36,7 +36,7 @@ from raftq.queues.features.message_options import EnqueueWithOptions
 from raftq.queues.features.pauses import ReleaseAndPause
 from raftq.queues.features.results import SMALL_BYTES_MAX, AckWithResults
 from raftq.queues.invariants import raise_invariant_broken
-from raftq.queues.leases import DONE, GONE, Ack, Extend, Nack, Reject, Release, Settle, Settled, Slots
+from raftq.queues.leases import DONE, GONE, Ack, Extend, LeaseSlots, Nack, Reject, Release, Settle, Settled
 from raftq.queues.state import State
 from raftq.queues.typing_compat import override
 from raftq.replication.state_machine import Meta
@@ -228,13 +228,13 @@ class _Validator:
         self.created.append(operation.queue)
         return None
 
-    def _validate_receipts(self, operation: Ack | Nack | Release | Reject, receipts: Slots) -> bytes:
+    def _validate_receipts(self, operation: Ack | Nack | Release | Reject, receipts: LeaseSlots) -> bytes:
         """Return one result byte per receipt: GONE if the receipt no longer holds its message or was already named in
         this transaction, else DONE.
         """
         queue = self._state.queues.get_flushed(operation.queue)
         assert queue is not None, operation.queue
-        lease = leases.find(self._state, queue, operation.queue_number, receipts.lease_id)
+        lease = leases.find(self._state, queue, operation.queue_number, receipts)
         if lease is None:
             return bytes((GONE,)) * len(receipts.slots)
         self._state.open_leases[keys.lease(queue.number, receipts.lease_id)] = lease

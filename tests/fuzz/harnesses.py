@@ -158,7 +158,7 @@ def target(data: bytes) -> None:
         for parameter in call.parameters:
             _told(lambda parameter=parameter: identifiers.queue_key(parameter))
             identifiers.parse_message_id(parameter)
-            _told(lambda parameter=parameter: identifiers.parse_receipts([parameter]))
+            _told(lambda parameter=parameter: identifiers.parse_receipts([parameter], VERSION_MAX))
     headers = ("Accept", "Content-Type", "Raftq-Forward", "Raftq-Namespace")
     request = SimpleNamespace(headers={name: header for name in headers if header})
     _told(lambda: routing.plan_request(request, ROUTES[0], []))

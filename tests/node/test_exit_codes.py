@@ -143,7 +143,7 @@ def test_a_record_hidden_by_a_flipped_bit_is_reported_as_damage(start: Start, se
     leased = http_probe.request("POST", f"{settings.url}/v1/queues/jobs/lease", '{"lease_seconds": 600}').json()[
         "messages"
     ][0]
-    queue, lease, _ = map(int, leased["receipt"].split("."))
+    queue, lease = int(leased["id"].partition("-")[0]), leased["fence"]
     running.process.terminate()
     running.end()
     file, key = Path(settings["data"]) / "data.mdb", b"l" + queue.to_bytes(4, "big") + lease.to_bytes(8, "big")

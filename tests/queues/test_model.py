@@ -25,13 +25,14 @@ from msgspec.structs import replace
 
 from raftq.chaos.simulation.reference import message_history_audit, queue_model, table_audit
 from raftq.chaos.simulation.reference.queue_model import strip_details, strip_failure_details
-from raftq.queues import commands, keys, message_format
+from raftq.queues import commands, keys, message_format, receipt_checks
 from raftq.queues.commands import (
     Ack,
     AckWithResults,
     CancelMessage,
     CancelMessageBy,
     CancelRedrive,
+    CheckedSlots,
     Command,
     CreateToken,
     DefineQueue,
@@ -89,7 +90,7 @@ from raftq.queues.features.results import JobRecord
 from raftq.queues.features.topics.topics import SubscriptionRecord, TopicRecord
 from raftq.queues.features.unique_jobs import PREFIXES
 from raftq.queues.records import MessagePosition
-from raftq.queues.replies import Expired, Leased, Reply
+from raftq.queues.replies import Expired, Leased, LeasedRange, Reply
 from raftq.queues.views.view import View
 from raftq.replication import entries
 from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
@@ -291,7 +292,7 @@ class MachineModel(AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRule
                 for number in range(taken.first, taken.first + taken.count)
             ]
 
-    def receipts(self, data: st.DataObject) -> tuple[str, int, list[Slots]]:
+    def receipts(self, data: st.DataObject) -> tuple[str, int, list[Any]]:
         """Return receipts of one or two leases, mostly of the last ones: all slots, some, or some that do not exist."""
         queue, number, _, _ = data.draw(st.sampled_from(self.leases[-6:]))
         alike = [lease for lease in self.leases[-12:] if lease[:2] == (queue, number)]
@@ -302,7 +303,21 @@ class MachineModel(AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRule
             whole = st.just(list(range(count)))
             slots = data.draw(st.one_of(whole, all_but_one, some, st.permutations(range(min(count, 9)))))
             named.append(Slots(data.draw(st.sampled_from([lease_id] * 9 + [lease_id + 1, -1])), list(slots)))
-        return queue, data.draw(st.sampled_from([number] * 9 + [number + 1])), named
+        checked = [self._with_check(receipts, may_be_wrong=len(named) == 1) for receipts in named]
+        return queue, data.draw(st.sampled_from([number] * 9 + [number + 1])), checked
+
+    def _with_check(self, receipts: Slots, *, may_be_wrong: bool) -> Slots | CheckedSlots:
+        """Give most receipts one of the two forms of the check, and now and then the check of other messages."""
+        choice = (receipts.lease_id + len(receipts.slots)) % 8
+        if self.model.version < receipt_checks.VERSION or choice >= 6:
+            return receipts
+        shift = int(may_be_wrong and choice >= 4)
+        numbers = [message.number + shift for message in self.delivered.get(receipts.lease_id, [])]
+        if choice % 2:
+            by_slot = dict(enumerate(numbers))
+            return CheckedSlots(receipts.lease_id, receipts.slots, [by_slot.get(slot, 0) for slot in receipts.slots])
+        check = receipt_checks.check_of([LeasedRange(0, number, 1, 1, 0) for number in numbers])
+        return CheckedSlots(receipts.lease_id, receipts.slots, check)
 
     @rule(count=st.integers(1, 6))
     def lease_plainly(self, count: int) -> None:

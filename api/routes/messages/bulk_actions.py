@@ -22,6 +22,7 @@ from raftq.api.request.audit import activity_for_messages
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import catch_up_for_targets, linearizable_view, require_queue, up_to_date_view
+from raftq.api.routes.messages import receipt_checks
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP
 from raftq.queues import commands, message_format, replies
 from raftq.queues.records import MessagePosition
@@ -216,11 +217,14 @@ async def _release_matching(
 
     while True:
         number, matching, cursor = await ctx.shared.scanner.step(read)
-        slots: dict[int, list[int]] = {}
+        by_lease: dict[int, dict[int, int]] = {}
         for leased in matching:
-            slots.setdefault(leased.lease_id, []).append(leased.slot)
-        if slots:
-            leases = [commands.Slots(lease_id, lease_slots) for lease_id, lease_slots in slots.items()]
+            by_lease.setdefault(leased.lease_id, {})[leased.slot] = leased.message.number
+        if by_lease:
+            leases = [
+                receipt_checks.with_numbers(ctx, lease_id, list(numbers), list(numbers.values()))
+                for lease_id, numbers in by_lease.items()
+            ]
             reply, _ = await propose(ctx, commands.Release(queue, number, leases), replies.Settled, queue)
             for leased, result in zip(matching, b"".join(reply.results), strict=True):
                 if result == replies.DONE:

@@ -74,7 +74,8 @@ async def take_one(ctx: RequestContext) -> Response:
         ("Raftq-Deliveries", str(delivery.deliveries)),
     ]
     if lease is not None:
-        headers += [("Raftq-Receipt", identifiers.receipt(reply, 0)), ("Raftq-Fence", str(reply.lease_id))]
+        receipt = f"{identifiers.receipt_prefix(reply, ctx.shared.version)}.0"
+        headers += [("Raftq-Receipt", receipt), ("Raftq-Fence", str(reply.lease_id))]
     message = message_format.unpack_message(delivery.data)
     return Response(message.body, 200, JSON if message.kind == message_format.JSON else BINARY, headers)
 

@@ -17,7 +17,7 @@ from raftq.api.request import leader_redirect
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, require_queue, try_to_catch_up
-from raftq.api.routes.messages import large_json, message_responses
+from raftq.api.routes.messages import large_json, message_responses, receipt_checks
 from raftq.api.state.long_poll_waiters import Waiter
 from raftq.queues import commands, replies
 from raftq.queues.views.next_lease_estimate import Lookahead
@@ -225,6 +225,8 @@ async def _propose_lease(ctx: RequestContext, command: commands.WorkerLease, loo
         sizes.end(command, messages)
     if held_bytes or committed.size > SMALL_BYTES:
         ctx.adjust_held_bytes(held_bytes, committed.size if committed.size > SMALL_BYTES else 0)
+    if ctx.shared.version < receipt_checks.VERSION:
+        receipt_checks.refresh_version(ctx)
     if ctx.disconnected:
         release_undelivered(ctx, command, committed.reply)
         raise ConnectionResetError("the client closed the connection")
@@ -257,10 +259,9 @@ def release_undelivered(ctx: RequestContext, command: commands.WorkerLease, repl
 
     A lease with a request id is kept, because its client will retry and get the same messages.
     """
-    count = sum(span.count for span in reply.ranges)
-    if not count or command.request is not None or command.settle:
+    if not reply.ranges or command.request is not None or command.settle:
         return
-    release = commands.Release(command.queue, reply.queue_number, [commands.Slots(reply.lease_id, list(range(count)))])
+    release = commands.Release(command.queue, reply.queue_number, [receipt_checks.of_lease(ctx, reply)])
     try:
         future = ctx.node.replica.propose(release, ctx.client, ctx.token)
     except ReplicaError:
@@ -280,14 +281,14 @@ async def lease_response(
     # it stops them from prefetching messages.
     is_limited = lookahead is not None and (lookahead.has_rate or max_leased is not None)
     leases = [
-        (lease_result.reply, lease_result.details)
+        (lease_result.reply, identifiers.receipt_prefix(lease_result.reply, ctx.shared.version), lease_result.details)
         for lease_result in granted
         if lease_result is not None and lease_result.details
     ]
     if ctx.response_type is JSON:
         texts: list[bytes | memoryview] = []
-        for reply, messages in leases:
-            texts += message_responses.leased_json(reply, messages)
+        for reply, prefix, messages in leases:
+            texts += message_responses.leased_json(reply, prefix.encode(), messages)
         if texts:
             texts[0] = texts[0][1:]  # drop the comma before the first message
         end = b'],"rate_limited":true}' if is_limited else b"]}"
@@ -296,9 +297,11 @@ async def lease_response(
         return Response(b"".join([b'{"messages":[', *texts, end]))
     leased_messages: list[LeasedMessage] = []
     bodies = large_json.BodyConverter(ctx.response_type)
-    for reply, messages in leases:
+    for reply, prefix, messages in leases:
         for slot, message in enumerate(messages):
             if message is not None:
                 body = await bodies.convert(message.data)
-                leased_messages.append(message_responses.leased_message(reply, slot, message, ctx.response_type, body))
+                leased_messages.append(
+                    message_responses.leased_message(reply, f"{prefix}.{slot}", message, ctx.response_type, body)
+                )
     return ctx.respond(LeaseResponse(leased_messages, True if is_limited else UNSET, max_leased or UNSET))

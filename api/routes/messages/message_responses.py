@@ -24,12 +24,12 @@ from raftq.queues.views.view import PeekedMessage as PeekedRecord
 
 
 def leased_message(
-    reply: Leased, slot: int, message: Delivery, response_type: str, body: dict[str, Any] | None = None
+    reply: Leased, receipt: str, message: Delivery, response_type: str, body: dict[str, Any] | None = None
 ) -> LeasedMessage:
     """Return a leased message for the response. `body` has the body fields if they were already converted."""
     return LeasedMessage(
         identifiers.message_id(reply.queue_number, message.priority, message.number),
-        identifiers.receipt(reply, slot),
+        receipt,
         reply.lease_id,
         deadline_ms=reply.deadline_ms,
         **_stored_fields(message, response_type, body),
@@ -86,7 +86,7 @@ def _content_fields(message: Delivery, response_type: str, body: dict[str, Any] 
     return fields
 
 
-def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
+def leased_json(reply: Leased, receipt_prefix: bytes, messages: Iterable[Delivery | None]) -> list[bytes | memoryview]:
     """Fast path: return the JSON of the leased messages as fragments to join, with a comma before each message.
 
     Messages that the lease no longer holds (None) are skipped. A large body is a fragment of its own, so that it is
@@ -105,7 +105,7 @@ def leased_json(reply: Leased, messages: Iterable[Delivery | None]) -> list[byte
         shared = message.priority, message.deliveries, message.failures, message.enqueued_at_ms
         if shared != last:
             last, queue, lease, redelivered = shared, reply.queue_number, reply.lease_id, message.deliveries > 1
-            template = _TEMPLATE % (queue, message.priority, queue, lease, lease, *shared, reply.deadline_ms)
+            template = _TEMPLATE % (queue, message.priority, receipt_prefix, lease, *shared, reply.deadline_ms)
             plain = template.replace(b"%b", _PLAIN_CONTENT)
         has_extra_fields = message.batch is not None or (
             redelivered and (message.nack_reason is not None or message.progress)
@@ -142,7 +142,7 @@ _NUMBER: Any = Raw(b"%d")
 _TEMPLATE = b"," + msgspec.json.encode(
     LeasedMessage(
         "%d-%d-%%d",
-        "%d.%d.%%d",
+        "%b.%%d",
         _NUMBER,
         deadline_ms=_NUMBER,
         **_stored_fields(Delivery(_NUMBER, 0, _NUMBER, _NUMBER, _NUMBER, message_format.PLAIN_JSON + b"%b"), JSON),

@@ -18,9 +18,9 @@ from raftq.api.request import leader_retries
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose, request_key
 from raftq.api.request.reads import linearizable_view, up_to_date_view
-from raftq.api.routes.messages import value_conversion
+from raftq.api.routes.messages import receipt_checks, value_conversion
 from raftq.queues import commands, replies
-from raftq.queues.commands import RequestKey, Slots
+from raftq.queues.commands import LeaseSlots, RequestKey
 from raftq.replication.replica import Committed, DiskReserve, OutcomeUnknown
 from raftq.requests import (
     PROGRESS_BYTES_MAX,
@@ -39,7 +39,7 @@ from raftq.requests import (
 C = TypeVar("C")
 G = TypeVar("G", bound=ReceiptsRequest)
 #: Builds the command that settles leases of one queue, from the queue number and the leases.
-CommandFactory = Callable[[int, list[Slots]], C]
+CommandFactory = Callable[[int, list[LeaseSlots]], C]
 SettleFactory = CommandFactory[commands.Ack | commands.Nack | commands.Release | commands.Reject | commands.Extend]
 
 SettleOutcome = tuple[replies.Settled, Committed]
@@ -94,7 +94,7 @@ def ack_factory(
         number,
         leases,
         request,
-        [[result_by_receipt[f"{number}.{lease.lease_id}.{slot}"] for slot in lease.slots] for lease in leases],
+        [[result_by_receipt[receipt] for receipt in identifiers.original_receipts(number, lease)] for lease in leases],
     )
 
 
@@ -189,7 +189,9 @@ async def settle(
     `retryable` means that the request has a request id. A queue caches only one reply for each request id, so the
     receipts must then belong to one queue or its partitions. Raises ReplicaError or Problem.
     """
-    queues = identifiers.parse_receipts(receipts)
+    if ctx.shared.version < receipt_checks.VERSION:
+        await receipt_checks.confirm_version_for(ctx, receipts)
+    queues = identifiers.parse_receipts(receipts, ctx.shared.version)
     if len(queues) == 1:
         [(number, leases)] = queues.items()
         reply, _ = await _propose(ctx, factory(number, leases))
@@ -253,34 +255,34 @@ def _raise_any_error(outcomes: Sequence[SettleOutcome | BaseException]) -> list[
     return [outcome for outcome in outcomes if not isinstance(outcome, BaseException)]
 
 
-def _check_same_receipts(leases: list[Slots], reply: replies.Settled) -> None:
+def _check_same_receipts(leases: list[LeaseSlots], reply: replies.Settled) -> None:
     """Raises Problem 409 if this is the cached reply to an earlier request with the same id but other receipts."""
     if [len(lease.slots) for lease in leases] != [len(statuses) for statuses in reply.results]:
         detail = "This request_id was used before, with other receipts: choose another."
         raise Problem("conflict", detail, applied="no")
 
 
-def statuses_in_order(receipts: list[str], by_queue: dict[int, tuple[list[Slots], replies.Settled]]) -> list[int]:
+def statuses_in_order(receipts: list[str], by_queue: dict[int, tuple[list[LeaseSlots], replies.Settled]]) -> list[int]:
     """Return the status of each receipt, in the order of `receipts`.
 
     `by_queue` maps each queue number to the leases that were settled and the reply.
     """
     results = {
-        f"{number}.{lease.lease_id}": iter(statuses)
+        identifiers.original_prefix(number, lease): iter(statuses)
         for number, (leases, reply) in by_queue.items()
         for lease, statuses in zip(leases, reply.results, strict=True)
     }
     return [next(results[receipt.rpartition(".")[0]]) for receipt in receipts]
 
 
-def cancelled_receipts(number: int, leases: list[Slots], reply: replies.Settled) -> list[str]:
+def cancelled_receipts(number: int, leases: list[LeaseSlots], reply: replies.Settled) -> list[str]:
     """Return the receipts of messages that were cancelled."""
     if not isinstance(reply, replies.Extended):
         return []
     return [
-        f"{number}.{lease.lease_id}.{slot}"
+        receipt
         for lease, marks in zip(leases, reply.cancelled, strict=False)
-        for slot, mark in zip(lease.slots, marks, strict=True)
+        for receipt, mark in zip(identifiers.original_receipts(number, lease), marks, strict=True)
         if mark
     ]
 

@@ -33,7 +33,7 @@ from raftq.queues.features.message_options import FollowUp
 from raftq.queues.features.results import Results, queues_in, split_into_records
 from raftq.queues.hooks import Feature, MoveCallback
 from raftq.queues.keys import table
-from raftq.queues.leases import Slots
+from raftq.queues.leases import LeaseSlots
 from raftq.queues.message_format import DeadLetter
 from raftq.queues.ready_messages import floor_key
 from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
@@ -519,7 +519,7 @@ class Batches(Feature):
             follow_up.takes_result for record in found_records if record is not None for follow_up in record.then
         )
 
-    def has_parts(self, queue: int, leases: Sequence[Slots]) -> bool:
+    def has_parts(self, queue: int, leases: Sequence[LeaseSlots]) -> bool:
         """Return whether any message of these leases is a part of a batch."""
         found_records = [self._txn.get(keys.lease(queue, receipts.lease_id)) for receipts in leases]
         ranges = [

@@ -7,6 +7,7 @@ from typing import Any, get_args
 import msgspec
 
 from raftq.queues import commands as c
+from raftq.queues.receipt_checks import check_of
 from tests.queues.swarm import messages
 from tests.queues.swarm.workload import GENERATORS, HeldLease, Workload, generates
 
@@ -64,7 +65,13 @@ def settle(load: Workload, kind: Any) -> Any:
         "worker": "w1",
     }
     fields = {name: value for name, value in values.items() if name in kind.__struct_fields__}
-    return kind(held.queue, held.reply.queue_number, [c.Slots(held.reply.lease_id, slots)], **fields)
+    lease_id = held.reply.lease_id
+    receipts = [
+        c.Slots(lease_id, slots),
+        c.CheckedSlots(lease_id, slots, check_of(held.reply.ranges)),
+        c.CheckedSlots(lease_id, slots, [held.messages[slot].number for slot in slots]),
+    ]
+    return kind(held.queue, held.reply.queue_number, [receipts[lease_id % 3]], **fields)
 
 
 @generates(c.Transact, weight=4)

@@ -16,7 +16,7 @@ from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_worker
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue
 from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY
 from raftq.chaos.simulation.reference.queue_state import Message, Queue, Slot, size_of
-from raftq.queues import commands, message_format, replies, retries
+from raftq.queues import commands, message_format, receipt_checks, replies, retries
 from raftq.queues.commands import Ack, Extend, Lease, Nack, QueueSettings, Reject
 from raftq.queues.replies import DONE, GONE, Leased, Refused, Reply, Settled
 from raftq.replication.state_machine import Meta
@@ -243,11 +243,21 @@ def requeue_delay_ms(model: ModelState, queue: Queue, message: Message, requeste
 def named_slots(command: Ack | Nack | commands.Release | Reject | Extend, queue: Queue) -> Iterator[list[Slot | None]]:
     """For each lease in the command, yield the lease's entries (one `Slot` per message) that the receipts refer to.
 
-    An entry is None if the lease does not exist, or has no message at that index.
+    An entry is None if the lease does not exist, fails the receipts' check, or has no message at that index.
     """
     for named in command.leases:
         lease = queue.leases.get(named.lease_id, []) if command.queue_number == queue.number else []
+        if isinstance(named, commands.CheckedSlots) and not _passes_check(named, lease):
+            lease = []
         yield [lease[at] if 0 <= at < len(lease) else None for at in named.slots]
+
+
+def _passes_check(named: commands.CheckedSlots, lease: list[Slot]) -> bool:
+    held = {at: slot.message.number for at, slot in enumerate(lease) if slot.state == "held"}
+    if isinstance(named.check, list):
+        return all(held.get(at, number) == number for at, number in zip(named.slots, named.check, strict=True))
+    singles = [replies.LeasedRange(0, slot.message.number, 1, 0, 0) for slot in lease]
+    return not held or named.check == receipt_checks.check_of(singles)
 
 
 def requeue(meta: Meta, queue: Queue, message: Message, delay_ms: int | None) -> None:
