@@ -32,6 +32,7 @@ from raftq.queues.commands import (
     CancelMessage,
     CancelMessageBy,
     CancelRedrive,
+    CheckedSlots,
     CloseBatch,
     Command,
     CreateBatch,
@@ -168,6 +169,7 @@ class Story:
         await self._failed_chains()
         await self._fair()
         await self._extended_late()
+        await self._checked_receipts()
         await self._aged()
         await self._paused()
         await self._paused_for_a_time()
@@ -564,6 +566,16 @@ class Story:
             held, again = [Slots(leased.lease_id, [0])], RequestKey("pause-1", 60 * MINUTE_MS)
             await self._do(ReleaseAndPause(f"default/{name}", leased.queue_number, held, again, 500, pause_ms))
         await self._pass(2)
+
+    async def _checked_receipts(self) -> None:
+        """Acks with both forms of the check, and one whose check names another message.
+
+        The check is written out, because the receipts that workers hold must stay valid after an upgrade.
+        """
+        await self._do(Enqueue("default/checked", [_part("first", "second", "third")]))
+        number, lease = await self._lease("default/checked", 3, 10 * MINUTE_MS)
+        receipts = [CheckedSlots(lease, [0], 8_986_625), CheckedSlots(lease, [1], [2]), CheckedSlots(lease, [2], [4])]
+        assert (await self._do(Ack("default/checked", number, receipts))).results == [b"\0", b"\0", b"\1"]
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""
