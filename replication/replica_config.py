@@ -25,6 +25,8 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     members: dict[str, str]
     #: If true, this node starts with an empty data folder and waits to be added to an existing cluster.
     join: bool = False
+    #: With `join`: if the cluster knows this member with another data folder, ask the leader to replace that folder.
+    reseed_empty: bool = False
     #: Nodes with empty data folders wait this long for an absent member before they bootstrap a new cluster without it.
     bootstrap_wait: float = 5.0
     peer_listen: str

@@ -52,6 +52,17 @@ def create_folder(folder: Path, mode: int = 0o700) -> None:
     sync_folder(folder.parent)
 
 
+def replace_file(path: Path, content: bytes) -> None:
+    """Write a small file durably. A crash leaves the old content or the new."""
+    temporary = path.with_name(f"{path.name}.part")
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:  # noqa: PTH123
+        file.write(content)
+        file.flush()
+        sync_file(file.fileno())
+    temporary.replace(path)
+    sync_folder(path.parent)
+
+
 def allocate(file: int, size: int) -> None:
     """Preallocate `size` bytes of zeros for a new file, durably. Later writes in that range need no more disk space."""
     if sys.platform == "darwin":

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+import msgspec
+
 from raftq.replication.clock_and_io_providers import Dependencies
 from raftq.replication.members import peer_admission
 from raftq.replication.members.bootstrap_guard import BootstrapGuard
@@ -20,7 +22,8 @@ from raftq.replication.members.failure_detector import FailureDetector
 from raftq.replication.members.peer_admission import ActiveConfiguration
 from raftq.replication.members.peer_roster import Roster
 from raftq.replication.members.self_fencing import SelfFencing
-from raftq.replication.network.wire import PROTOCOL, Hello, Refusal
+from raftq.replication.network.wire import PROTOCOL, Hello, Refusal, ReseedDecision, ReseedRequest
+from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica_config import ReplicaConfig
@@ -53,6 +56,10 @@ class Members:
         self._is_own_address_confirmed = False
         #: Node id -> start counter (`Hello.boot`) of the node's process that announced its graceful shutdown.
         self._stopping: dict[str, int] = {}
+        #: Hooks of `replication.reseed`: this node's request, a peer's refusal, and the decision on a peer's request.
+        self.reseed_request: Callable[[], ReseedRequest | None] = lambda: None
+        self.on_refusal: Callable[[Refusal], None] = lambda _refusal: None
+        self.decide_reseed: Callable[[Hello, ReseedRequest], ReseedDecision | None] = lambda _hello, _request: None
         self.failure_detector = FailureDetector(raft, connected=lambda node: self.peers.reachable(node))
         self.peers = dependencies.peers(
             self._hello,
@@ -178,6 +185,7 @@ class Members:
             config_index=index,
             member=config.node_id in configuration.members,
             named=self.self_fencing.is_named(configuration),
+            reseed=self.reseed_request(),
         )
 
     def _addresses(self) -> dict[str, str]:
@@ -204,13 +212,21 @@ class Members:
     def _on_refused(self, node: str, refusal: Refusal) -> None:
         self._bootstrap_guard.on_refused(node, refusal)
         self.self_fencing.on_refused(node, refusal)
+        self.on_refusal(refusal)
 
     def _on_hello(self, hello: Hello) -> Refusal | None:
         """Handle the handshake of a node of this cluster. Return the refusal, or None to admit the node."""
         self._bootstrap_guard.on_hello(hello)
         if hello.to_address and hello.to_address == self._config.peer_address:
             self._is_own_address_confirmed = True
-        return self._admit(hello)
+        if hello.reseed is not None and not hello.node_uuid:
+            reason = f"the data of node {hello.node_id} is damaged"
+            return Refusal(reason, reseed=self.decide_reseed(hello, hello.reseed))
+        refusal = self._admit(hello)
+        if refusal is not None and hello.last_index == FIRST_INDEX and peer_admission.is_other_folder(refusal):
+            request = hello.reseed or ReseedRequest("empty", automatic=False)
+            return msgspec.structs.replace(refusal, reseed=self.decide_reseed(hello, request))
+        return refusal
 
     def _is_member(self, node: str) -> bool:
         hello = self.peers.hello_of(node)

@@ -20,6 +20,8 @@ PERMANENT: Final = 1 << 62
 #: Advice that is appended to the message about a removed node.
 ADD_AGAIN: Final = "To add it again, empty its data folder, start it with join, and run: raftq cluster add"
 _HELP: Final = "Restore its newest folder, or replace it: raftq cluster replace"
+#: Part of the reason for refusing a folder that is not the member's. All releases send these words.
+_OTHER_FOLDER: Final = "has another data folder than before"
 
 
 class ActiveConfiguration(NamedTuple):
@@ -38,6 +40,11 @@ def is_member(hello: Hello, configuration: Configuration) -> bool:
     """
     member = configuration.members.get(hello.node_id)
     return member is not None and member.uuid in (None, hello.node_uuid) and member.void != hello.node_uuid
+
+
+def is_other_folder(refusal: Refusal) -> bool:
+    """Return whether a node was refused because the member of its name has another data folder."""
+    return _OTHER_FOLDER in refusal.reason
 
 
 def check_hello(
@@ -92,8 +99,7 @@ def _check_folder_identity(
     uuid = member.uuid or (known.uuid if known and member.voter else hello.node_uuid)
     if hello.node_uuid != uuid or hello.node_uuid == member.void:
         return Refusal(
-            f"node {hello.node_id} has another data folder than before ({hello.node_uuid}), without the promises of "
-            f"the old one. {_HELP}",
+            f"node {hello.node_id} {_OTHER_FOLDER} ({hello.node_uuid}), without the promises of the old one. {_HELP}",
             final=active.committed or (member.uuid is None and member.void is None),
             config_index=active.config_index,
         )

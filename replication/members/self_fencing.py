@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftq.replication.members.peer_admission import ADD_AGAIN, PERMANENT
+from raftq.replication.members.peer_admission import ADD_AGAIN, PERMANENT, is_other_folder
 from raftq.replication.network.wire import Refusal
+from raftq.replication.raft.journal import FIRST_INDEX
 from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
 from raftq.replication.replica_config import ReplicaConfig
@@ -23,6 +24,9 @@ class SelfFencing:
         self._node, self._uuid, self._raft, self._on_fenced = config.node_id, config.node_uuid, raft, on_fenced
         #: True if this data folder is or was a member. False while the node waits to be added.
         self._was_member = not config.join or any(map(self.is_named, raft.memberships.all()))
+        #: If set, this is called instead of `on_fenced` when the folder has no entries, and was refused only because
+        #: the member had another folder. Such a folder has promised nothing, so it can still join as a learner.
+        self.on_empty_folder: Callable[[], None] | None = None
         #: Peers that have sent this node a final refusal, and have not admitted it since.
         self._refused_by: set[str] = set()
 
@@ -65,7 +69,10 @@ class SelfFencing:
             return
         self._refused_by.add(node)
         is_credible = self._was_member and (self._is_removed() or self._has_lost_majority())
-        if is_credible or refusal.config_index == PERMANENT:
+        is_empty = self._raft.journal.last_index == FIRST_INDEX and is_other_folder(refusal)
+        if is_credible and is_empty and self.on_empty_folder is not None:
+            self.on_empty_folder()
+        elif is_credible or refusal.config_index == PERMANENT:
             self._on_fenced(f"{node} says: {refusal.reason}")
 
     def _is_removed(self) -> bool:

@@ -51,6 +51,30 @@ Number = Annotated[int, Meta(ge=0, le=(1 << 63) - 2)]
 Name = Annotated[str, Meta(max_length=512)]
 
 
+class ReseedRequest(msgspec.Struct, frozen=True):
+    """A node's request to take part again with a new data folder. See `replication.reseed`."""
+
+    #: "checksum" or "digest" for damage, or "empty". Other causes are never approved.
+    cause: Name
+    #: A description of the damage, for operators.
+    detail: Name = ""
+    #: Uuid and start counter of the damaged folder. The uuid is empty if the folder is empty or unreadable.
+    uuid: Name = ""
+    boot: Number = 0
+    #: Free disk space above the reserve. Negative if there is less than the reserve.
+    spare_bytes: Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)] = 0
+    reseeded_seconds_ago: float | None = None
+    #: False if the node has not asked, and only an operator may decide.
+    automatic: bool = True
+
+
+class ReseedDecision(msgspec.Struct, frozen=True):
+    #: "approved": the old folder is fenced. "waiting": ask again. "refused": never. "not-leader": ask another node.
+    state: Name
+    #: Why the node must wait, or is refused.
+    reason: str = ""
+
+
 class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     """The handshake message with which a node identifies itself. Each side of a connection sends one first.
 
@@ -83,6 +107,8 @@ class Hello(msgspec.Struct, tag="hello", tag_field="kind"):
     to: Name = ""
     #: Address that the dialer has dialed. Empty in the acceptor's response, and from older versions.
     to_address: Name = ""
+    #: Set by a node that asks to be re-seeded. If its data is damaged, `node_uuid` is empty, and it is never admitted.
+    reseed: ReseedRequest | None = None
 
 
 class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
@@ -95,6 +121,8 @@ class Refusal(msgspec.Struct, tag="refusal", tag_field="kind"):
     config_index: Number = 0
     #: The log index that the refused node had acknowledged earlier, if its `Hello` reported a shorter log.
     acknowledged: Number = 0
+    #: The response to `Hello.reseed`. Older versions send none.
+    reseed: ReseedDecision | None = None
 
 
 _VOTE_REQUEST: Final = {"term": Number, "last_index": Number, "last_term": Number, "transfer": bool}

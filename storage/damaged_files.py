@@ -1,0 +1,74 @@
+"""Moves the files of a damaged data folder to `before-reseed/<time>/` within that folder, and deletes them later.
+
+The files remain a data folder that offline tools can read, to find the cause of the damage.
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from raftq.storage import damage_record
+from raftq.storage.database import DATA, LOCK
+from raftq.storage.fsync import create_folder, sync_folder
+
+FOLDER_NAME: Final = "before-reseed"
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
+#: The replicated data. Other files, such as the activity log, stay where they are.
+_PATTERNS: Final = (DATA, LOCK, "log.*", "incoming*", "snapshots", damage_record.FILE_NAME)
+
+
+class KeptFiles(NamedTuple):
+    path: Path
+    #: Unix time in milliseconds at which the files were moved, rounded down to seconds.
+    moved_ms: int
+
+    def disk_bytes(self) -> int:
+        total = 0
+        for file in self.path.rglob("*"):
+            with suppress(OSError):
+                total += file.lstat().st_blocks * 512
+        return total
+
+
+def path_for(folder: Path, moved_ms: int) -> Path:
+    return folder / FOLDER_NAME / datetime.fromtimestamp(moved_ms // 1000, UTC).strftime(_TIME_FORMAT)
+
+
+def move_aside(folder: Path, moved_ms: int) -> None:
+    """Move the replicated data out of `folder`, durably. After a crash, call it again. Raises OSError."""
+    target = path_for(folder, moved_ms)
+    create_folder(target.parent)
+    create_folder(target)
+    for pattern in _PATTERNS:
+        for path in sorted(folder.glob(pattern)):
+            path.rename(target / path.name)
+    sync_folder(target)
+    sync_folder(folder)
+
+
+def kept(folder: Path) -> list[KeptFiles]:
+    """Return the sets of old files in the data folder, oldest first."""
+    found = []
+    for path in sorted(folder.glob(f"{FOLDER_NAME}/*")):
+        with suppress(ValueError):  # an operator's own file
+            moved = datetime.strptime(path.name, _TIME_FORMAT).replace(tzinfo=UTC)
+            found.append(KeptFiles(path, 1000 * int(moved.timestamp())))
+    return found
+
+
+def remove(files: KeptFiles) -> None:
+    """Delete one set of old files. Raises OSError."""
+    with suppress(FileNotFoundError):
+        shutil.rmtree(files.path)
+    with suppress(OSError):  # other sets remain
+        files.path.parent.rmdir()
+
+
+def remove_all(folder: Path) -> None:
+    """Delete all old files in the data folder. Raises OSError."""
+    for files in kept(folder):
+        remove(files)
