@@ -195,6 +195,7 @@ def _expire_leases(step: ExpiryStep) -> None:
         value = state.txn.get(key)
         assert value is not None, key
         if queue is None:
+            _before_leftover_delete(state, key)
             step.remove(state.deadlines, ms, key)
         else:
             _expire_lease(step, queue, key, records.decode_lease(value))
@@ -275,6 +276,7 @@ def _expire_wall_time(step: ExpiryStep) -> None:
         elif key[:1] in GLOBAL_TIMER_HANDLERS:
             GLOBAL_TIMER_HANDLERS[key[:1]](step, key)
         else:
+            _before_leftover_delete(step.state, key)
             step.remove(step.state.wall_timers, ms, key)
 
 
@@ -329,6 +331,7 @@ def _clean_up_deleted_queues(step: ExpiryStep) -> None:
     state.active_leases.flush()
     while step.budget > 0 and (deleted := state.queues.pending_cleanup.get()) is not None:
         for key, value in _leftover_records(state, deleted):
+            _before_leftover_delete(state, key)
             timer_lookup = TIMER_LOOKUPS.get(key[:1])
             timer_ms, timers = (None, state.wall_timers) if timer_lookup is None else timer_lookup(state, value)
             if timer_ms is None:
@@ -342,8 +345,14 @@ def _clean_up_deleted_queues(step: ExpiryStep) -> None:
                 CLEANUP_HANDLERS[key[:1]](step, key, value)
             if step.budget <= 0:
                 return
+        _before_leftover_delete(state, deleted)
         state.txn.delete(deleted)
         state.queues.pending_cleanup.on_remove(deleted)
+
+
+def _before_leftover_delete(state: State, key: bytes) -> None:
+    for observer in state.hooks.observers:
+        observer.before_leftover_delete(key)
 
 
 def _leftover_records(state: State, deleted: bytes) -> Iterator[tuple[bytes, bytes]]:

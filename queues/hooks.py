@@ -248,6 +248,17 @@ class Feature:
         partitioned queue.
         """
 
+    # Hooks that are called only for `Hooks.observers`
+
+    def before_purge(self, queue: QueueRecord, *, deletes_queue: bool) -> None:
+        """Called before a purge or a deletion discards the messages of the queue, and before any feature has reacted."""
+
+    def before_leftover_delete(self, key: bytes) -> None:
+        """Called before a record of a purged or deleted queue is removed. The queue's key in DELETED comes last.
+
+        This is also called for the expired dedup ids and cached replies of any queue.
+        """
+
     # Hooks that run during a command only if the feature has added itself to a pending list of `Hooks`
 
     def on_flush(self) -> None:
@@ -272,7 +283,7 @@ MoveCallback = Callable[[MessagePosition, bool], None]
 class Hooks:
     """The features of one state machine, and which of them have pending work in the current command."""
 
-    __slots__ = ("by_queue", "features", "move_listeners", "pending_after_command", "pending_flush")
+    __slots__ = ("by_queue", "features", "move_listeners", "observers", "pending_after_command", "pending_flush")
 
     def __init__(self, queue_of: Callable[[int], QueueRecord | None]) -> None:
         """`queue_of` looks up a queue by its number."""
@@ -280,6 +291,9 @@ class Hooks:
         self.features: tuple[Feature, ...] = ()
         #: The features that override `on_move`.
         self.move_listeners: tuple[Feature, ...] = ()
+        #: Objects that only read the tables, and that may differ between nodes. For every queue, their `on_ack`,
+        #: `on_drop`, `before_purge` and `before_leftover_delete` are called, before the hooks of the features.
+        self.observers: tuple[Feature, ...] = ()
         #: Queue number -> the features that apply to the queue. Filled on demand.
         self.by_queue = _FeaturesByQueue(self, queue_of)
         #: Features that have requested a call of their `on_flush` hook, and of their `after_command` hook.

@@ -297,6 +297,8 @@ def _auto_ack(state: State, meta: Meta, queue: QueueRecord, selection: LeaseSele
         for message_range in ranges
     ]
     state.last_lease = LastLease(state.cluster.last_lease, ranges, blocks, reasons)
+    for observer in state.hooks.observers:
+        observer.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)
     for feature in state.hooks.by_queue[queue.number]:
         feature.on_lease_end(queue, ranges)
         feature.on_ack(meta, queue, ranges, state.cluster.last_lease, (1 << count) - 1)
@@ -356,6 +358,8 @@ def _count_slots(leases: Sequence[LeaseSlots]) -> int:
 @handles(Ack, weight=settle_weight)
 def ack(state: State, meta: Meta, command: Ack) -> tuple[Settled | Refused, list[Effect]]:
     def action(queue: QueueRecord, ranges: list[MessageRange], lease_id: int, slots: int) -> None:
+        for observer in state.hooks.observers:
+            observer.on_ack(meta, queue, ranges, lease_id, slots)
         for feature in state.hooks.by_queue[queue.number]:
             feature.on_ack(meta, queue, ranges, lease_id, slots)
         state.waiting.free(queue, *ranges)

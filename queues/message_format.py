@@ -221,6 +221,12 @@ def with_attributes(data: bytes, attributes: bytes) -> bytes:
     return _join_fields(kind, group, attributes, extension, body)
 
 
+def without_body(data: bytes) -> bytes:
+    """Return the packed message with the JSON value null as its body."""
+    _, group, attributes, extension, _ = _split_fields(data)
+    return _join_fields(JSON, group, attributes, extension, b"null")
+
+
 def with_more_attributes(blob: bytes, more: bytes) -> bytes:
     """Add attributes to the only message of a blob, and return the new blob.
 

@@ -104,7 +104,7 @@ def dead_letter(
     The caller must already have taken them out of the leased, ready or delayed state.
     """
     count = sum(message_range.count for message_range in ranges)
-    for feature in state.hooks.by_queue[queue.number]:
+    for feature in state.hooks.observers + state.hooks.by_queue[queue.number]:
         for message_range in ranges:
             feature.on_drop(meta, queue, message_range, reason, target is not None)
     if target is None:
@@ -123,7 +123,7 @@ def remove(state: State, meta: Meta, queue: QueueRecord, message_range: MessageR
 
     The caller must already have taken them out of the leased, ready or delayed state.
     """
-    for feature in state.hooks.by_queue[queue.number]:
+    for feature in state.hooks.observers + state.hooks.by_queue[queue.number]:
         feature.on_drop(meta, queue, message_range, reason, False)
     state.waiting.free(queue, message_range)
     queue.removed += message_range.count

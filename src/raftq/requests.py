@@ -48,6 +48,13 @@ Priority = Annotated[int, Meta(ge=0, le=9)]
 #: Duration of a lease. It is at least 1 ms, so that it is never rounded to 0.
 LeaseSeconds = Annotated[float, Meta(ge=0.001, le=LEASE_SECONDS_MAX)]
 DedupUntil = Literal["done", "leased"]
+#: What the archive keeps of a queue's messages: everything, everything but the bodies, or nothing.
+ArchiveMode = Literal["on", "no-bodies", "off"]
+#: How an archived message left its queue. dead: it moved to the dead-letter queue. dropped: it failed or was rejected,
+#: and there is no dead-letter queue. deleted: it was deleted by its id.
+ArchiveOutcome = Literal[
+    "acked", "dead", "dropped", "expired", "cancelled", "replaced", "deleted", "purged", "queue-deleted"
+]
 #: The outcome of a message or a batch after which a message of its `then` is sent.
 When = Literal["succeeded", "failed", "always"]
 ExpirySeconds = Annotated[float, Meta(ge=0.001, le=RETENTION_SECONDS_MAX)]
