@@ -10,12 +10,13 @@ import shutil
 import stat
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from click.core import ParameterSource
 
 from raftq import disk_errors, text_files
 from raftq.cli.backup_age import backup_warning
@@ -29,7 +30,7 @@ from raftq.cli.connection import (
 )
 from raftq.cli.name_arguments import queue_option
 from raftq.cli.node import load_config, setting_flags
-from raftq.cli.option_types import FILE_OR_STREAM, Number
+from raftq.cli.option_types import FILE_OR_STREAM, FOLDER, Number
 from raftq.cli.progress import with_byte_count
 from raftq.client.backups import copy_mode, sync_folder
 from raftq.client.body_encoding import encode_json
@@ -49,14 +50,27 @@ _HINTS = ErrorHints(unavailable="check with raftq cluster which nodes run, and n
 
 @click.command()
 @click.argument("file", type=FILE_OR_STREAM)
+@click.option(
+    "--data",
+    "folders",
+    type=FOLDER,
+    multiple=True,
+    help="Read the data folder of a stopped node instead of the running cluster. Repeat it for each node.",
+)
 @connection_options
-def backup(file: Path) -> None:
+def backup(file: Path, folders: tuple[Path, ...]) -> None:
     """Save a backup of the cluster while it runs.
 
     The first node of --url that is able to do so makes the backup, once it has caught up. To spare the leader, name a
     follower. FILE is replaced only after the new backup is complete and verified. If FILE is -, the backup goes to
     standard output, and messages to standard error.
+
+    With --data, the backup is made from the folders of stopped nodes, which are not changed. It has their log up to the
+    first command that cannot be applied, and the output says what is left out.
     """
+    if folders:
+        _backup_offline(file, folders)
+        return
     is_stream = file == _STREAM
     cluster_id, saved = (None, _backup_to_stdout()) if is_stream else _backup_to_file(file)
     state = http_probe.cluster_status(saved.url, credentials=resolve_credentials())
@@ -81,6 +95,36 @@ def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
     """
     from raftq.node import restore  # imported lazily: it loads the storage layer
 
+    with _replacing(file) as staging:
+        part = staging.with_name(f"{staging.name}.part")
+        size = lambda: part.stat().st_size if part.exists() else 0  # noqa: E731
+        saved = call_cluster(lambda client: with_byte_count(size, client.backup(staging)), hints=_HINTS)
+        head = restore.verify_backup(staging)
+    return head.cluster_id, saved
+
+
+def _backup_offline(file: Path, given: Sequence[Path]) -> None:
+    """Make a backup from the data folders of stopped nodes. Raises Fatal."""
+    # imported lazily: they load the storage layer and the state machine
+    from raftq.cli.offline_backup import print_report
+    from raftq.node import offline_backup, restore
+
+    if click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--data reads stopped nodes, and --url a running cluster: leave one of them out")
+    folders, is_stream = offline_backup.node_folders(given), file == _STREAM
+    for folder in () if is_stream else folders:
+        if file.resolve().is_relative_to(folder.resolve()):
+            raise Fatal(Exit.FILE_REFUSED, f"{file} is inside the data folder {folder}: name a file outside of it")
+    with _copying_to_stdout() if is_stream else _replacing(file) as staging:
+        saved = offline_backup.write(folders, staging)
+        restore.verify_backup(staging)
+        size = staging.stat().st_size
+    print_report(saved, None if is_stream else str(file), size)
+
+
+@contextmanager
+def _replacing(file: Path) -> Iterator[Path]:
+    """Yield a temporary path, whose file replaces `file` if the `with` block succeeds. Raises Fatal."""
     if file.exists() and not file.is_file():
         line = f"{file} is a device or a pipe, and a backup replaces FILE: name another file, or - for standard output"
         raise Fatal(Exit.FILE_REFUSED, line)
@@ -92,15 +136,21 @@ def _backup_to_file(file: Path) -> tuple[str, BackedUp]:
         with _staging_file(target) as staging:
             staging.touch()
             copy_mode(target, staging)
-            part = staging.with_name(f"{staging.name}.part")
-            size = lambda: part.stat().st_size if part.exists() else 0  # noqa: E731
-            saved = call_cluster(lambda client: with_byte_count(size, client.backup(staging)), hints=_HINTS)
-            head = restore.verify_backup(staging)
+            yield staging
             staging.replace(target)
             sync_folder(target.parent)
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, disk_errors.format_write_error(file, error)) from error
-    return head.cluster_id, saved
+
+
+@contextmanager
+def _copying_to_stdout() -> Iterator[Path]:
+    """Yield a temporary path, whose file goes to standard output if the `with` block succeeds. Raises Fatal."""
+    with _standard_output() as out, tempfile.TemporaryDirectory(prefix="raftq-backup-") as folder:
+        staging = Path(folder) / "backup"
+        yield staging
+        with staging.open("rb") as source:
+            shutil.copyfileobj(source, out)
 
 
 def _is_node_data(file: Path) -> bool:
@@ -120,11 +170,18 @@ class _CountingWriter(io.BufferedWriter):
 
 def _backup_to_stdout() -> BackedUp:
     """Stream a backup to standard output. Raises Fatal, and BrokenPipeError if the pipe's reader has exited."""
+    with _standard_output() as out:
+        return call_cluster(lambda client: with_byte_count(lambda: out.size, client.backup(out)), hints=_HINTS)
+
+
+@contextmanager
+def _standard_output() -> Iterator[_CountingWriter]:
+    """Yield standard output for a backup, and sync it at the end if it is a file."""
     if sys.stdout.isatty():
         raise Fatal(Exit.USAGE, "standard output is a terminal: add > FILE, or | and a program that takes the backup")
     try:
         with _CountingWriter(io.FileIO(sys.stdout.fileno(), "wb", closefd=False)) as out:
-            saved = call_cluster(lambda client: with_byte_count(lambda: out.size, client.backup(out)), hints=_HINTS)
+            yield out
             out.flush()
             if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
                 os.fsync(out.fileno())
@@ -132,7 +189,6 @@ def _backup_to_stdout() -> BackedUp:
         raise
     except OSError as error:
         raise Fatal(Exit.FILE_REFUSED, f"cannot write the backup to standard output: {error.strerror}") from error
-    return saved
 
 
 @contextmanager

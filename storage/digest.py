@@ -96,6 +96,17 @@ def pack_chunks(
         yield len(parts) // 2, b"".join(parts)
 
 
+def unpack_chunk(chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the (key, value) items of a chunk of `pack_chunks`."""
+    offset = 0
+    while offset < len(chunk):
+        key_bytes, value_bytes = SIZES.unpack_from(chunk, offset)
+        middle = offset + SIZES.size + key_bytes
+        key = chunk[middle - key_bytes : middle]
+        offset = middle + value_bytes
+        yield key, chunk[middle:offset]
+
+
 def first_key(chunk: bytes) -> bytes:
     """Return the key of the first item in a chunk."""
     key_bytes, _value_bytes = SIZES.unpack_from(chunk)

@@ -288,22 +288,12 @@ def _fill_some(
     """Load about `_SYNC_BYTES` of chunks into `txn`. Return False after the last chunk."""
     filled = 0
     for _count, chunk in chunks:
-        records.add(txn, _items(chunk), append=True)
+        records.add(txn, digest.unpack_chunk(chunk), append=True)
         filled += len(chunk)
         on_chunk()
         if filled >= _SYNC_BYTES:
             return True
     return False
-
-
-def _items(chunk: bytes) -> Iterator[tuple[bytes, bytes]]:
-    offset = 0
-    while offset < len(chunk):
-        key_bytes, value_bytes = digest.SIZES.unpack_from(chunk, offset)
-        middle = offset + digest.SIZES.size + key_bytes
-        key = chunk[middle - key_bytes : middle]
-        offset = middle + value_bytes
-        yield key, chunk[middle:offset]
 
 
 class _SnapshotReader:

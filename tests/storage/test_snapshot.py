@@ -359,8 +359,8 @@ def test_a_load_that_fails_leaves_nothing(path: Path) -> None:
 
 def test_wrongly_loaded_tables_are_detected(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The loaded data is read again from LMDB."""
-    items = snapshot._items
-    monkeypatch.setattr(snapshot, "_items", lambda chunk: [*list(items(chunk))[:-1], (b"key999", b"")])
+    items = digest.unpack_chunk
+    monkeypatch.setattr(digest, "unpack_chunk", lambda chunk: [*list(items(chunk))[:-1], (b"key999", b"")])
     with pytest.raises(EnvironmentDamaged, match="the loaded tables have the digest"):
         snapshot.load(path, path.with_name("loaded"))
     assert not path.with_name("loaded").exists()

@@ -1,0 +1,146 @@
+"""Applies log entries to a working copy of a stopped node's tables, for `offline_backup`.
+
+The replay ends at the first entry that the state machine cannot apply. Invariant: the working copy on disk never has
+an effect of a command that raised, or of any later command.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing
+from typing import Final, NamedTuple
+
+from raftq.queues.replicated_machine import QueueMachine
+from raftq.replication import commands, entries
+from raftq.replication.commands import Retry, UnknownCommand
+from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
+from raftq.replication.raft.metadata_keys import CLOCKS
+from raftq.replication.state_machine import Meta
+from raftq.storage import checkpoint
+from raftq.storage.checkpoint import Checkpoint
+from raftq.storage.database import Database, u64
+from raftq.storage.errors import StorageError
+from raftq.storage.write_overlay import Overlay
+
+#: An entry of the log: (content, index, term).
+Entry = tuple[bytes, int, int]
+
+#: From this machine version on, every member responds to a command only after its whole entry was applied.
+_REPLIES_AFTER_ENTRY_VERSION: Final = 13
+#: The changes in memory are written to the working copy when they reach this size.
+_PENDING_BYTES_MAX: Final = 32 * 1024 * 1024
+
+
+class FailedEntry(NamedTuple):
+    """The entry at which the state machine raised an exception."""
+
+    index: int
+    #: The name of the exception's class. Its text is left out, because it may contain data of users.
+    error: str
+    #: Number of the entry's commands, and how many of them, from the first on, are in the working copy.
+    commands: int
+    kept: int
+    #: Number of commands that were left out although a node may have responded to them.
+    maybe_acknowledged: int
+
+
+class _Raised(Exception):
+    """The command at `position` of the entry has raised. After the last command, `end_entry` has."""
+
+    def __init__(self, entry: Entry, position: int, version: int) -> None:
+        self.entry, self.position, self.version = entry, position, version
+
+
+class Replay:
+    def __init__(self, database: Database, read_log: Callable[[int], Iterator[Entry]], voided: Sequence[range]) -> None:
+        """`read_log` yields the entries from an index on. The commands of the entries in `voided` are skipped."""
+        self._database, self._read_log, self._voided = database, read_log, voided
+
+    def run(self) -> FailedEntry | None:
+        """Apply all entries after the working copy's last one. Return the entry that ended the replay, if any.
+
+        Raises UnknownCommand, StorageError and MemoryError, which say nothing about the entry.
+        """
+        while (raised := self._attempt(self._unapplied())) is not None:
+            index = raised.entry[1]
+            if (earlier := self._attempt(self._unapplied(below=index))) is not None:
+                raise earlier
+            # Like a node, try the entry once more with a new state machine, whose caches are empty.
+            if (raised := self._attempt([raised.entry])) is not None:
+                return self._keep_acknowledged(raised)
+        return None
+
+    def _unapplied(self, below: int | None = None) -> Iterator[Entry]:
+        for entry in self._read_log(self._database.applied() + 1):
+            if entry[1] == below:
+                return
+            yield entry
+
+    def _keep_acknowledged(self, raised: _Raised) -> FailedEntry:
+        """Apply the commands of a failed entry that come before the failure, since releases up to 0.4.0 responded to
+        each command before they applied the next.
+
+        If `end_entry` raises for these commands, bisect for the longest prefix for which it does not.
+        """
+        content, index, term = raised.entry
+        clocks, encoded = entries.decode(content, 1)
+        answered = raised.position if raised.version < _REPLIES_AFTER_ENTRY_VERSION else 0
+
+        def prefix(count: int) -> list[Entry]:
+            return [(entries.encode(clocks, [bytes(data) for data in encoded[:count]], REGULAR), index, term)]
+
+        kept, too_many, count = 0, answered + 1, answered
+        while count > kept:
+            if self._attempt(prefix(count), saves=False) is None:
+                kept = count
+            else:
+                too_many = count
+            count = (kept + too_many) // 2
+        if kept and (again := self._attempt(prefix(kept))) is not None:
+            raise again
+        return FailedEntry(index, type(raised.__cause__).__name__, len(encoded), kept, answered - kept)
+
+    def _attempt(self, log: Iterable[Entry], *, saves: bool = True) -> _Raised | None:
+        """Apply the entries with a new state machine. After a failure, some earlier entries may be unsaved too."""
+        with closing(Overlay(self._database)) as overlay:
+            machine, values = QueueMachine(overlay), dict[str, bytes]()
+            for entry in log:
+                content, index, term = entry
+                if content[:1] == REGULAR:
+                    values["clocks"] = CLOCKS.pack(*entries.clocks(content, 1))
+                    try:
+                        if not any(index in skipped for skipped in self._voided):
+                            _apply(machine, entry)
+                    except _Raised as raised:
+                        return raised
+                elif content != NO_OP and content[:1] != CONFIGURATION:
+                    raise UnknownCommand(f"entry {index} is of kind {content[:1]!r}")
+                values |= {"applied": u64(index), "applied_term": u64(term)}
+                if saves and overlay.pending_bytes >= _PENDING_BYTES_MAX:
+                    self._save(overlay, values)
+            if saves:
+                self._save(overlay, values)
+        return None
+
+    def _save(self, overlay: Overlay, values: dict[str, bytes]) -> None:
+        checkpoint.write(self._database, Checkpoint(values, overlay.begin_flush()))
+        overlay.end_flush()
+
+
+def _apply(machine: QueueMachine, entry: Entry) -> None:
+    content, index, term = entry
+    clocks, encoded = entries.decode(content, 1)
+    meta, position, version = Meta(index, 0, term, *clocks), 0, machine.version
+    try:
+        for data in encoded:
+            meta.position = position
+            if data[1] not in commands.TAGS:
+                machine.apply(meta, machine.decode(data), asked=False)
+            elif not isinstance(control := commands.decode(data), Retry):
+                machine.control(meta, control)
+            position += 1
+        machine.end_entry(meta)
+    except (UnknownCommand, StorageError, MemoryError):
+        raise
+    except Exception as error:
+        raise _Raised(entry, position, version) from error
