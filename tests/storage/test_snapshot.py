@@ -29,7 +29,7 @@ from raftq.replication.state_machine import Meta
 from raftq.storage import snapshot
 from raftq.storage.checksums import add_checksum
 from raftq.storage.database import Database, u64
-from raftq.storage.digest import digest
+from raftq.storage.digest import digest, unpack_chunk
 from raftq.storage.environment import BOUNDARY, Environment
 from raftq.storage.errors import EnvironmentBusy, EnvironmentDamaged, EnvironmentUnusable, StorageFailed, StorageFull
 from raftq.storage.snapshot import SnapshotDamaged, SnapshotForeign, SnapshotHead
@@ -359,8 +359,8 @@ def test_a_load_that_fails_leaves_nothing(path: Path) -> None:
 
 def test_wrongly_loaded_tables_are_detected(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The loaded data is read again from LMDB."""
-    items = digest.unpack_chunk
-    monkeypatch.setattr(digest, "unpack_chunk", lambda chunk: [*list(items(chunk))[:-1], (b"key999", b"")])
+    items = unpack_chunk
+    monkeypatch.setattr("raftq.storage.digest.unpack_chunk", lambda chunk: [*list(items(chunk))[:-1], (b"key999", b"")])
     with pytest.raises(EnvironmentDamaged, match="the loaded tables have the digest"):
         snapshot.load(path, path.with_name("loaded"))
     assert not path.with_name("loaded").exists()
