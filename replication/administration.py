@@ -1,4 +1,4 @@
-"""Administrative operations on the cluster: leadership transfer, membership changes, and state digests.
+"""Administrative operations on the cluster: leadership transfer, membership changes, digests, and voiding.
 
 Any node accepts them. A follower forwards them to the leader by RPC, and the leader checks the client's token again.
 """
@@ -6,7 +6,8 @@ Any node accepts them. A follower forwards them to the leader by RPC, and the le
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,12 +19,17 @@ from raftq.replication.members.member_changes import Change
 from raftq.replication.members.members import Members
 from raftq.replication.raft import membership
 from raftq.replication.raft.leadership_transfer import LeadershipTransfer
+from raftq.replication.raft.membership import Configuration
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica import NotLeader, Token
 
 #: Time allowed for another node to respond to an RPC, on top of the time that the operation itself may take.
 RPC_TIMEOUT_SECONDS = 10.0
+
+
+def _without(node: str, current: Configuration, live: list[str]) -> Configuration:
+    return membership.remove_member(current, node, live)
 
 
 class Administration:
@@ -76,6 +82,18 @@ class Administration:
             index = (await self._applier.propose(TakeDigest())).index
         return index, await self._applier.digests.gather(index, list(self._raft.configuration.members), within)
 
+    async def void(self, index: int, without: Sequence[str] = (), *, token: Token | None = None) -> int:
+        if self._applier.can_forward():
+            return int(await self._call_leader("void", [index, list(without)], token))
+        self._applier.check_leading(even_if_halted=True)
+        decisions = self._applier.decisions
+        decisions.check_request(index, without)
+        for node in without:
+            if node in self._raft.configuration.members:
+                await self._change_members(partial(_without, node), even_if_halted=True)
+        self._schedule()
+        return await decisions.void_on_request(index, without, RPC_TIMEOUT_SECONDS)
+
     async def call_peer(self, node: str, name: str, data: bytes, within: float = RPC_TIMEOUT_SECONDS) -> bytes:
         if not self._members.supports_forwarding(node):
             raise NotLeader(None)
@@ -91,8 +109,8 @@ class Administration:
         if node == self._raft.id and len(self._raft.voters) > 1:
             raise NotLeader(await self.transfer())
 
-    async def _change_members(self, change: Change) -> int:
-        self._applier.check_leading()
+    async def _change_members(self, change: Change, *, even_if_halted: bool = False) -> int:
+        self._applier.check_leading(even_if_halted=even_if_halted)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._applier.changes.request(change, future)
         self._schedule()
@@ -119,10 +137,11 @@ class Administration:
     async def _handle_call(self, call: PeerMessage) -> bytes:
         """Handle an RPC from another node. Names other than the administrative operations go to `on_call`."""
         name, data = call["name"], call["data"]
-        if name not in ("transfer", "add", "remove", "digest"):
+        if name not in ("transfer", "add", "remove", "digest", "void"):
             return await self._on_call(name, data)
-        self._applier.check_leading()
-        await self._applier.read()  # linearizable read, in case the client's token was just revoked
+        self._applier.check_leading(even_if_halted=name in ("void", "transfer"))
+        if self._applier.halts.active is None:
+            await self._applier.read()  # linearizable read, in case the client's token was just revoked
         sender = self._applier.forward_handler.sender(call["token"], call["digest"])
         self._applier.machine.admit(None, sender, None)
         return msgspec.msgpack.encode(await self._dispatch(name, msgspec.msgpack.decode(data)))
@@ -130,6 +149,8 @@ class Administration:
     async def _dispatch(self, name: str, arguments: Any, token: Token | None = None) -> Any:
         if name == "transfer":
             return await self.transfer(arguments, token=token)
+        if name == "void":
+            return await self.void(*arguments, token=token)
         if name == "add":
             node, peer_address, replaces = arguments
             return await self.add(node, peer_address, replaces=replaces, token=token)

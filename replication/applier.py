@@ -13,11 +13,15 @@ from typing import Any, Generic
 from raftq.replication import commands, entries, replica
 from raftq.replication.checkpoints import Checkpoints
 from raftq.replication.clock_and_io_providers import Dependencies
-from raftq.replication.commands import SetVersion, TakeDigest, UnknownCommand
+from raftq.replication.commands import Retry, SetVersion, TakeDigest, UnknownCommand, Void
 from raftq.replication.disk_space import DiskSpace
 from raftq.replication.entries import Clocks
 from raftq.replication.forwarding.follower_side import Forwarder
 from raftq.replication.forwarding.leader_side import ForwardHandler
+from raftq.replication.halts.decisions import Decisions
+from raftq.replication.halts.failures import NODE_FAULTS, EntryFailed
+from raftq.replication.halts.halt_state import Halts
+from raftq.replication.halts.promises import read_entries
 from raftq.replication.leader_tasks import LeaderTasks
 from raftq.replication.members.member_changes import MemberChanges
 from raftq.replication.members.members import Members
@@ -28,13 +32,16 @@ from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
 from raftq.replication.raft.raft import Raft
 from raftq.replication.raft.read_index import PendingReads, ReadIndexRequest
 from raftq.replication.raft.state_digests import Digests
-from raftq.replication.replica import Committed, NotLeader, Stopping, Token, TooLarge, View
+from raftq.replication.replica import Committed, Halted, NotLeader, ReplicaError, Stopping, Token, TooLarge, View
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import DetailedReply, Meta, NextEntry, StateMachine, Tables
 from raftq.storage.database import from_u64, u64
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
+
+#: Minimum time between two digests that are taken because an entry has failed once.
+_DIGEST_PAUSE_SECONDS = 60.0
 
 
 class Applier(Generic[View]):
@@ -51,8 +58,12 @@ class Applier(Generic[View]):
         *,
         schedule: Callable[[], None],
         fail: Callable[[BaseException], None],
+        on_halt: Callable[[], None],
     ) -> None:
-        """`schedule` wakes the replication loop. `fail` shuts the node down with a fatal error."""
+        """`schedule` wakes the replication loop. `fail` shuts the node down with a fatal error. `on_halt` is called
+        when the node halts or resumes, and after a rollback.
+        """
+        self._on_halt = on_halt
         self._config, self._environment, self._new_machine = config, environment, new_machine
         self._raft, self._members, self._clock, self._disks = raft, members, clock, disks
         self._dependencies, self._monotonic = dependencies, dependencies.monotonic
@@ -62,6 +73,8 @@ class Applier(Generic[View]):
         self.open()
         self.proposals = Proposals(config, dependencies.monotonic, self.stages, schedule)
         self.leader_tasks = LeaderTasks(config, dependencies.monotonic, disks, self.proposals)
+        self.halts = Halts(config, environment.log.named, raft, members.peers, schedule, self._on_halt_change)
+        self.decisions = Decisions(raft, self.halts, self.wall_ms)
         self.reads = PendingReads()
         self.changes = MemberChanges(raft, members, config.members_pause)
         self.forward_handler = ForwardHandler(
@@ -72,6 +85,7 @@ class Applier(Generic[View]):
         self.leading_term: int | None = None
         #: The highest state machine version that this leader has proposed in its current term.
         self._proposed_version = 0
+        self._next_digest_at = float("-inf")
         self.stopping = False
 
     # Opening, closing and checkpointing the tables
@@ -109,6 +123,8 @@ class Applier(Generic[View]):
         Call this only when the whole log, and so every applied entry, is on disk.
         """
         raft = self._raft
+        if self.halts.dirty:
+            return  # the log must record a voided range before the tables have skipped it
         if self.checkpoints.is_due(raft.applied_index, immediately=self.digests.due is not None):
             values = {"clocks": metadata_keys.CLOCKS.pack(*self._clocks), "applied_term": u64(self._applied_term)}
             if raft.memberships.dirty:
@@ -160,19 +176,32 @@ class Applier(Generic[View]):
         encoded, machine = commands.encode(command), self.machine
         if len(encoded) > replica.COMMAND_BYTES_MAX:
             raise TooLarge.of(encoded)
+        if self.halts.active is not None:
+            raise Halted(self.halts.active.index)
+        try:
+            weight = machine.weight_of(command) if self.has_tables else 1
+        except Exception as error:
+            raise self.proposals.errors.record("weight_of", error) from None
         if self.leading_term is None or self.stopping:
             if not self.can_forward():
                 self.check_leading()  # raises NotLeader or Stopping
-            return self.forwarder.propose(encoded, machine.weight_of(command) if self.has_tables else 1, client, token)
+            return self.forwarder.propose(encoded, weight, client, token)
         disk_error = (
             self._disks.refusal(len(encoded), self.proposals.waiting_bytes) if self._disks.almost_full else None
         )
-        append_guard = machine.admit(command, None, disk_error)
+        try:
+            append_guard = machine.admit(command, None, disk_error)
+        except ReplicaError:
+            raise
+        except Exception as error:
+            raise self.proposals.errors.record("admit", error) from None
         future: asyncio.Future[Committed] = asyncio.get_running_loop().create_future()
-        self.proposals.add(encoded, machine.weight_of(command), LocalProposal(command, future), client, append_guard)
+        self.proposals.add(encoded, weight, LocalProposal(command, future), client, append_guard)
         return future
 
     def read(self) -> asyncio.Future[View]:
+        if self.halts.active is not None:
+            raise Halted(self.halts.active.index)
         if self.can_forward():
             return self.forwarder.read()
         self.check_leading()
@@ -187,16 +216,20 @@ class Applier(Generic[View]):
         return self.machine.view()
 
     def accepts_commands(self) -> bool:
+        if self.halts.active is not None:
+            return False
         return self.leading_term is not None or (self.can_forward() and self.forwarder.leader() is not None)
 
     def can_forward(self) -> bool:
         return not self._raft.is_leader and not self.stopping
 
-    def check_leading(self) -> None:
+    def check_leading(self, *, even_if_halted: bool = False) -> None:
         if self.stopping:
             raise Stopping("the node is shutting down")
         if not self._raft.is_leader or self.leading_term is None:
             raise NotLeader(self._other_leader())
+        if self.halts.active is not None and not even_if_halted:
+            raise Halted(self.halts.active.index)
 
     def _other_leader(self) -> str | None:
         """Return the leader to redirect clients to.
@@ -211,6 +244,7 @@ class Applier(Generic[View]):
     def on_elected(self) -> None:
         """Start accepting commands as the leader of the current term."""
         self.leading_term = self._raft.term
+        self.decisions.on_elected()
         self.leader_tasks.poll_soon(self._monotonic())
         self._clock.on_elected(self._last_clocks(), self._raft.majority())
         self.switch_version()
@@ -222,7 +256,7 @@ class Applier(Generic[View]):
 
     def switch_version(self) -> None:
         """Leader: propose the newest state machine version that every member supports, if that is an upgrade."""
-        if self.leading_term is not None:
+        if self.leading_term is not None and self.halts.active is None:
             version = self._members.machine_version()
             if version is not None and version > max(self.machine.version, self._proposed_version):
                 self._proposed_version = version
@@ -234,6 +268,8 @@ class Applier(Generic[View]):
         `round_before` is the number of the last heartbeat round before this iteration of the replication loop.
         """
         raft = self._raft
+        if (self.halts.active or self.halts.reports) and self.leading_term is not None:
+            self.decisions.decide(self._clock)
         if self.forward_handler.deferred:
             self.forward_handler.admit(self.machine)
         if self._monotonic() >= self.leader_tasks.next_poll_at:
@@ -250,7 +286,7 @@ class Applier(Generic[View]):
 
     def _entry_clocks(self) -> Clocks | None:
         """Return the timestamps for a new log entry, or None while this node may not append one."""
-        return self._clock.now() if self._raft.accepts_proposals else None
+        return self._clock.now() if self._raft.accepts_proposals and self.halts.active is None else None
 
     def _append_entry(self, clocks: Clocks) -> None:
         """Append all waiting commands as ONE log entry (group commit), and send it to the followers."""
@@ -307,8 +343,12 @@ class Applier(Generic[View]):
         """Apply the entries up to index `committed`, each exactly once, and deliver the replies to the
         waiting clients.
         """
-        raft = self._raft
-        if raft.applied_index == committed:
+        raft, halts = self._raft, self.halts
+        # Apply only entries that are on this node's disk. After a restart, the log then tells which entries the node
+        # may have applied, which a promise depends on.
+        if committed > raft.journal.durable_index:
+            committed = raft.journal.durable_index
+        if raft.applied_index >= committed:
             return
         budget = self._config.apply_bytes
         before_index, began = raft.applied_index, self._monotonic()
@@ -318,10 +358,16 @@ class Applier(Generic[View]):
             if budget < 0:
                 asyncio.get_running_loop().call_later(0, self._schedule)
                 break
+            if raft.applied_index + 1 == halts.barrier and not self._pass_barrier(committed):
+                break
             for command, index, term in raft.journal.entries(raft.applied_index + 1, 256 * 1024, 256):
-                if index > committed or self.digests.due or budget < 0:
+                if index > committed or self.digests.due or budget < 0 or index == halts.barrier:
                     break
-                self.apply_entry(command, index, term)
+                try:
+                    self.apply_entry(command, index, term)
+                except EntryFailed as failure:
+                    if not self._try_again(failure, command, term):
+                        break
                 replaced = raft.applied_to(index)
                 self._applied_term = term
                 budget = -1 if self._monotonic() > until else budget - len(command)
@@ -332,32 +378,59 @@ class Applier(Generic[View]):
             if raft.is_leader:
                 self.leader_tasks.poll_soon(ended)
             self.stages.applied.observe(ended - began)
-        self.changes.on_applied(raft.applied_index)
+        self.changes.on_applied(raft.applied_index if halts.active is None else committed)
         self.forward_handler.outcomes.send()
 
     def apply_entry(self, command: bytes, index: int, term: int) -> None:
+        """Apply one entry, and only then deliver its replies. Raises EntryFailed, after which `_roll_back` is due."""
         if command[:1] != REGULAR:
             if command != NO_OP and command[:1] != CONFIGURATION:
                 raise UnknownCommand(f"{UnknownCommand.__doc__} (entry {index} is of kind {command[:1]!r})")
             return
-        self._clocks, encoded = entries.decode(command, 1)
-        meta, machine = Meta(index, 0, term, *self._clocks), self.machine
-        waiters = self._waiters(index, term)
-        for position, data in enumerate(encoded):
-            meta.position = position
-            waiter = waiters.get(position)
-            if data[1] in commands.TAGS:
-                control = commands.decode(data)
-                if type(control) is TakeDigest:
-                    self.digests.request(index)
-                reply = machine.control(meta, control)
-            else:
-                decoded = waiter.command if isinstance(waiter, LocalProposal) else machine.decode(data)
-                reply = machine.apply(meta, decoded, asked=waiter is not None)
-            if waiter is not None:
-                self._deliver_reply(meta, reply, waiter)
-        machine.end_entry(meta)
+        clocks, encoded = entries.decode(command, 1)
+        meta, waiters = Meta(index, 0, term, *clocks), self._waiters(index, term)
+        replies, takes_digest = self._run_commands(meta, encoded, waiters)
+        self._clocks = clocks
+        if takes_digest:
+            self.digests.request(index)
+        if waiters:
+            for meta.position, reply in enumerate(replies):
+                if meta.position in waiters:
+                    self._deliver_reply(meta, reply, waiters[meta.position])
         self.proposals.on_applied(index, term)
+
+    def _run_commands(
+        self, meta: Meta, encoded: list[memoryview], waiters: Mapping[int, Waiter | int]
+    ) -> tuple[list[Any], bool]:
+        """Pass the commands of an entry to the state machine, and end the entry. Raises EntryFailed.
+
+        Return the replies, and whether one of the commands asks for a digest.
+        """
+        machine, takes_digest = self.machine, False
+        replies: list[Any] = []
+        decoded: Any = None
+        try:
+            for meta.position, data in enumerate(encoded):
+                decoded = None
+                if data[1] in commands.TAGS:
+                    decoded = commands.decode(data)
+                    if type(decoded) is Retry:
+                        return [], False
+                    if type(decoded) is Void:
+                        self.halts.check_skipped(decoded.index, meta.index)
+                    takes_digest |= type(decoded) is TakeDigest
+                    replies.append(machine.control(meta, decoded))
+                else:
+                    waiter = waiters[meta.position] if meta.position in waiters else None  # noqa: SIM401 - is faster
+                    decoded = waiter.command if isinstance(waiter, LocalProposal) else machine.decode(data)
+                    replies.append(machine.apply(meta, decoded, asked=waiter is not None))
+            decoded = None
+            machine.end_entry(meta)
+        except NODE_FAULTS:
+            raise
+        except Exception as error:
+            raise EntryFailed(machine, meta, decoded, error) from None
+        return replies, takes_digest
 
     def _waiters(self, index: int, term: int) -> Mapping[int, Waiter | int]:
         """Return who waits for the replies to the commands of this entry, by each command's position in the entry.
@@ -394,3 +467,82 @@ class Applier(Generic[View]):
         if self.reads.in_flight:
             self.reads.complete(self._raft.confirmed_round(), self._raft.applied_index, self.machine.view)
         self.forwarder.complete_reads(self.machine.view)
+
+    # Entries that raise an exception. `halts` has the protocol.
+
+    def _try_again(self, failure: EntryFailed, command: bytes, term: int) -> bool:
+        """Roll back, and apply the failed entry once more with no client waiting. If it fails again, halt.
+
+        Return whether the entry is applied.
+        """
+        self.proposals.errors.counts["apply"] += 1
+        self._abandon_requests(failure.index)
+        self._roll_back()
+        try:
+            self.apply_entry(command, failure.index, term)
+        except EntryFailed as second:
+            self._roll_back()
+            self.halts.halt(second, self.machine)
+            return False
+        self.halts.on_second_attempt_passed(failure, self.machine)
+        return True
+
+    def _abandon_requests(self, index: int) -> None:
+        """Fail all pending requests, because no reply is delivered from the entry `index`, and it may be voided."""
+        reason = f"log entry {index} raised an exception"
+        self._proposed_version = 0
+        self.leader_tasks.reset()
+        self.proposals.fail_appended(reason)
+        self.refuse_pending()
+        self.forwarder.fail_all(reason)
+
+    def _roll_back(self) -> None:
+        """Replace the state machine with a new one that has the state after the last applied entry.
+
+        If an entry fails that has passed before, EntryFailed shuts the node down: its clients may have had replies.
+        """
+        self.overlay.discard()
+        self.machine = self._new_machine(self.overlay)
+        self.machine.mute(muted=True)
+        first = self.checkpoints.last_begun + 1
+        for command, index, term in read_entries(self._raft.journal, first, self._raft.applied_index):
+            if command[:1] == REGULAR and not self.halts.is_voided(index):
+                clocks, encoded = entries.decode(command, 1)
+                self._run_commands(Meta(index, 0, term, *clocks), encoded, {})
+        self.machine.mute(muted=False)
+
+    def _pass_barrier(self, committed: int) -> bool:
+        """Skip the voided entries, if the next entry is one. Return False if the node stays halted before it."""
+        raft = self._raft
+        next_index = self.halts.resume_at(committed, self.machine)
+        if next_index is None:
+            return False
+        if next_index > raft.applied_index + 1:
+            self._applied_term = raft.journal.entries(next_index - 1, 0, 1)[0][2]
+            if (replaced := raft.applied_to(next_index - 1)) is not None:
+                self._members.self_fencing.check_removed(replaced)
+        return True
+
+    def check_halts(self) -> None:
+        """Do the periodic work of `halts`, and ask the leader for a digest if an entry has failed only once."""
+        self.halts.tick(self.wall_ms())
+        if self.halts.wants_digest and (leader := self._raft.leader) is not None:
+            self.halts.wants_digest = False
+            if leader == self._raft.id:
+                self.on_digest_asked()
+            else:
+                self._members.peers.send([leader], {"type": "digest_asked"})
+
+    def on_digest_asked(self) -> None:
+        now = self._monotonic()
+        if self.leading_term is not None and now >= self._next_digest_at:
+            self._next_digest_at = now + _DIGEST_PAUSE_SECONDS
+            self.leader_tasks.propose(TakeDigest(), weight=1)
+
+    def _on_halt_change(self) -> None:
+        if self.halts.active is not None:
+            self._abandon_requests(self.halts.active.index)
+        elif self.leading_term is not None:
+            self.leader_tasks.poll_soon(self._monotonic())
+            self.switch_version()  # the `SetVersion` of this leader may be among the voided commands
+        self._on_halt()

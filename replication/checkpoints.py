@@ -67,6 +67,11 @@ class Checkpoints:
         return self._monotonic() - self._started_at >= self._config.checkpoint_pause
 
     @property
+    def last_begun(self) -> int:
+        """The last log entry whose changes are in LMDB, or in the checkpoint that is being written."""
+        return self.index if self._running_index is None else self._running_index
+
+    @property
     def is_backlogged(self) -> bool:
         """Whether applying must pause until the running checkpoint finishes, because too many changes are buffered
         (backpressure).

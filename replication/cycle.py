@@ -87,17 +87,19 @@ class Cycle(Generic[View]):
         on_fatal: Callable[[BaseException], None] = lambda _error: None,
         on_notification: Callable[[str, PeerMessage], None] = lambda _node, _message: None,
         on_call: Callable[[str, bytes], Awaitable[bytes]] = _refuse_unknown_call,
+        on_halt: Callable[[], None] = lambda: None,
         dependencies: Dependencies = REAL,
     ) -> None:
         """Create a replica on the opened data folder `environment`. Raises Fenced if that folder is excluded from the
         cluster.
 
-        - `state_machine` is called with the tables at startup, and again after each installed snapshot.
+        - `state_machine` is called with the tables at startup, and again after each snapshot and rollback.
         - `on_role` is called with (role, leader, term) when any of them changes.
         - `on_fatal` is called once, with the error that shuts the node down.
         - `on_notification` receives the messages that other nodes send with `notify`. It also receives `disconnected`
           when a node is gone, and `missed` when notifications may have been lost or a snapshot has skipped entries.
         - `on_call` handles the RPCs that other nodes send with `call_peer`.
+        - `on_halt` is called when the node halts or resumes (see `halts`), and after a rollback.
         """
         if reason := environment.log.named.get(metadata_keys.FENCED):
             raise Fenced(reason.decode())
@@ -160,6 +162,7 @@ class Cycle(Generic[View]):
             dependencies,
             schedule=self._schedule,
             fail=self.fail,
+            on_halt=on_halt,
         )
         self._administration = administration = Administration(
             applier, raft, members, self._leadership, self._schedule, on_call
@@ -169,7 +172,8 @@ class Cycle(Generic[View]):
         self.accepts_commands, self.wall_ms, self.ahead_ms = applier.accepts_commands, applier.wall_ms, applier.ahead_ms
         self.transfer, self.add, self.remove = administration.transfer, administration.add, administration.remove
         self.digest, self.call_peer = administration.digest, administration.call_peer
-        self.stages = applier.stages
+        self.void = administration.void
+        self.stages, self.machine_errors = applier.stages, applier.proposals.errors.counts
         #: Messages from peers, buffered for the next iteration of the replication loop, because Raft may not process
         #: messages while the log is being written.
         self._inbox: list[tuple[str, PeerMessage]] = []
@@ -202,7 +206,7 @@ class Cycle(Generic[View]):
                 # Apply first, so that new commands are checked against the newest state.
                 applier.apply(raft.commit_index)
                 applier.append_pending(round_before)
-            ready = raft.ready(write=self._roster.dirty)
+            ready = raft.ready(write=self._roster.dirty or applier.halts.dirty)
             self._send(ready.messages)
             if ready.record is not None:
                 self._write_record(ready.record, ready.after_sync)
@@ -256,6 +260,7 @@ class Cycle(Generic[View]):
             applier.has_tables = not self._closed
             raft.on_snapshot_installed(self._new_journal(), head.index, self._stored_configuration())
             self._write_started_at = None
+            applier.halts.on_snapshot_installed()
             applier.forwarder.fail_all()
             self._on_notification(raft.id, {"type": "missed"})
             _log.info("snapshot installed", index=head.index, term=head.term)
@@ -339,7 +344,11 @@ class Cycle(Generic[View]):
             elif kind == "connected":
                 raft.connected(node)
                 applier.switch_version()
+                applier.halts.announce()
+            elif kind == "halt":
+                applier.halts.on_report(node, message)
             elif kind == "disconnected":
+                applier.halts.on_disconnected(node)
                 self._disks.on_disconnected(node)
                 self._administration.rpc.on_connection_lost(node)
                 self._on_notification(node, message)
@@ -348,6 +357,8 @@ class Cycle(Generic[View]):
             elif kind == "digest":
                 if node in raft.configuration.members:
                     applier.digests.record(node, message["index"], message["digest"])
+            elif kind == "digest_asked":
+                applier.on_digest_asked()
             elif kind == "index_asked":
                 applier.on_read_index_request(node, message["number"])
             elif kind == "roster":
@@ -400,6 +411,8 @@ class Cycle(Generic[View]):
         if self._roster.dirty or (self._roster.changed and self._save_roster):
             self._save_roster = False
             record.named[metadata_keys.ROSTER] = self._roster.encode()
+        if self._applier.halts.dirty:
+            self._applier.halts.add_to(record)
         self._write_started_at = self._monotonic()
         self._slow_disk.on_write_start(self._write_started_at)
         self.writer.submit(record, self._on_writer_done)
@@ -434,6 +447,8 @@ class Cycle(Generic[View]):
                 raft.discount_write_time(elapsed)
             raft.on_synced()
             self._send(self._after_sync)
+            if self._applier.halts.is_saving:
+                self._applier.halts.on_synced()
             self._applier.checkpoint()
             if self._disks.due(now):
                 self._poll_disk()
@@ -475,7 +490,7 @@ class Cycle(Generic[View]):
         self._raft.update_compactable()
         self._snapshots.tick(now)
         if self._raft.is_leader:
-            self._applier.changes.advance(now)
+            self._applier.changes.advance(now, automatic=self._applier.halts.active is None)
             self._applier.forward_handler.outcomes.check_timeouts()
         if self._health.due():
             self._check_health()
@@ -489,6 +504,7 @@ class Cycle(Generic[View]):
         raft, applier = self._raft, self._applier
         self._save_roster = True
         applier.forwarder.tick()
+        applier.check_halts()
         applier.switch_version()
         ahead_ms, far_off = applier.ahead_ms(), self._clock.is_skewed
         raft.may_lead = not far_off and not applier.stopping

@@ -18,6 +18,8 @@ from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import StateMachine
 
 NEVER = float("inf")
+#: Pause before the state machine is polled again after it has raised an exception.
+_RETRY_SECONDS = 0.5
 
 
 class LeaderTasks:
@@ -47,9 +49,16 @@ class LeaderTasks:
         self.next_poll_at = NEVER
         if self._in_flight:
             return
-        due = machine.due(clocks, has_room=not self._disks.low_nodes())
-        for command in due.commands:
-            self.propose(command, machine.weight_of(command))
+        method = "due"
+        try:
+            due = machine.due(clocks, has_room=not self._disks.low_nodes())
+            method = "weight_of"
+            for command in due.commands:
+                self.propose(command, machine.weight_of(command))
+        except Exception as error:
+            self._proposals.errors.record(method, error)
+            self.next_poll_at = now + _RETRY_SECONDS
+            return
         if not self._in_flight:
             self.next_poll_at = min(
                 _to_monotonic(now, due.lease_ms, clocks.lease_ms),

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable
 from itertools import chain
 from typing import Any, NamedTuple
 
+from raftq.replication.halts.failures import MachineErrors
 from raftq.replication.raft.proposal_batching import ProposalBatcher
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
@@ -94,7 +95,7 @@ class _EntryBuilder:
         self.waiters: list[Waiter] = []
         #: Commands that the state machine's last check before the append (`AppendGuard`) has refused, each with its
         #: error.
-        self.failed: list[tuple[_Proposal, ReplicaError]] = []
+        self.failed: list[tuple[_Proposal, Exception]] = []
         self.bytes = self.weight = 0
         self.first_proposed_at = float("inf")
         #: True if the next command did not fit into the entry.
@@ -122,7 +123,7 @@ class _EntryBuilder:
                 if append_guard is not None and not append_guard(self._next):
                     self.deferred = True
                     break
-            except ReplicaError as error:
+            except Exception as error:
                 self.failed.append((proposals.popleft(), error))
                 queue.bytes -= len(encoded)
                 continue
@@ -149,6 +150,7 @@ class Proposals:
     ) -> None:
         """`clock` returns monotonic seconds. `schedule` is called when a log entry should be built."""
         self._config, self._clock, self._stages = config, clock, stages
+        self.errors = MachineErrors()
         #: Client -> its non-empty queue of commands. The first one has the next round-robin turn.
         self._queues: dict[str, _ClientQueue] = {}
         self._queued = self._queued_bytes = 0
@@ -252,7 +254,9 @@ class Proposals:
         for proposal, error in builder.failed:
             self._queued -= 1
             self._queued_bytes -= len(proposal.encoded)
-            _fail_waiter(proposal.waiter, error)
+            _fail_waiter(
+                proposal.waiter, error if isinstance(error, ReplicaError) else self.errors.record("admit", error)
+            )
         if not builder.commands:
             return []
         self._queued_bytes -= builder.bytes
@@ -300,16 +304,13 @@ class Proposals:
             self._last_latency = now - entry.first_proposed_at
             self._stages.latency.observe(self._last_latency)
 
-    def fail_appended(self) -> None:
-        """Fail the commands in the log with OutcomeUnknown after a loss of leadership.
-
-        The next leader may still commit them.
-        """
+    def fail_appended(self, reason: str = "leadership was lost before a majority confirmed") -> None:
+        """Fail the commands in the log with OutcomeUnknown, because they may still be committed and applied."""
         appended, self._waiters_by_entry = self._waiters_by_entry, {}
         self._uncommitted.clear()
         self._uncommitted_bytes = 0
         waiters = (waiter for waiters in appended.values() for waiter in waiters)
-        _fail_all(waiters, lambda: OutcomeUnknown("leadership was lost before a majority confirmed"))
+        _fail_all(waiters, lambda: OutcomeUnknown(reason))
 
     def refuse_pending(self, leader: str | None) -> None:
         """Fail the queued commands with NotLeader. They never reached the log, so they were certainly not applied."""

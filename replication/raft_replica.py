@@ -25,7 +25,7 @@ class RaftReplica(Cycle[View]):
         # Not ready during a version switch: the first client of a new cluster may need a command that only the newest
         # state machine version has.
         ready = raft.has_active_leader() and not (
-            applier.stopping or hangs or stepped_down or applier.is_switching_version
+            applier.stopping or hangs or stepped_down or applier.is_switching_version or applier.halts.active
         )
         return Status(
             node_id=raft.id,
@@ -43,6 +43,8 @@ class RaftReplica(Cycle[View]):
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
             troubles=self._member_health.problems,
+            halts=applier.halts.members(),
+            halt=applier.decisions.summary(),
         )
 
     def _peer_status(self, node: str) -> PeerStatus:

@@ -7,6 +7,7 @@ the Raft engine behind this interface.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
@@ -70,8 +71,20 @@ class Stopping(ReplicaError):
     """Not applied: the node is shutting down."""
 
 
-class Halted(ReplicaError):
+class Halted(NotLeader):
     """Not applied: the state machine raised an exception, and this node serves no client until that is resolved."""
+
+    def __init__(self, index: int) -> None:
+        ReplicaError.__init__(self, f"this node has halted, because log entry {index} raised an exception")
+        self.leader, self.index = None, index
+
+
+class Quarantined(ReplicaError):
+    """Not applied: the state machine has quarantined an owner of the command. The message is that owner."""
+
+
+class CheckFailed(ReplicaError):
+    """Not applied: the state machine raised an exception while it checked the command. The message says where."""
 
 
 class ChangeRefused(ReplicaError):
@@ -152,6 +165,42 @@ class Halt(msgspec.Struct, frozen=True):
     text: str
     #: The result of `StateMachine.owner_of_failure`.
     owner: str | None
+    #: True if the member's promise not to apply the entry is on its disk.
+    promised: bool = False
+    #: As in `halts.promises.Promise`.
+    since: int = 0
+    maybe_applied: bool = False
+    #: False if the state machine's version does not support `Void`. The member then never promises.
+    voidable: bool = True
+    #: True if the owner was already quarantined before the entry.
+    quarantined: bool = False
+    #: True if the member has restarted since the entry last failed on it, perhaps with a fix.
+    restarted: bool = False
+
+
+class HaltSummary(msgspec.Struct, frozen=True):
+    """What operators need to know about a halt."""
+
+    #: Log index of the entry that failed.
+    index: int
+    #: The name of the exception's class, and where it was raised.
+    error: str
+    place: str
+    #: What is at fault, such as a queue, if that is known.
+    owner: str | None
+    #: The members that are halted at the entry.
+    halted: list[str]
+    #: The members that are known to have applied the entry.
+    passed: list[str]
+    #: The nodes whose promise is lacking: members, and nodes that were removed or replaced after the entry.
+    missing: list[str]
+    #: Why the cluster does not continue by itself.
+    reason: str
+    #: What to do, if possible without voiding anything.
+    advice: str
+    #: The command with which a person voids the entry, and what that risks. Both are empty if there is none.
+    command: str
+    risk: str
 
 
 class Status(msgspec.Struct):
@@ -177,6 +226,8 @@ class Status(msgspec.Struct):
     troubles: list[MemberProblem] = []
     #: The members that are halted, including this node, as far as they are connected to it.
     halts: list[Halt] = []
+    #: Describes the earliest of those halts, or is None if there is none.
+    halt: HaltSummary | None = None
 
 
 def entries_behind(last: int, committed: int, match: int | None, applied: int | None) -> int:
@@ -264,6 +315,11 @@ class Replica(Protocol[View]):
         """Latency histograms of the stages of replication on this node."""
         ...
 
+    @property
+    def machine_errors(self) -> Mapping[str, int]:
+        """Method of the state machine -> how often it has raised an exception in this process."""
+        ...
+
     async def transfer(self, target: str | None = None, *, token: Token | None = None) -> str:
         """Transfer leadership to `target`, or to the most up-to-date follower. Return the id of the new leader.
 
@@ -288,6 +344,14 @@ class Replica(Protocol[View]):
 
         Result and errors are those of `add`. If `node` is this leader, it transfers leadership and raises NotLeader:
         repeat the request at the new leader.
+        """
+        ...
+
+    async def void(self, index: int, without: Sequence[str] = (), *, token: Token | None = None) -> int:
+        """End the halt at the entry `index` with a `Void`, where the leader would not do so by itself.
+
+        The nodes `without`, which have not promised, are first removed from the cluster, which fences their data
+        folders. Return the log index of the committed `Void`. Errors are those of `add`.
         """
         ...
 

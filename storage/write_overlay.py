@@ -104,7 +104,7 @@ class Overlay:
         self._flushing: Layer | None = None
         self._flushing_changes: dict[bytes, bytes | None] = {}
         #: Key ranges that seeks in LMDB can skip, because a change buffered in memory overrides every key in them. They
-        #: stay valid until a checkpoint completes, because until then no buffered change is dropped.
+        #: stay valid until a checkpoint completes or `discard` is called: only those drop buffered changes.
         self._gaps = Gaps()
         #: Key ranges that seeks can skip among the changes that a checkpoint is writing to LMDB, because every key in
         #: them has been changed again since.
@@ -238,6 +238,14 @@ class Overlay:
         self._changes = self._current.changes
         self.pending_bytes = 0
         return self._flushing_changes
+
+    def discard(self) -> None:
+        """Drop the changes since the last `begin_flush`. Those that a checkpoint is writing stay."""
+        self._current = Layer()
+        self._changes = self._current.changes
+        self.pending_bytes = 0
+        self._gaps.clear()
+        self._flushing_gaps.clear()
 
     def end_flush(self) -> None:
         """Drop the changes that the checkpoint has written, and read them from LMDB from now on."""

@@ -242,7 +242,7 @@ _ALL: Final = (
     _mutation(
         "hand-leadership-to-a-wrong-clock",
         "A leader that is replaced hands over to a node that cannot lead, and asks it without end.",
-        _leader("self.has_valid_clock(node) and self._declined.get(node, now) <= now", "fit(node)"),
+        _leader("if self.can_succeed(node)", "if node in self._connected and fit(node)"),
         _leader("def most_advanced(self)", "def most_advanced(self, fit=lambda _node: True)"),
         _leader(" and target != self.id and not self.transferring:", " and target != self.id:"),
         Edit("replication.cycle", "raft.most_advanced()", "raft.most_advanced(raft.has_valid_clock)"),
@@ -273,7 +273,7 @@ _ALL: Final = (
         "A follower tells clients that commands on their way to a deposed leader certainly were not applied.",
         Edit(
             "replication.forwarding.follower_side",
-            'OutcomeUnknown("the connection to the leader, or the leader, has changed")',
+            "OutcomeUnknown(reason)",
             "NotLeader(None)",
         ),
         seed=1,

@@ -10,10 +10,12 @@ _KINDS: dict[str, type[ReplicaError]] = {
     for kind in (
         replica.ChangeRefused,
         replica.ChangeUnderway,
+        replica.CheckFailed,
         replica.DiskReserve,
         replica.NothingReady,
         replica.OutcomeUnknown,
         replica.Overloaded,
+        replica.Quarantined,
         replica.TokenRefused,
         replica.TooLarge,
     )

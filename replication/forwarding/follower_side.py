@@ -261,12 +261,12 @@ class Forwarder:
                 break
             self._fail(number, OutcomeUnknown("the leader did not say what became of it"))
 
-    def fail_all(self) -> None:
-        """Fail all pending commands and reads. Called when the connection, the leader or the term has changed."""
+    def fail_all(self, reason: str = "the connection to the leader, or the leader, has changed") -> None:
+        """Fail all pending commands and reads. The outcome of the commands that were sent is unknown."""
         self._refuse_unsent()
         self._positions.clear()
         for number in list(self._pending):
-            self._fail(number, OutcomeUnknown("the connection to the leader, or the leader, has changed"))
+            self._fail(number, OutcomeUnknown(reason))
         self.refuse_reads()
 
     def _refuse_unsent(self) -> None:

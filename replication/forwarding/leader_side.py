@@ -111,7 +111,12 @@ class ForwardHandler:
         disk_error = (
             self._disks.refusal(len(encoded), self._proposals.waiting_bytes) if self._disks.almost_full else None
         )
-        return machine.admit(command, sender, disk_error)
+        try:
+            return machine.admit(command, sender, disk_error)
+        except ReplicaError:
+            raise
+        except Exception as error:
+            raise self._proposals.errors.record("admit", error) from None
 
     def _refuse_all(self, node: str, message: PeerMessage, error: ReplicaError) -> None:
         for number in range(message["first"], message["first"] + len(message["commands"])):

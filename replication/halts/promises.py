@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
 from raftq.replication import commands, entries
 from raftq.replication.commands import Retry, Void
 from raftq.replication.raft import metadata_keys
-from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft.journal import REGULAR, Entry, Journal
 
 
 class Promise(msgspec.Struct, frozen=True):
@@ -26,6 +26,9 @@ class Promise(msgspec.Struct, frozen=True):
     release: str
     #: True if an earlier process of this node may have applied the entry, and responded to its clients.
     maybe_applied: bool
+    #: Log index and wall time of the `Void` that has ended the halt, or 0.
+    voided_by: int = 0
+    voided_ms: int = 0
 
 
 def encode(promises: Iterable[Promise]) -> bytes:
@@ -54,3 +57,39 @@ def voided_ranges(log: Iterable[tuple[int, bytes]]) -> list[range]:
     `Void`, which is applied.
     """
     return [range(found.index, index) for index, entry in log if isinstance(found := decision_in(entry), Void)]
+
+
+def read_entries(journal: Journal, first: int, last: int) -> Iterator[Entry]:
+    """Yield the entries of the log from index `first` to index `last`."""
+    while first <= last:
+        chunk = journal.entries(first, 1 << 20, min(last - first + 1, 1 << 10))
+        assert chunk, f"the log lacks entry {first}"
+        yield from chunk
+        first += len(chunk)
+
+
+class DecisionSearch:
+    """Finds the `Void` and each `Retry` for the entry `index` in the log after it. It reads every entry only once."""
+
+    def __init__(self, index: int) -> None:
+        self.index = self._searched = index
+        #: Log index of the `Void`, or 0.
+        self.void = 0
+        #: Log indexes of the `Retry` commands before the `Void`.
+        self.retries: list[int] = []
+
+    @property
+    def last_retry(self) -> int:
+        return self.retries[-1] if self.retries else 0
+
+    def advance(self, journal: Journal, last: int) -> None:
+        """Search up to the index `last`. The entries up to there must not be truncated while this object is used."""
+        for entry, index, _ in read_entries(journal, self._searched + 1, last):
+            if self.void:
+                return
+            self._searched, found = index, decision_in(entry)
+            if found is not None and found.index == self.index:
+                if isinstance(found, Void):
+                    self.void = index
+                else:
+                    self.retries.append(index)

@@ -40,11 +40,11 @@ class MemberChanges:
         """
         self.requested.append((change, future))
 
-    def advance(self, now: float) -> None:
-        """Leader: append the requested membership changes, and periodically an automatic one, such as a promotion."""
+    def advance(self, now: float, *, automatic: bool = True) -> None:
+        """Leader: append the requested membership changes, and periodically an `automatic` one, such as a promotion."""
         raft = self._raft
         has_changed = self._append_requested()
-        if now >= self._next_step_at:
+        if automatic and now >= self._next_step_at:
             self._next_step_at = now + self._pause
             if self._append_next_step():
                 has_changed = True

@@ -29,8 +29,8 @@ from raftq.replication.raft.state import PeerMessage
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.state_machine import FIRST_VERSION
 
-#: Types of the messages that count towards a quorum. They are accepted only from members.
-_QUORUM_MESSAGES = ("append_answer", "echo", "prevote_answer", "vote_answer")
+#: Types of the messages that count towards a quorum or a `Void`. They are accepted only from members.
+_QUORUM_MESSAGES = ("append_answer", "echo", "halt", "prevote_answer", "vote_answer")
 
 
 class Members:

@@ -176,6 +176,10 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     # The sender is shutting down gracefully.
     "stopping": {},
     "digest": {"index": Number, "digest": str},
+    # Asks the leader for a digest, because an entry has failed once on the sender.
+    "digest_asked": {},
+    # Sent while a member is halted. `halt` is the sender's encoded `replica.Halt`, or empty if it is not halted.
+    "halt": {"applied": Number, "halt": bytes},
     "roster": {"known": dict[str, tuple[str, Number, Number]]},
     # Command forwarding, described in `forwarding.follower_side`. Used only with nodes for which
     # `Members.supports_forwarding` is true.

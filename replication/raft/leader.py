@@ -62,7 +62,7 @@ class Leader(State):
         progress = self._progress[node]
         # The entry at the follower's next index may be compacted already, so start no earlier than the log does. Either
         # the follower has more entries than it has reported in this term, or it will reject this and get a snapshot.
-        next_index = progress.next = max(progress.next, self.journal.first_index + 1)
+        next_index = progress.next = max(progress.next, self.journal.first_index + 1, self.voided_index + 1)
         message = (shared or {}).get(next_index)
         if not self._may_send_entries(progress):
             message = self._append_message(next_index, 0)
@@ -171,10 +171,10 @@ class Leader(State):
             return  # stale rejection of an AppendEntries from before this probe
         progress.reset()
         wanted = min(rejected, message["hint"] + 1)
-        progress.next = max(wanted, progress.match + 1, self.journal.first_index + 1)
+        progress.next = max(wanted, progress.match + 1, self.journal.first_index + 1, self.voided_index + 1)
         if progress.next <= rejected:
             self._send_append(node)
-        else:  # the older entries are compacted, so a snapshot is needed. Heartbeats continue to probe.
+        else:  # the older entries are compacted or voided, so a snapshot is needed. Heartbeats continue to probe.
             progress.needs_snapshot = True
 
     # Commit
@@ -248,13 +248,19 @@ class Leader(State):
         """
         if not self.is_leader:
             return None
-        active, now = self.active_nodes(), self.clock()
+        active = self.active_nodes()
         candidates = [
             (node in active, self._progress[node].match, node)
             for node in self._other_voters()
-            if node in self._connected and self.has_valid_clock(node) and self._declined.get(node, now) <= now
+            if self.can_succeed(node)
         ]
         return max(candidates)[2] if candidates else None
+
+    def can_succeed(self, node: str) -> bool:
+        """Leader: return whether `node` is a connected voter with a valid clock, and has not just declined to lead."""
+        now = self.clock()
+        is_able = node in self.voters and node in self._connected and self.has_valid_clock(node)
+        return is_able and self._declined.get(node, now) <= now
 
     # ReadIndex and check-quorum
 

@@ -97,6 +97,9 @@ class State(PysyncobjBase):
         self.log_bytes_max = float("inf")
         #: Log indexes of the snapshots that are being sent. The entries after them must not be compacted.
         self.pinned: list[int] = []
+        #: Indexes of the last voided entry in the log, and of its `Void` (see `halts`). A follower that lacks the first
+        #: could apply it, so it gets a snapshot that includes the second.
+        self.voided_index = self.void_index = 0
 
         # Callbacks that the caller sets
         #: Returns whether a node's clock is accurate enough to lead, as far as this leader knows.

@@ -94,7 +94,9 @@ class Snapshots:
         """
         raft = self._raft
         followers = [node for node in raft.snapshot_candidates() if self._reachable(node)]
-        self._sender.tick(now, followers, raft.journal.first_index)
+        if followers and self._environment.applied() < raft.void_index:
+            followers = []  # wait for a checkpoint that includes the `Void`
+        self._sender.tick(now, followers, max(raft.journal.first_index, raft.void_index))
         raft.pinned = [] if self._sender.pinned_index is None else [self._sender.pinned_index]
         self._receiver.tick(now)
 

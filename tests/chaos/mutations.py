@@ -59,10 +59,11 @@ MUTATIONS: Final = (
         (
             Edit(
                 "replication.applier",
-                "            if data[1] in commands.TAGS:\n",
-                "            if self.proposals.waiters(index, term) is None and data[1] in (2, 35):\n"
-                "                continue\n"
-                "            if data[1] in commands.TAGS:\n",
+                "                if data[1] in commands.TAGS:\n",
+                "                if self.proposals.waiters(meta.index, meta.term) is None and data[1] in (2, 35):\n"
+                "                    replies.append(None)\n"
+                "                    continue\n"
+                "                if data[1] in commands.TAGS:\n",
             ),
         ),
     ),

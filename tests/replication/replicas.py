@@ -93,13 +93,17 @@ class Replicas:
         replica: RaftReplica = CheckedReplica(
             config,
             environment,
-            partial(QueueMachine, version_max=config.machine_version, needs_token=self.needs_token),
+            self.machine(name, config.machine_version),
             on_fatal=lambda error: self.fatal.setdefault(name, error),
             dependencies=Dependencies(monotonic=lambda: self.monotonic(name), wall=lambda: self.wall(name)),
         )
         await replica.start()
         self.running[name] = replica
         return replica
+
+    def machine(self, _name: str, version_max: int) -> Callable[..., Any]:
+        """Return the function that creates the node's state machine."""
+        return partial(QueueMachine, version_max=version_max, needs_token=self.needs_token)
 
     async def kill(self, name: str) -> None:
         """Stop the replica like a crash. Only a running checkpoint is finished."""

@@ -243,25 +243,6 @@ async def test_an_error_in_a_callback_of_a_client_stays_there(tmp_path: Path) ->
         assert (await leader.read()).ready(QUEUE) == 2
 
 
-async def test_an_error_in_the_state_machine_ends_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with replicas(tmp_path, size=1) as cluster:
-        leader = await cluster.leader()
-        tries: list[Any] = []
-        apply = leader._applier.machine.apply
-
-        def fail(place: Any, command: Any, *, asked: bool) -> Any:
-            if not isinstance(command, commands.Enqueue):  # a command of the node itself
-                return apply(place, command, asked=asked)
-            tries.append(command)
-            raise RuntimeError("broken")
-
-        monkeypatch.setattr(leader._applier.machine, "apply", fail)
-        with pytest.raises(OutcomeUnknown):
-            await leader.propose(enqueue(b"1"))
-        assert str(cluster.fatal["n1"]) == "broken"
-        assert len(tries) == 1
-
-
 async def test_an_entry_of_an_unknown_kind_ends_the_node_at_each_start(tmp_path: Path) -> None:
     async with replicas(tmp_path, size=1) as cluster:
         leader = await cluster.leader()

@@ -1,0 +1,210 @@
+"""Ends a halt from the leader: with a `Void`, with a `Retry`, or by transferring leadership to a member that has passed
+the entry. Where none of these is safe and useful, a person decides.
+
+Invariant: a `Void` is appended only if the log has none for that entry, and every node that could have applied the
+entry has promised since the last `Retry` in the log, or was named by a person.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from itertools import pairwise
+from typing import Final
+
+import structlog
+
+from raftq.replication import commands, entries
+from raftq.replication.commands import Incarnate, Retry, Void
+from raftq.replication.halts.halt_state import HOUR_MS, Halts
+from raftq.replication.halts.obstacles import Obstacles
+from raftq.replication.halts.promises import DecisionSearch, read_entries
+from raftq.replication.raft.cluster_clock import ClusterClock
+from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft.raft import Raft
+from raftq.replication.replica import ChangeRefused, Halt, HaltSummary, OutcomeUnknown
+
+_POLL_SECONDS: Final = 0.01
+_INCARNATE: Final = commands.encode(Incarnate())
+
+_log = structlog.get_logger("raftq.replica")
+
+
+class Decisions:
+    def __init__(self, raft: Raft, halts: Halts, wall_ms: Callable[[], int]) -> None:
+        self._raft, self._halts, self._wall_ms = raft, halts, wall_ms
+        #: Index of a failed entry -> the decisions about it in this leader's log, committed or not.
+        self._searches: dict[int, DecisionSearch] = {}
+        #: Index of an entry that this leader has passed -> index of the last `Retry` that it has appended for it.
+        self._retries: dict[int, int] = {}
+        #: (index of the failed entry, nodes to do without) while a person's request to void it waits.
+        self._request: tuple[int, frozenset[str]] | None = None
+
+    def on_elected(self) -> None:
+        """Find the last `Void` in the log, before this leader sends an old entry to any follower."""
+        raft = self._raft
+        self._searches.clear()
+        self._retries.clear()
+        self._request = None
+        voids = [
+            (index, promise.voided_by or (self._search(index).void if index > raft.applied_index else 0))
+            for index, promise in self._halts.promises.items()
+        ]
+        raft.voided_index = max((index for index, void in voids if void), default=0)
+        raft.void_index = max((void for _, void in voids), default=0)
+
+    def _search(self, index: int) -> DecisionSearch:
+        journal = self._raft.journal
+        search = self._searches.setdefault(index, DecisionSearch(index))
+        search.advance(journal, journal.last_index)
+        return search
+
+    def decide(self, clock: ClusterClock) -> None:
+        """Leader: take the next step, if there is one. Called in every cycle while a member is halted."""
+        raft, own = self._raft, self._halts.active
+        if not raft.accepts_proposals:
+            return
+        if own is None:
+            self._retry_for_others(clock)
+            return
+        since = 0
+        if own.voidable:
+            search = self._search(own.index)
+            since = search.last_retry
+            if search.void or since != own.since or not own.promised:
+                return
+        obstacles = self._obstacles(own, since)
+        if own.voidable and (obstacles.are_absent or self._is_requested(own.index, obstacles)):
+            self._void(own, clock)
+        elif successor := self._successor(own.index):
+            raft.transfer(successor)
+        elif any(halt.restarted and (halt.index, halt.since) == (own.index, since) for halt in self._halts.members()):
+            self._append([commands.encode(Retry(own.index))], clock)
+
+    def _retry_for_others(self, clock: ClusterClock) -> None:
+        """Append a `Retry` for a restarted member that is halted at an entry which this leader has passed."""
+        for halt in self._halts.members():
+            # One `Retry` that is newer than the member's promise is enough. A `Void` before it would take precedence.
+            is_due = halt.restarted and self._retries.get(halt.index, 0) <= halt.since
+            if is_due and halt.index <= self._raft.applied_index:
+                self._retries[halt.index] = self._append([commands.encode(Retry(halt.index))], clock)
+
+    def _successor(self, index: int) -> str | None:
+        """Return a voter that has applied the entry and can lead, or None."""
+        raft = self._raft
+        passed = (node for node in raft.active_nodes() if (raft.applied_index_of(node) or 0) >= index)
+        return next((node for node in passed if raft.can_succeed(node)), None)
+
+    def _void(self, own: Halt, clock: ClusterClock) -> None:
+        void = commands.encode(Void(own.index, own.owner, own.error, own.text))
+        if index := self._append([void, *self._incarnations(own.index)], clock):
+            self._raft.voided_index, self._raft.void_index = own.index, index
+
+    def _incarnations(self, first: int) -> list[bytes]:
+        """Return the commands of the entries from index `first` on that contain an `Incarnate`.
+
+        They must not get lost with the voided entries, or old receipts and ids would be valid again.
+        """
+        journal, found = self._raft.journal, []
+        for entry, _, _ in read_entries(journal, first, journal.last_index):
+            encoded = entries.decode(entry, 1)[1] if entry[:1] == REGULAR else []
+            if _INCARNATE in encoded:
+                found += [bytes(data) for data in encoded if data[1] != Void.__struct_config__.tag]
+        return found
+
+    def _append(self, encoded: list[bytes], clock: ClusterClock) -> int:
+        """Append an entry with these commands, and return its index, or 0 if the cluster's time is not known yet."""
+        if (clocks := clock.now()) is None:
+            return 0
+        index = self._raft.propose(entries.encode(clocks, encoded, REGULAR))
+        clock.on_appended(clocks)
+        self._raft.broadcast()
+        return index
+
+    # What keeps the leader from voiding
+
+    def _obstacles(self, halt: Halt, since: int) -> Obstacles:
+        """Return the obstacles to voiding the entry of `halt`. Only promises after the `Retry` at `since` count."""
+        raft, halts, index = self._raft, self._halts, halt.index
+        members = raft.configuration.members
+        same = [other for other in halts.members() if other.index == index]
+        promised = {other.node for other in same if other.promised and other.since == since}
+        applied = {node: max(halts.applied.get(node, 0), raft.applied_index_of(node) or 0) for node in members}
+        applied[raft.id] = raft.applied_index
+        hour_ago_ms = self._wall_ms() - HOUR_MS
+        return Obstacles(
+            halt=halt,
+            halted=[other.node for other in same],
+            passed=[node for node in members if applied[node] >= index],
+            missing=sorted((members.keys() - promised) | self._former_members()),
+            maybe_applied=[other.node for other in same if other.maybe_applied],
+            recent_voids=sum(
+                promise.voided_ms > hour_ago_ms for promise in halts.promises.values() if promise.voided_by
+            ),
+            entries=raft.journal.last_index - index + 1,
+            leader=raft.leader,
+        )
+
+    def _former_members(self) -> set[str]:
+        """Return the nodes that were removed, or whose data folder was replaced, after the applied index."""
+        gone = set()
+        for before, after in pairwise(self._raft.memberships.all()):
+            for node, member in before.members.items():
+                later = after.members.get(node)
+                if later is None or member.voter > later.voter or (member.uuid and member.uuid == later.void):
+                    gone.add(node)
+        return gone
+
+    def summary(self) -> HaltSummary | None:
+        """Describe the earliest halt that this node knows of. This works on any node."""
+        halts = self._halts.members()
+        if not halts:
+            return None
+        since = max(halt.since for halt in halts if halt.index == halts[0].index)
+        return self._obstacles(halts[0], since).summary()
+
+    # A person's decision
+
+    def check_request(self, index: int, without: Collection[str]) -> None:
+        """Raise ChangeRefused unless the entry can be voided once the nodes `without` are excluded."""
+        own = self._halts.active
+        if own is None and not self._halts.members():
+            raise ChangeRefused("no node is halted, so there is nothing to void")
+        if own is None:
+            raise ChangeRefused(f"the leader {self._raft.id} is not halted, so entry {index} cannot be voided")
+        if own.index != index:
+            raise ChangeRefused(f"the leader is halted at entry {own.index}, not {index}: run `raftq why` again")
+        obstacles = self._obstacles(own, own.since)
+        if not own.voidable:
+            raise ChangeRefused(f"entry {index} cannot be voided: {obstacles.summary().reason}")
+        if needless := sorted(set(without) - set(obstacles.missing)):
+            raise ChangeRefused(f"{needless[0]} has promised, or is no member: leave out --without {needless[0]}")
+        if self._raft.id in without and self._raft.id in self._raft.configuration.members:
+            raise ChangeRefused(f"{self._raft.id} leads: try again in a moment, or transfer the leadership first")
+        if lacking := [node for node in obstacles.missing if node not in without]:
+            raise ChangeRefused(
+                f"{lacking[0]} has not promised to skip the entry: start it, or give --without {lacking[0]}"
+            )
+
+    def _is_requested(self, index: int, obstacles: Obstacles) -> bool:
+        return (
+            self._request is not None and self._request[0] == index and self._request[1].issuperset(obstacles.missing)
+        )
+
+    async def void_on_request(self, index: int, without: Collection[str], within: float) -> int:
+        """Let `decide` void the entry despite its obstacles, and return the index of the committed `Void`.
+
+        Raises OutcomeUnknown if that does not happen within `within` seconds.
+        """
+        _log.warning("an operator voids an entry", entry=index, without=list(without))
+        request = self._request = index, frozenset(without)
+        deadline = self._raft.clock() + within
+        try:
+            while self._raft.clock() < deadline:
+                if (promise := self._halts.promises.get(index)) is not None and promise.voided_by:
+                    return promise.voided_by
+                await asyncio.sleep(_POLL_SECONDS)
+        finally:
+            if self._request is request:
+                self._request = None
+        raise OutcomeUnknown(f"entry {index} was not voided in time: run `raftq why`")

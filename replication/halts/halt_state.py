@@ -1,0 +1,242 @@
+"""Whether this node is halted, what it has promised, and what the other members report about themselves.
+
+Invariants: a promise is reported only when it is on disk. The node applies a promised entry only after a committed
+`Retry` that is newer than the promise. A voided range is remembered for as long as the log has its entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from raftq.replication import entries
+from raftq.replication.halts import promises
+from raftq.replication.halts.failures import EntryFailed, place_of
+from raftq.replication.halts.promises import DecisionSearch, Promise
+from raftq.replication.network.peers import Peers
+from raftq.replication.raft import metadata_keys
+from raftq.replication.raft.follower import Diverged
+from raftq.replication.raft.raft import Raft
+from raftq.replication.raft.state import PeerMessage
+from raftq.replication.replica import Halt
+from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.state_machine import StateMachine
+from raftq.storage.log_format import Record
+
+HOUR_MS: Final = 3_600_000
+#: A halted member repeats its report every second. One that is older than this is dropped.
+_REPORT_SECONDS: Final = 5.0
+
+_log = structlog.get_logger("raftq.replica")
+
+
+class _Released(NamedTuple):
+    """What the next promise for an entry inherits, after a `Retry` has released the node from the last one."""
+
+    since: int
+    maybe_applied: bool
+
+
+class Halts:
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        named: Mapping[str, bytes],
+        raft: Raft,
+        peers: Peers,
+        schedule: Callable[[], None],
+        on_change: Callable[[], None],
+    ) -> None:
+        """`named` has the named values of the log. `on_change` is called when the node halts or resumes, and after a
+        second attempt that has passed.
+        """
+        self._release, self._raft, self._peers = config.version, raft, peers
+        self._schedule, self._on_change = schedule, on_change
+        #: An earlier process of this node may have applied the entries up to this index, but no later one.
+        self._last_at_start = raft.journal.last_index
+        self.promises = {promise.index: promise for promise in promises.stored(named)}
+        self._released: dict[int, _Released] = {}
+        self._search = DecisionSearch(0)
+        #: This node's halt, or None.
+        self.active: Halt | None = None
+        #: Index of the next entry that may be applied only after `resume_at`, or 0.
+        self.barrier = 0
+        #: Whether the promises have changes that are in no log record yet, and whether such a record is being written.
+        self.dirty = self.is_saving = False
+        #: Other member -> its halt, and when that was last reported.
+        self.reports: dict[str, Halt] = {}
+        self._reported_at: dict[str, float] = {}
+        #: Other member -> the highest applied index that it has reported during a halt.
+        self.applied: dict[str, int] = {}
+        #: True after a second attempt has passed, until the leader was asked to compare the nodes' tables.
+        self.wants_digest = False
+        self._update_barrier()
+
+    def members(self) -> list[Halt]:
+        """Return the halts of all members, including this node."""
+        members = self._raft.configuration.members
+        halts = [halt for node, halt in self.reports.items() if node in members]
+        return sorted([*halts, self.active] if self.active else halts, key=lambda halt: (halt.index, halt.node))
+
+    # Halting
+
+    def on_second_attempt_passed(self, failure: EntryFailed, machine: StateMachine[Any]) -> None:
+        _log.error("entry failed once, and passed after a rollback", **self._log_fields(failure, machine))
+        self.wants_digest = True
+        self._on_change()
+
+    def halt(self, failure: EntryFailed, machine: StateMachine[Any]) -> None:
+        """Halt before the failed entry, and promise not to apply it. `machine` has the state before the entry."""
+        index, error, owner = failure.index, failure.error, failure.owner
+        since, maybe_applied = self._released.pop(index, _Released(0, index <= self._last_at_start))
+        promise = Promise(index, since, owner, type(error).__name__, place_of(error), self._release, maybe_applied)
+        _log.error("halted: an entry failed twice", owner=owner, **self._log_fields(failure, machine))
+        if machine.supports_void:
+            self._store(promise)
+        self._activate(promise, machine, restarted=False)
+
+    def _log_fields(self, failure: EntryFailed, machine: StateMachine[Any]) -> dict[str, Any]:
+        return {"release": self._release, "machine_version": machine.version, **failure.log_fields()}
+
+    def _activate(self, promise: Promise, machine: StateMachine[Any], *, restarted: bool) -> None:
+        self.barrier = promise.index
+        self.active = Halt(
+            self._raft.id,
+            promise.index,
+            promise.error,
+            promise.text,
+            promise.owner,
+            promised=restarted,
+            since=promise.since,
+            maybe_applied=promise.maybe_applied,
+            voidable=promise.index in self.promises,
+            quarantined=promise.owner is not None and machine.is_quarantined(promise.owner),
+            restarted=restarted,
+        )
+        self.announce()
+        self._on_change()
+
+    # Resuming
+
+    def resume_at(self, committed: int, machine: StateMachine[Any]) -> int | None:
+        """Called when the entry `barrier` is next. Return the index of the entry to apply: that one after a `Retry`, or
+        a `Void`. Return None if the log up to `committed` has neither, so that the node is halted.
+        """
+        index, journal = self.barrier, self._raft.journal
+        if (promise := self.promises.get(index)) is None:
+            return None
+        if self._search.index != index:
+            self._search = DecisionSearch(index)
+        search = self._search
+        search.advance(journal, committed)
+        if search.void:
+            if not promise.voided_by:
+                wall_ms = entries.clocks(journal.entries(search.void, 0, 1)[0][0], 1).wall_ms
+                self._store(replace(promise, voided_by=search.void, voided_ms=wall_ms))
+                _log.warning("entries voided", first=index, last=search.void - 1, owner=promise.owner)
+            self._resume(search.void)
+            return search.void
+        if retries := [retry for retry in search.retries if retry > promise.since]:
+            self._released[index] = _Released(retries[-1], promise.maybe_applied or retries[0] <= self._last_at_start)
+            _log.info("trying a failed entry again", entry=index, failed_in=promise.release, release=self._release)
+            self._resume(index)
+            return index
+        if self.active is None:
+            _log.error("halted: an entry failed before the restart", entry=index, error=promise.error, at=promise.text)
+            self._activate(promise, machine, restarted=True)
+        return None
+
+    def _resume(self, next_index: int) -> None:
+        self._update_barrier(next_index)
+        if self.active is not None:
+            self.active = None
+            self._send_report()
+            self._on_change()
+
+    def _update_barrier(self, next_index: int = 0) -> None:
+        next_index = next_index or self._raft.applied_index + 1
+        ahead = [index for index in self.promises if index >= next_index and index not in self._released]
+        self.barrier = min(ahead, default=0)
+
+    def on_snapshot_installed(self) -> None:
+        """Resume, because the snapshot is from a node that has applied or skipped every committed entry."""
+        self._resume(self._raft.applied_index + 1)
+
+    def is_voided(self, index: int) -> bool:
+        return any(promise.index <= index < promise.voided_by for promise in self.promises.values())
+
+    def check_skipped(self, first: int, void_index: int) -> None:
+        """Raise Diverged unless this node has skipped the entries from `first` up to the `Void` at `void_index`."""
+        promise = self.promises.get(first)
+        if promise is None or promise.voided_by != void_index:
+            raise Diverged(
+                f"the cluster has voided the entries {first} to {void_index - 1} without this node, which has applied "
+                "them. Keep this folder, it may have acknowledged messages, and add the node again with an empty one"
+            )
+
+    # The promises on disk
+
+    def _store(self, promise: Promise) -> None:
+        self.promises[promise.index] = promise
+        self.dirty = True
+        self._schedule()
+
+    def add_to(self, record: Record) -> None:
+        """Put the promises into the log record that is written next. Call `on_synced` when it is on disk."""
+        record.named[metadata_keys.PROMISES] = promises.encode(self.promises.values())
+        self.dirty, self.is_saving = False, True
+
+    def on_synced(self) -> None:
+        self.is_saving = False
+        if self.active is not None and self.active.voidable and not self.dirty:
+            self.active = replace(self.active, promised=True)
+            self.announce()
+            self._schedule()
+
+    def _forget_old_promises(self, wall_ms: int) -> None:
+        raft = self._raft
+        for index, promise in list(self.promises.items()):
+            # A voided range also counts towards the limit of voids in an hour.
+            is_needed = promise.voided_by >= raft.journal.first_index or promise.voided_ms > wall_ms - HOUR_MS
+            if index <= raft.applied_index and not (promise.voided_by and is_needed):
+                del self.promises[index]
+                self._released.pop(index, None)
+                self.dirty = True
+
+    # Reports between the members
+
+    def tick(self, wall_ms: int) -> None:
+        """Repeat this node's report, and forget what is out of date. Call this once a second."""
+        self._forget_old_promises(wall_ms)
+        now = self._raft.clock()
+        self.reports = {
+            node: halt for node, halt in self.reports.items() if now - self._reported_at[node] < _REPORT_SECONDS
+        }
+        self.announce()
+
+    def announce(self) -> None:
+        """Tell the other members how far this node is, if any member is halted."""
+        if self.active is not None or self.reports:
+            self._send_report()
+
+    def _send_report(self) -> None:
+        halt = b"" if self.active is None else msgspec.msgpack.encode(self.active)
+        self._peers.send(self._raft.others, {"type": "halt", "applied": self._raft.applied_index, "halt": halt})
+
+    def on_report(self, node: str, message: PeerMessage) -> None:
+        self.applied[node] = message["applied"]
+        was_known = self.reports.pop(node, None) is not None
+        try:
+            halt = msgspec.msgpack.decode(message["halt"], type=Halt)
+        except ValueError:  # it is empty if the node is not halted
+            return
+        self.reports[node], self._reported_at[node] = replace(halt, node=node), self._raft.clock()
+        if not was_known and self.active is None:
+            self._send_report()
+
+    def on_disconnected(self, node: str) -> None:
+        self.reports.pop(node, None)

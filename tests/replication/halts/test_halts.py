@@ -1,0 +1,393 @@
+"""An exception in the state machine: rollback, second attempt, promise, `Void` and `Retry`, on whole replicas."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from raftq.replication import commands, entries
+from raftq.replication.commands import Incarnate, UnknownCommand
+from raftq.replication.halts import promises
+from raftq.replication.raft.follower import Diverged
+from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.replica import ChangeRefused, CheckFailed, Fenced, Halted, HaltSummary, OutcomeUnknown
+from raftq.storage.errors import EnvironmentDamaged
+from tests.replication.halts.faulty_machine import Defects, FaultyMachine, Put
+from tests.replication.replicas import Replicas, free_addresses, until
+
+BAD = "secret body"
+
+
+class Cluster(Replicas):
+    def __init__(self, folder: Path, size: int, **settings: Any) -> None:
+        super().__init__(folder, size, **settings)
+        self.defects: defaultdict[str, Defects] = defaultdict(Defects)
+
+    def machine(self, name: str, _version_max: int) -> Callable[..., Any]:
+        return partial(FaultyMachine, self.defects[name])
+
+    def plant(self, *names: str, method: str = "apply", error: type[Exception] = KeyError, times: int = -1) -> None:
+        """Make `method` raise for the value `BAD`, on these nodes or on all."""
+        for name in names or self.voters:
+            left = [times]
+
+            def check(called: str, command: Any, left: list[int] = left) -> None:
+                if called == method and getattr(command, "value", BAD) == BAD and left[0]:
+                    left[0] -= 1
+                    raise error(BAD)
+
+            self.defects[name].check = check
+
+    def fix(self, *names: str) -> None:
+        self.plant(*names, times=0)
+
+    async def fail(self, owner: str = "jobs", at: str = "n1") -> None:
+        with pytest.raises(OutcomeUnknown):
+            await self.running[at].propose(Put(owner, BAD))
+
+    async def halted(self, *names: str) -> HaltSummary:
+        """Wait until the first node knows that all these nodes have promised, and return its summary."""
+        status = self.running[names[0]].status
+        await until(lambda: {halt.node for halt in status().halts if halt.promised} >= set(names))
+        summary = status().halt
+        assert summary is not None
+        return summary
+
+    async def agree_on(self, *values: str) -> None:
+        def agree() -> bool:
+            assert not self.fatal, self.fatal
+            return all(
+                node._applier.has_tables
+                and node.status().ready
+                and not node.status().halts
+                and node.stale() == [*values]
+                for node in self.running.values()
+            )
+
+        await until(agree)
+
+    async def restart(self, name: str) -> RaftReplica[Any]:
+        await self.kill(name)
+        return await self.start(name)
+
+
+@asynccontextmanager
+async def cluster_in(folder: Path, size: int = 3, **settings: Any) -> AsyncIterator[Cluster]:
+    """Yield a cluster that n1 leads, and whose nodes have applied the value "first"."""
+    cluster = Cluster(folder, size, **settings)
+    try:
+        for name in cluster.voters:
+            await cluster.start(name)
+        await cluster.elect("n1")
+        await (await cluster.leader()).propose(Put("other", "first"))
+        await cluster.agree_on("first")
+        yield cluster
+    finally:
+        for name in list(cluster.running):
+            await cluster.kill(name)
+
+
+def voided(node: RaftReplica[Any]) -> list[range]:
+    journal = node._raft.journal
+    log = promises.read_entries(journal, journal.first_index + 1, journal.last_index)
+    return promises.voided_ranges((index, entry) for entry, index, _ in log)
+
+
+@pytest.mark.parametrize(("size", "at", "method"), [(3, "n1", "apply"), (3, "n2", "end_entry"), (1, "n1", "apply")])
+async def test_a_failed_entry_is_voided_as_a_whole_and_none_of_its_commands_is_answered(
+    tmp_path: Path, size: int, at: str, method: str
+) -> None:
+    async with cluster_in(tmp_path, size) as cluster:
+        cluster.plant(method=method)
+        node = cluster.running[at]
+        with capture_logs() as logs:
+            both = node.propose(Put("other", "before")), node.propose(Put("jobs", BAD))
+            outcomes = await asyncio.gather(*both, return_exceptions=True)
+            assert [type(outcome) for outcome in outcomes] == [OutcomeUnknown] * 2
+            await cluster.agree_on("first")
+        await node.propose(Put("other", "after"))
+        await cluster.agree_on("first", "after")
+        for name, replica in cluster.running.items():
+            assert replica._applier.machine.is_quarantined("jobs")
+            assert cluster.defects[name].effects == ["first", "after"]
+        line = next(line for line in logs if line["event"].startswith("halted"))
+        assert (line["entry"], line["error"], line["machine_version"]) == (voided(node)[0].start, "KeyError", 13)
+        assert "faulty_machine.py" in line["traceback"]
+        assert BAD not in repr(logs)
+
+
+@pytest.mark.parametrize(("method", "at"), [("deliveries", "n1"), ("deliveries", "n2"), ("end_entry", "n1")])
+async def test_an_entry_that_fails_once_is_applied_and_a_digest_follows(tmp_path: Path, method: str, at: str) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        cluster.plant(at, method=method, times=1)
+        leader = cluster.running["n1"]
+        leader._applier.forward_handler.nodes_missing = lambda _index: []  # type: ignore[method-assign]
+        await cluster.fail(at=at)
+        await cluster.agree_on("first", BAD)
+        assert cluster.defects[at].effects == ["first", BAD]
+        assert cluster.running[at].machine_errors == {"apply": 1}
+        cluster.running[at]._applier.check_halts()
+        await until(lambda: commands_in(leader, commands.TakeDigest()))
+
+
+def commands_in(node: RaftReplica[Any], command: Any) -> bool:
+    journal = node._raft.journal
+    log = promises.read_entries(journal, journal.first_index + 1, journal.last_index)
+    return any(entry[:1] == REGULAR and commands.encode(command) in entries.decode(entry, 1)[1] for entry, _, _ in log)
+
+
+async def test_a_rollback_keeps_the_changes_of_a_running_checkpoint(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        node = cluster.running["n1"]
+        checkpoints, withheld = node._applier.checkpoints, []
+        submit, checkpoints._writer.submit = checkpoints._writer.submit, lambda *job: withheld.append(job)  # type: ignore[method-assign]
+        await node.propose(Put("other", "flushing"))
+        await until(lambda: bool(withheld))
+        await node.propose(Put("other", "buffered"))
+        cluster.plant()
+        await cluster.fail()
+        await cluster.agree_on("first", "flushing", "buffered")
+        await cluster.fail("more")  # this rollback replays the log across the first voided entry
+        await cluster.agree_on("first", "flushing", "buffered")
+        submit(*withheld[0])
+
+
+async def test_the_cluster_waits_for_an_unreachable_member_and_serves_no_client(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.kill("n3")
+        cluster.plant()
+        await cluster.fail()
+        summary = await cluster.halted("n2", "n1")
+        assert (summary.missing, summary.command) == (["n3"], "raftq cluster void --without n3")
+        assert "acknowledged enqueues are lost" in summary.risk
+        for node in cluster.running.values():
+            assert not node.status().ready
+            assert node.stale() == ["first"]
+            for request in (node.read, partial(node.propose, Put("other"))):
+                with pytest.raises(Halted):
+                    request()
+        with pytest.raises(Halted):
+            await cluster.running["n1"].remove("n3")
+        await cluster.running["n1"].transfer("n2")
+        await cluster.start("n3")
+        await cluster.agree_on("first")
+
+
+async def test_a_member_that_restarts_with_a_fix_keeps_its_promise(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        leader = cluster.running["n1"]
+        decide, leader._applier.decisions.decide = leader._applier.decisions.decide, lambda _clock: None  # type: ignore[method-assign]
+        cluster.plant()
+        await cluster.fail()
+        await cluster.halted("n1", "n2", "n3")
+        cluster.fix("n3")
+        await cluster.restart("n3")
+        await cluster.halted("n3")
+        await cluster.halted("n1", "n2", "n3")
+        leader._applier.decisions.decide = decide  # type: ignore[method-assign]
+        await cluster.agree_on("first")
+
+
+async def test_a_node_that_replays_its_log_skips_the_voided_entries(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1, checkpoint_pause=3600.0) as cluster:
+        cluster.plant()
+        await cluster.fail()
+        await cluster.agree_on("first")
+        await cluster.running["n1"].propose(Put("other", "after"))
+        cluster.fix()
+        node = await cluster.restart("n1")
+        assert node.environment.applied() < voided(node)[0].start
+        await cluster.agree_on("first", "after")
+
+
+async def test_a_halted_leader_hands_over_to_a_member_that_has_passed_and_retries_after_its_upgrade(
+    tmp_path: Path,
+) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        cluster.plant("n1", "n2")
+        await cluster.fail()
+        await until(lambda: cluster.running["n3"].status().role == "leader")
+        leader = await cluster.leader()
+        await leader.propose(Put("other", "after"))
+        await until(lambda: len(leader.status().halts) == 2)
+        summary = leader.status().halt
+        assert summary is not None
+        assert (summary.passed, summary.command) == (["n3"], "")
+        with pytest.raises(ChangeRefused, match="is not halted"):
+            await leader.void(summary.index, ["n3"])
+        cluster.fix()
+        for name in ("n1", "n2"):
+            await cluster.restart(name)
+        await cluster.agree_on("first", BAD, "after")
+        assert not voided(leader)
+
+
+async def test_promises_from_before_a_retry_do_not_count(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        cluster.plant()
+        await cluster.fail(owner="")
+        await cluster.halted("n1", "n2", "n3")
+        leader = cluster.running["n1"]
+        old = leader._applier.halts.reports["n3"]
+        await cluster.kill("n3")
+        await cluster.restart("n2")
+        await until(lambda: [bool(halt.since and halt.promised) for halt in leader.status().halts] == [True, True])
+        leader._applier.halts.reports["n3"] = old
+        leader._applier.halts._reported_at["n3"] = float("inf")
+        with pytest.raises(ChangeRefused, match="n3 has not promised"):
+            await leader.void(old.index)
+
+
+async def test_a_person_voids_without_an_unreachable_member_whose_folder_is_then_fenced(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.kill("n3")
+        cluster.plant("n1", "n2")
+        await cluster.fail()
+        index, follower = (await cluster.halted("n1", "n2")).index, cluster.running["n2"]
+        for wrong_index, without, text in [(0, [], "n3 has not"), (0, ["n2", "n3"], "n2 has"), (1, ["n3"], "not ")]:
+            with pytest.raises(ChangeRefused, match=text):
+                await follower.void(index + wrong_index, without)
+        assert await follower.void(index, ["n3"]) > index
+        await cluster.agree_on("first")
+        assert [peer.id for peer in follower.status().peers] == ["n1", "n2"]
+        await cluster.start("n3")
+        await until(lambda: "n3" in cluster.fatal)
+        assert isinstance(cluster.fatal["n3"], Fenced)
+
+
+async def test_a_member_that_was_removed_after_the_entry_must_be_named_and_an_incarnation_is_kept(
+    tmp_path: Path,
+) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.kill("n3")
+        cluster.plant()
+        leader = cluster.running["n1"]
+        raft = leader._raft
+        await until(lambda: leader._write_started_at is None)
+        clocks = leader._applier._last_clocks()
+        index = raft.propose(entries.encode(clocks, [commands.encode(Put("jobs", BAD))], REGULAR))
+        raft.change(raft.configuration.without("n3"))
+        raft.propose(entries.encode(clocks, [commands.encode(Incarnate())], REGULAR))
+        assert (await cluster.halted("n1", "n2")).missing == ["n3"]
+        await leader.void(index, ["n3"])
+        await cluster.agree_on("first", "incarnate")
+
+
+async def test_a_node_that_has_applied_a_voided_entry_stops(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        node = cluster.running["n1"]
+        node.propose(commands.Void(node.status().applied_index, None, "KeyError", "")).cancel()
+        await until(lambda: "n1" in cluster.fatal)
+        assert isinstance(cluster.fatal["n1"], Diverged)
+
+
+async def test_a_member_that_is_added_later_starts_from_a_snapshot_past_the_void(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant()
+        await cluster.fail()
+        await cluster.agree_on("first")
+        await cluster.restart("n1")
+        leader = await cluster.leader()
+        assert voided(leader)
+        cluster.voters = cluster.voters | {"n2": free_addresses(1)[0]}
+        added = await cluster.start("n2", join=True)
+        await until(lambda: not leader._raft.awaits_first_responses)
+        await leader.add("n2", cluster.voters["n2"])
+        await cluster.agree_on("first")
+        assert added.snapshots_installed == 1
+
+
+async def test_an_entry_that_may_have_been_answered_before_a_restart_is_not_voided_automatically(
+    tmp_path: Path,
+) -> None:
+    async with cluster_in(tmp_path, 1, checkpoint_pause=3600.0) as cluster:
+        await cluster.running["n1"].propose(Put("jobs", BAD))
+        cluster.plant()
+        await cluster.restart("n1")
+        assert "n1 may have applied" in (await cluster.halted("n1")).reason
+        await cluster.restart("n1")
+        await until(lambda: any(halt.since and halt.promised for halt in cluster.running["n1"].status().halts))
+        assert "n1 may have applied" in (await cluster.halted("n1")).reason
+        cluster.fix()
+        await cluster.restart("n1")
+        await cluster.agree_on("first", BAD)
+
+
+async def test_a_follower_applies_only_entries_that_are_on_its_disk(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        slow, applied = cluster.running["n3"], []
+        cluster.defects["n3"].check = lambda *_: applied.append(slow._raft.journal.durable_index)
+        slow._run, run = lambda: None, slow._run  # type: ignore[method-assign]
+        index = (await cluster.running["n1"].propose(Put("other", "second"))).index
+        await until(lambda: any(message.get("commit", 0) >= index for _, message in slow._inbox))
+        slow._run = run  # type: ignore[method-assign]
+        run()
+        await cluster.agree_on("first", "second")
+        assert min(applied) >= index
+
+
+@pytest.mark.parametrize(
+    ("owners", "reason"),
+    [([""], "unknown what"), (["a", "a"], "a is already quarantined"), (["a", "b", "c", "d"], "3 entries were")],
+)
+async def test_a_person_decides_where_a_void_would_not_help(tmp_path: Path, owners: list[str], reason: str) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant()
+        for owner in owners:
+            await cluster.agree_on("first")
+            await cluster.fail(owner)
+        summary = await cluster.halted("n1")
+        assert reason in summary.reason
+        assert summary.command == "raftq cluster void"
+        await cluster.running["n1"].void(summary.index)
+        await cluster.agree_on("first")
+
+
+async def test_below_the_version_of_void_a_node_halts_without_a_promise(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1, machine_version=12) as cluster:
+        cluster.plant()
+        await cluster.fail()
+        node = cluster.running["n1"]
+        summary = node.status().halt
+        assert summary is not None
+        with pytest.raises(ChangeRefused, match="cannot be voided"):
+            await node.void(summary.index)
+        assert not promises.stored(node.environment.log.named)
+        cluster.fix()
+        await cluster.restart("n1")
+        await cluster.agree_on("first", BAD)
+
+
+@pytest.mark.parametrize("error", [EnvironmentDamaged, MemoryError, UnknownCommand])
+async def test_a_fault_of_the_node_ends_it_without_a_promise(tmp_path: Path, error: type[Exception]) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant(error=error)
+        await cluster.fail()
+        assert isinstance(cluster.fatal["n1"], error)
+        assert not cluster.running["n1"]._applier.halts.promises
+
+
+async def test_an_exception_before_the_log_refuses_only_that_command(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        for method in ("admit", "guard", "weight_of"):
+            cluster.plant(method=method)
+            for name in ("n1", "n2"):
+                with pytest.raises(CheckFailed, match="KeyError at halts/test_halts"):
+                    await cluster.running[name].propose(Put("jobs", BAD))
+        cluster.plant(method="due", times=1)
+        leader = cluster.running["n1"]
+        await leader.propose(Put("other", "after"))
+        await until(lambda: "due" in leader.machine_errors)
+        polls = cluster.defects["n1"].polls
+        await until(lambda: cluster.defects["n1"].polls > polls)
+        assert leader.machine_errors == {"admit": 4, "weight_of": 1, "due": 1}
+        await cluster.agree_on("first", "after")
