@@ -7,12 +7,13 @@ transaction, may run in a thread, and changes nothing.
 from __future__ import annotations
 
 import struct
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_digest, xxh3_128
 
-from raftq.storage.checksums import checksum_error
+from raftq.storage.checksums import checksum_error, verify_checksum
 from raftq.storage.database import Database
 from raftq.storage.errors import EnvironmentDamaged, reading
 from raftq.storage.missing_key_check import BEFORE_ALL, neighbours, out_of_order
@@ -26,12 +27,15 @@ if TYPE_CHECKING:
 SIZES = struct.Struct("<II")
 
 CHUNK_BYTES = 256 * 1024
+#: Maximum number of items in one step of a digest, so that small records take about as long as `CHUNK_BYTES` of large
+#: ones.
+_STEP_ITEMS = 256
 
 
 class TablesState:
     """A point-in-time state of the tables, pinned by an open read transaction.
 
-    Call `digest` or `close` soon, from one thread.
+    Hash it or call `close` soon, from one thread at a time. Hashing verifies every checksum, and looks up every key.
     """
 
     def __init__(self, database: Database) -> None:
@@ -39,17 +43,34 @@ class TablesState:
             self._records, self._txn = database.records, database.begin_read()
             #: Index of the last log entry that this state includes.
             self.applied = database.applied(self._txn)
+        self._database, self._hashed = database, xxh3_128()
+        self._chunks = pack_chunks(self._records, self._txn, items_max=_STEP_ITEMS, look_up=True)
 
     def digest(self) -> str:
         """Return the hexadecimal digest of all keys and values in key order, and close the read transaction."""
-        hashed = xxh3_128()
-        with self._txn as txn:
-            for _count, chunk in pack_chunks(self._records, txn):
-                hashed.update(chunk)
-        return hashed.hexdigest()
+        with self._txn:
+            while (result := self.step()) is None:
+                pass
+        return result
+
+    def step(self, chunks: int = 1) -> str | None:
+        """Hash the next `chunks` chunks. Return the digest after the last one, else None. Raises EnvironmentDamaged."""
+        for _ in range(chunks):
+            chunk = next(self._chunks, None)
+            if chunk is None:
+                self._verify_metadata()
+                return self._hashed.hexdigest()
+            self._hashed.update(chunk[1])
+        return None
+
+    def _verify_metadata(self) -> None:
+        """Verify the checksums of the table `meta`, which differs between nodes and is not hashed."""
+        with reading("table 'meta'"):
+            for key, stored in self._txn.cursor(self._database.meta_table):
+                verify_checksum("meta", key, stored)
 
     def close(self) -> None:
-        """Close the read transaction without computing a digest."""
+        """Close the read transaction."""
         self._txn.abort()
 
 
@@ -60,12 +81,19 @@ def digest(database: Database) -> tuple[int, str]:
 
 
 def pack_chunks(
-    records: Records, txn: Transaction, first: bytes = b"", chunk_bytes: int = CHUNK_BYTES
+    records: Records,
+    txn: Transaction,
+    first: bytes = b"",
+    chunk_bytes: int = CHUNK_BYTES,
+    *,
+    items_max: int = sys.maxsize,
+    look_up: bool = False,
 ) -> Iterator[tuple[int, bytes]]:
     """Serialize all items from the key `first` on, in key order. Yield (number of items, chunk), where a chunk has each
     item's sizes, key and value.
 
-    A chunk has about `chunk_bytes`, or one larger item. Raises EnvironmentDamaged.
+    A chunk has about `chunk_bytes`, or one larger item, and at most `items_max` items. With `look_up`, each key is also
+    searched from the root of the tree, because a scan does not use the keys in branch pages. Raises EnvironmentDamaged.
     """
     parts: list[bytes] = []
     size = count = 0
@@ -82,11 +110,13 @@ def pack_chunks(
                 raise checksum_error("tables", key)
             if key <= previous:
                 raise out_of_order("tables", key)
+            if look_up and txn.get(key) != record:
+                raise EnvironmentDamaged(f"table 'tables' is damaged: a search does not find the key {key.hex()}")
             previous = key
             count += 1
             parts += (pack(len(key), len(stored) - 8), item)
             size += len(item)
-            if size >= chunk_bytes:
+            if size >= chunk_bytes or count % items_max == 0:
                 yield len(parts) // 2, b"".join(parts)
                 parts.clear()
                 size = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -69,5 +70,20 @@ def test_damage_is_not_hashed(tmp_path: Path) -> None:
     with database.begin_write() as txn:
         txn.put(b"k", b"value with no checksum", db=database.tables)
     with pytest.raises(EnvironmentDamaged, match="table 'tables'"):
+        digest(database)
+    database.close()
+
+
+def test_a_digest_finds_a_wrong_key_in_a_branch_page(tmp_path: Path) -> None:
+    """A scan does not use such a key, but a search does, and then misses intact records."""
+    database = Database(tmp_path)
+    keys = [b"key-%05d" % number for number in range(2000)]
+    save(database, [(key, b"v" * 50) for key in keys], applied=2)
+    database.close()
+    file = tmp_path / "data.mdb"
+    # Only in a leaf page does the value follow the key.
+    file.write_bytes(re.sub(rb"key-(\d{5})(?!v)", lambda key: b"key-%05d" % (int(key[1]) + 3), file.read_bytes()))
+    database = Database(tmp_path)
+    with pytest.raises(EnvironmentDamaged, match="a search does not find the key"):
         digest(database)
     database.close()
