@@ -77,10 +77,19 @@ class Administration:
             index, digests = await self._call_leader("digest", None, token, within)
             return index, digests
         self._applier.check_leading()
-        index = self._applier.digests.newest  # concurrent callers share the digest that is being computed
-        if index is None:
-            index = (await self._applier.propose(TakeDigest())).index
-        return index, await self._applier.digests.gather(index, list(self._raft.configuration.members), within)
+        digests = self._applier.digests
+        index = digests.newest  # concurrent callers share a digest, but not a throttled one, which may be minutes old
+        if index is None or index > digests.hurried:
+            index = await self.verify()
+            digests.hurry(index)
+            self._members.peers.send(self._raft.others, {"type": "digest_awaited", "index": index})
+        return index, await digests.gather(index, list(self._raft.configuration.members), within)
+
+    async def verify(self, *, token: Token | None = None) -> int:
+        if self._applier.can_forward():
+            return int(await self._call_leader("verify", None, token))
+        self._applier.check_leading()
+        return (await self._applier.propose(TakeDigest())).index
 
     async def void(self, index: int, without: Sequence[str] = (), *, token: Token | None = None) -> int:
         if self._applier.can_forward():
@@ -137,7 +146,7 @@ class Administration:
     async def _handle_call(self, call: PeerMessage) -> bytes:
         """Handle an RPC from another node. Names other than the administrative operations go to `on_call`."""
         name, data = call["name"], call["data"]
-        if name not in ("transfer", "add", "remove", "digest", "void"):
+        if name not in ("transfer", "add", "remove", "digest", "verify", "void"):
             return await self._on_call(name, data)
         self._applier.check_leading(even_if_halted=name in ("void", "transfer"))
         if self._applier.halts.active is None:
@@ -151,6 +160,8 @@ class Administration:
             return await self.transfer(arguments, token=token)
         if name == "void":
             return await self.void(*arguments, token=token)
+        if name == "verify":
+            return await self.verify(token=token)
         if name == "add":
             node, peer_address, replaces = arguments
             return await self.add(node, peer_address, replaces=replaces, token=token)

@@ -36,6 +36,7 @@ from raftq.replication.replica import Committed, Halted, NotLeader, ReplicaError
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import DetailedReply, Meta, NextEntry, StateMachine, Tables
+from raftq.replication.verification.reply_hashes import ReplyHashes
 from raftq.storage.database import from_u64, u64
 from raftq.storage.environment import Environment
 from raftq.storage.write_overlay import Overlay
@@ -69,7 +70,8 @@ class Applier(Generic[View]):
         self._dependencies, self._monotonic = dependencies, dependencies.monotonic
         self._schedule, self._fail = schedule, fail
         self.stages = Stages()
-        self.digests = Digests(environment, config.node_id)
+        self.digests = Digests(environment, config.disk_reserve_bytes)
+        self.reply_hashes = ReplyHashes()
         self.open()
         self.proposals = Proposals(config, dependencies.monotonic, self.stages, schedule)
         self.leader_tasks = LeaderTasks(config, dependencies.monotonic, disks, self.proposals)
@@ -391,6 +393,7 @@ class Applier(Generic[View]):
         meta, waiters = Meta(index, 0, term, *clocks), self._waiters(index, term)
         replies, takes_digest = self._run_commands(meta, encoded, waiters)
         self._clocks = clocks
+        self.reply_hashes.add(index, replies)
         if takes_digest:
             self.digests.request(index)
         if waiters:

@@ -38,6 +38,7 @@ from raftq.replication.replica import ChangeRefused, Fenced, View
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.snapshots.snapshots import Snapshots
 from raftq.replication.state_machine import StateMachine, Tables
+from raftq.replication.verification import verifier
 from raftq.storage.environment import Environment
 from raftq.storage.log_format import Record
 from raftq.storage.snapshot import SnapshotHead
@@ -126,7 +127,7 @@ class Cycle(Generic[View]):
         raft.has_valid_clock = self._clock.is_in_sync
         self._disks = DiskSpace(config.node_id, environment, config.disk_reserve_bytes, dependencies.monotonic)
         self._health = Health(config, self._disks, self._clock, dependencies.monotonic)
-        raft.response_extra = self._health.response_fields
+        raft.response_extra = self._response_extra
         self._members = members = Members(
             config,
             raft,
@@ -164,6 +165,8 @@ class Cycle(Generic[View]):
             fail=self.fail,
             on_halt=on_halt,
         )
+        stored_results = environment.log.named.get(metadata_keys.VERIFICATION)
+        self._verifier = verifier.Verifier(config, applier, raft, members, stored_results, self._monotonic, self.fail)
         self._administration = administration = Administration(
             applier, raft, members, self._leadership, self._schedule, on_call
         )
@@ -171,7 +174,11 @@ class Cycle(Generic[View]):
         self.propose, self.read, self.stale = applier.propose, applier.read, applier.stale
         self.accepts_commands, self.wall_ms, self.ahead_ms = applier.accepts_commands, applier.wall_ms, applier.ahead_ms
         self.transfer, self.add, self.remove = administration.transfer, administration.add, administration.remove
-        self.digest, self.call_peer = administration.digest, administration.call_peer
+        self.digest, self.verify, self.call_peer = (
+            administration.digest,
+            administration.verify,
+            administration.call_peer,
+        )
         self.void = administration.void
         self.stages, self.machine_errors = applier.stages, applier.proposals.errors.counts
         #: Messages from peers, buffered for the next iteration of the replication loop, because Raft may not process
@@ -206,7 +213,7 @@ class Cycle(Generic[View]):
                 # Apply first, so that new commands are checked against the newest state.
                 applier.apply(raft.commit_index)
                 applier.append_pending(round_before)
-            ready = raft.ready(write=self._roster.dirty or applier.halts.dirty)
+            ready = raft.ready(write=self._roster.dirty or self._verifier.dirty or applier.halts.dirty)
             self._send(ready.messages)
             if ready.record is not None:
                 self._write_record(ready.record, ready.after_sync)
@@ -257,6 +264,7 @@ class Cycle(Generic[View]):
             await self._snapshots.install(head, folder)
             self.writer = self._dependencies.log_writer(self.environment)
             applier.open()
+            applier.reply_hashes.reset()
             applier.has_tables = not self._closed
             raft.on_snapshot_installed(self._new_journal(), head.index, self._stored_configuration())
             self._write_started_at = None
@@ -343,6 +351,7 @@ class Cycle(Generic[View]):
                 raft.step(node, message)
             elif kind == "connected":
                 raft.connected(node)
+                self._verifier.on_connected(node)
                 applier.switch_version()
                 applier.halts.announce()
             elif kind == "halt":
@@ -354,9 +363,8 @@ class Cycle(Generic[View]):
                 self._on_notification(node, message)
                 self._snapshots.disconnected(node)
                 raft.disconnected(node)
-            elif kind == "digest":
-                if node in raft.configuration.members:
-                    applier.digests.record(node, message["index"], message["digest"])
+            elif kind in verifier.MESSAGES:
+                self._verifier.on_message(node, message)
             elif kind == "digest_asked":
                 applier.on_digest_asked()
             elif kind == "index_asked":
@@ -411,6 +419,8 @@ class Cycle(Generic[View]):
         if self._roster.dirty or (self._roster.changed and self._save_roster):
             self._save_roster = False
             record.named[metadata_keys.ROSTER] = self._roster.encode()
+        if self._verifier.dirty:
+            record.named[metadata_keys.VERIFICATION] = self._verifier.encode()
         if self._applier.halts.dirty:
             self._applier.halts.add_to(record)
         self._write_started_at = self._monotonic()
@@ -504,6 +514,7 @@ class Cycle(Generic[View]):
         raft, applier = self._raft, self._applier
         self._save_roster = True
         applier.forwarder.tick()
+        self._verifier.tick()
         applier.check_halts()
         applier.switch_version()
         ahead_ms, far_off = applier.ahead_ms(), self._clock.is_skewed
@@ -538,6 +549,7 @@ class Cycle(Generic[View]):
     def fail(self, error: BaseException) -> None:
         """Shut the replica down because of the fatal `error`."""
         if not self._closed:
+            self._verifier.on_fatal(error)
             self._shut_down()
             self._on_fatal(error)
 
@@ -561,6 +573,12 @@ class Cycle(Generic[View]):
         silent = self._members.failure_detector.append_fields
         return {"wall": wall_ms, "lease": lease_ms, "durable": raft.journal.durable_index, **silent}
 
+    def _response_extra(self) -> PeerMessage:
+        fields = self._health.response_fields()
+        if (total := self._applier.reply_hashes.total) is not None:
+            fields["replies"] = total
+        return fields
+
     def _on_append(self, node: str, message: PeerMessage) -> None:
         self._clock.on_leader_time(message["wall"], message["lease"])
         self._members.failure_detector.on_append(message)
@@ -572,3 +590,5 @@ class Cycle(Generic[View]):
             if node in self._raft.voters:
                 self._clock.on_follower_time(node, message["wall"], sent_at, received_at)
         self._disks.on_report(node, message)
+        if "replies" in message and self._applier.reply_hashes.differs(node, message["replies"]):
+            self._verifier.on_reply_mismatch(node)

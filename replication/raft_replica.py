@@ -43,6 +43,7 @@ class RaftReplica(Cycle[View]):
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
             troubles=self._member_health.problems,
+            verification=self._verifier.status(),
             halts=applier.halts.members(),
             halt=applier.decisions.summary(),
         )

@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol, TypeVar
 import msgspec
 
 from raftq.replication.stage_metrics import Stages
+from raftq.replication.verification.results import VerificationStatus
 
 #: The type of a read's result: the read-only view that the state machine offers of its tables.
 View = TypeVar("View")
@@ -224,6 +225,7 @@ class Status(msgspec.Struct):
     leaderless_seconds: float = 0.0
     #: On the leader: the health problems of the members that respond.
     troubles: list[MemberProblem] = []
+    verification: VerificationStatus = msgspec.field(default_factory=VerificationStatus)
     #: The members that are halted, including this node, as far as they are connected to it.
     halts: list[Halt] = []
     #: Describes the earliest of those halts, or is None if there is none.
@@ -353,6 +355,10 @@ class Replica(Protocol[View]):
         The nodes `without`, which have not promised, are first removed from the cluster, which fences their data
         folders. Return the log index of the committed `Void`. Errors are those of `add`.
         """
+        ...
+
+    async def verify(self, *, token: Token | None = None) -> int:
+        """Start a verification of all nodes' data, and return its log index. `status` has the result when it ends."""
         ...
 
     async def digest(self, *, token: Token | None = None) -> tuple[int, dict[str, str | None]]:

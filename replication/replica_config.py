@@ -69,6 +69,10 @@ class ReplicaConfig(msgspec.Struct, frozen=True, kw_only=True):
     slow_commit: float = 2.0
     #: A log larger than this is reported as a problem, because it means that a member lags.
     long_log_bytes: int = 1024 * 1024 * 1024
+    #: Interval between automatic verifications of the data. 0 turns off all automatic ones.
+    verify_interval: float = 86_400.0
+    #: After a node has returned, a verification waits until no member has come or gone for this long.
+    verify_settle: float = 30.0
     #: Size of one chunk of a snapshot.
     chunk_bytes: int = CHUNK_BYTES
     #: Limits on how much is applied in one go, before other tasks of the event loop get to run.

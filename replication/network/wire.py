@@ -165,6 +165,8 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
         "disk": NotRequired[tuple[Number, int, Number]],
         # Free bytes on the disk. Sent only by a node whose disk is approaching its reserve.
         "near": NotRequired[Number],
+        # (first log index, last log index, sum of the hashes of their replies). Older versions do not send it.
+        "replies": NotRequired[tuple[Number, Number, Number]],
     },
     "prevote": _VOTE_REQUEST,
     "prevote_answer": _VOTE_RESPONSE,
@@ -176,6 +178,14 @@ MESSAGES: Final[dict[str, dict[str, Any]]] = {
     # The sender is shutting down gracefully.
     "stopping": {},
     "digest": {"index": Number, "digest": str},
+    # A client waits for the digest at this log index, so it is not throttled.
+    "digest_awaited": {"index": Number},
+    # The sender still works on its digests up to this log index.
+    "digest_running": {"index": Number},
+    # The last result that the sender knows: an encoded `verification.results.Verification`.
+    "verified": {"result": bytes},
+    # The sender exits, because its data is damaged.
+    "damaged": {},
     # Asks the leader for a digest, because an entry has failed once on the sender.
     "digest_asked": {},
     # Sent while a member is halted. `halt` is the sender's encoded `replica.Halt`, or empty if it is not halted.

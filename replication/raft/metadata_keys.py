@@ -15,6 +15,8 @@ FENCED: Final = "fenced"
 ROSTER: Final = "roster"
 #: Key of the entries that this node has promised not to apply, encoded by `halts.promises.encode`.
 PROMISES: Final = "promises"
+#: Key of the last verification of the data, encoded by `verifier.Verifier.encode`.
+VERIFICATION: Final = "verification"
 #: Format of the two timestamps of the last applied entry (`entries.Clocks`).
 CLOCKS: Final = struct.Struct(">QQ")
 

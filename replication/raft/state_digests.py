@@ -1,10 +1,12 @@
 """Computes and collects digests (hashes) of all nodes' tables at one log index, to check that the replicas agree.
 
 A `TakeDigest` command in the log makes every node pause applying, write a checkpoint, and open a read transaction. A
-thread hashes the tables in that transaction, and the node sends the digest to the others.
+thread hashes the tables in that transaction in small steps, and the node sends the digest to the others. The steps are
+throttled, unless a client waits for the digest.
 
 Invariants: a digest covers exactly the tables at its index. A node hashes one state at a time and keeps few other read
-transactions open, because LMDB has a limited number of readers.
+transactions open, because LMDB has a limited number of readers. LMDB cannot reuse pages while a transaction is
+open, so a node drops a digest before that fills its disk.
 """
 
 from __future__ import annotations
@@ -13,6 +15,9 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 
+import structlog
+
+from raftq.replication.raft.metadata_keys import decode_clocks
 from raftq.storage import digest
 from raftq.storage.environment import Environment
 from raftq.storage.errors import StorageError
@@ -22,11 +27,26 @@ _INDEXES_MAX = 16
 #: Maximum number of open read transactions that wait to be hashed, one for each requested digest. If there are more,
 #: the oldest request is dropped.
 _WAITING_MAX = 4
+#: A throttled digest pauses this many times as long as its last step took, within the two limits.
+_PAUSE_FACTOR, _PAUSE_SECONDS_MIN, _PAUSE_SECONDS_MAX = 3, 0.002, 0.01
+#: Number of chunks in one step of a digest that is not throttled.
+_FAST_CHUNKS = 32
+#: The throttle ends when this much disk space was used up during a digest.
+_THROTTLED_GROWTH_BYTES_MAX = 1 << 30
+
+_log = structlog.get_logger("raftq.replica")
 
 
 class Digests:
-    def __init__(self, environment: Environment, node_id: str) -> None:
-        self._environment, self._node_id = environment, node_id
+    def __init__(self, environment: Environment, reserve_bytes: int) -> None:
+        self._environment, self._reserve_bytes = environment, reserve_bytes
+        #: Called with (log index, cluster time of that entry) when this node has opened the tables for a digest.
+        self.on_begin: Callable[[int, int], None] = lambda _index, _wall_ms: None
+        #: Called with (node, log index, digest) for each digest, including this node's.
+        self.on_digest: Callable[[str, int, str], None] = lambda _node, _index, _digest: None
+        #: Digests up to this log index are not throttled.
+        self.hurried = 0
+        self._is_draining = False
         #: Log index of a requested digest. Applying pauses until a checkpoint has reached this index and `begin` was
         #: called.
         self.due: int | None = None
@@ -41,6 +61,10 @@ class Digests:
     def request(self, index: int) -> None:
         self.due = self.newest = index
 
+    def hurry(self, index: int) -> None:
+        """Stop throttling the digests up to `index`, because a client waits for that one."""
+        self.hurried = max(self.hurried, index)
+
     def reset(self) -> None:
         """Drop the pending digest request, because a snapshot has replaced the tables."""
         self.due = self.newest = None
@@ -54,6 +78,7 @@ class Digests:
         assert requested is not None
         state = digest.TablesState(self._environment)
         assert state.applied == requested, f"the digest at {requested} would be of {state.applied}"
+        self.on_begin(requested, decode_clocks(self._environment.value("clocks")).wall_ms)
         self._waiting.append(state)
         if len(self._waiting) > _WAITING_MAX:
             self._waiting.popleft().close()
@@ -61,25 +86,56 @@ class Digests:
             self._hashing = asyncio.get_running_loop().create_task(self._hash(announce, on_failure))
 
     async def drain(self) -> None:
-        """Drop the queued digests, and wait until no thread reads LMDB, so that it can be closed."""
+        """Drop all digests, and wait until no thread reads LMDB, so that it can be closed."""
+        self._is_draining = True
         while self._waiting or self._hashing is not None:
             while self._waiting:
                 self._waiting.popleft().close()
             if self._hashing is not None:
                 await asyncio.wait([self._hashing])
+        self._is_draining = False
 
     async def _hash(self, announce: Callable[[int, str], None], on_failure: Callable[[BaseException], None]) -> None:
         try:
             while self._waiting:
                 state = self._waiting.popleft()
-                result = await asyncio.to_thread(state.digest)
+                try:
+                    result = await self._hash_in_steps(state)
+                except StorageError:  # not `finally`: after a cancellation, the thread may still use the transaction
+                    state.close()
+                    raise
+                state.close()
                 if self.newest == state.applied:
                     self.newest = None
-                announce(state.applied, result)
+                if result is not None:
+                    announce(state.applied, result)
         except StorageError as error:
             on_failure(error)
         finally:
             self._hashing = None
+
+    async def _hash_in_steps(self, state: digest.TablesState) -> str | None:
+        """Return the digest of `state`, or None if it was dropped."""
+        loop, first_room = asyncio.get_running_loop(), self._room_bytes()
+        # A disk that is below its reserve already takes only leases and acks, and still gets a chance.
+        growth_max = max(first_room // 2, self._reserve_bytes // 8)
+        while not self._is_draining:
+            growth = first_room - self._room_bytes()
+            if growth > growth_max:
+                _log.warning("the verification of the data was stopped, because it would fill the disk")
+                break
+            is_fast = state.applied <= self.hurried or growth > min(growth_max // 4, _THROTTLED_GROWTH_BYTES_MAX)
+            began = loop.time()
+            if (result := await asyncio.to_thread(state.step, _FAST_CHUNKS if is_fast else 1)) is not None:
+                return result
+            if not is_fast:
+                pause = _PAUSE_FACTOR * (loop.time() - began)
+                await asyncio.sleep(min(max(pause, _PAUSE_SECONDS_MIN), _PAUSE_SECONDS_MAX))
+        return None
+
+    def _room_bytes(self) -> int:
+        """Return the space for new records above the reserve."""
+        return self._environment.free_bytes() + self._environment.reusable_bytes - self._reserve_bytes
 
     def record(self, node: str, index: int, hexadecimal: str) -> None:
         self._results.setdefault(index, {})[node] = hexadecimal
@@ -87,6 +143,7 @@ class Digests:
             del self._results[min(self._results)]
         for event in self._changed:
             event.set()
+        self.on_digest(node, index, hexadecimal)
 
     async def gather(self, index: int, nodes: list[str], within: float) -> dict[str, str | None]:
         """Return each node's digest at `index`, or None for a node that did not send it within `within` seconds."""

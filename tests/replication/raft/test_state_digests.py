@@ -17,13 +17,13 @@ from tests.replication.replicas import enqueue, replicas, until
 @pytest.fixture
 def hashing(monkeypatch: pytest.MonkeyPatch) -> Iterator[threading.Event]:
     """No node computes a digest before this is set."""
-    may_hash, digest = threading.Event(), TablesState.digest
+    may_hash, step = threading.Event(), TablesState.step
 
-    def wait_and_digest(state: TablesState) -> str:
+    def wait_and_digest(state: TablesState, chunks: int) -> str | None:
         may_hash.wait()
-        return digest(state)
+        return step(state, chunks)
 
-    monkeypatch.setattr(TablesState, "digest", wait_and_digest)
+    monkeypatch.setattr(TablesState, "step", wait_and_digest)
     yield may_hash
     may_hash.set()
 

@@ -1,0 +1,286 @@
+"""Turns each digest into a verification result, starts digests when they are due, and stops a node that differs.
+
+Every node sends its digest to all others, and every node derives the result itself. So a verification also ends if the
+leader is the damaged node. Nodes exchange their results, and store the last one in their log's metadata.
+
+Invariant: a node declares only itself damaged, and only for a digest that its own process has computed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+import structlog
+
+from raftq.replication.applier import Applier
+from raftq.replication.commands import TakeDigest
+from raftq.replication.members.members import Members
+from raftq.replication.raft.raft import Raft
+from raftq.replication.raft.state import PeerMessage
+from raftq.replication.replica import OutcomeUnknown, ReplicaError
+from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.verification.results import Outcome, Report, Verification, VerificationStatus, outcome_of
+from raftq.replication.verification.timing import VerificationTiming
+from raftq.storage import damage_record
+from raftq.storage.errors import TablesDiffer
+
+#: Types of the peer messages that `Verifier.on_message` handles.
+MESSAGES: Final = ("digest", "digest_awaited", "digest_running", "verified", "damaged")
+#: A verification stops waiting for a reachable node that has not worked on its digest for this long.
+_SILENT_SECONDS: Final = 30.0
+#: Maximum number of log indexes for which digests are kept.
+_INDEXES_MAX: Final = 16
+
+_log = structlog.get_logger("raftq.replica")
+
+
+class _Stored(msgspec.Struct):
+    #: A forced recovery keeps the log's metadata, but makes a new cluster, for which the results do not hold.
+    cluster_id: str
+    last: Verification | None = None
+    passed_ms: int | None = None
+    first_ms: int | None = None
+    #: Node id -> (`Report.start`, cluster time) of a member that has exited because of damage.
+    damaged: dict[str, tuple[str, int]] = {}
+
+
+class _Run(msgspec.Struct):
+    """A digest that this node has begun."""
+
+    at_ms: int
+    members: list[str]
+    voters: list[str]
+    #: Node id -> monotonic time of the last sign that it works on the digest.
+    active_at: dict[str, float]
+    has_ended: bool = False
+
+
+class Verifier:
+    def __init__(
+        self,
+        config: ReplicaConfig,
+        applier: Applier[Any],
+        raft: Raft,
+        members: Members,
+        stored: bytes | None,
+        monotonic: Callable[[], float],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        """`stored` is what `encode` returned before the restart. `fail` shuts the node down."""
+        self._config, self._applier, self._raft, self._members = config, applier, raft, members
+        self._monotonic, self._fail = monotonic, fail
+        self._stored = _Stored(config.cluster_id)
+        with suppress(msgspec.DecodeError):  # a newer release may have stored outcomes that this one does not know
+            if stored and (known := msgspec.msgpack.decode(stored, type=_Stored)).cluster_id == config.cluster_id:
+                self._stored = known
+        #: True if the next log record must store `encode()`.
+        self.dirty = False
+        self._timing = VerificationTiming(
+            config.verify_interval, min(config.verify_settle, config.verify_interval), monotonic()
+        )
+        self._runs: dict[int, _Run] = {}
+        self._reports: dict[int, dict[str, Report]] = {}
+        self._proposal: asyncio.Future[Any] | None = None
+        #: The commit index at the previous `tick`. A member that has applied it has caught up.
+        self._earlier_commit = 0
+        applier.digests.on_begin, applier.digests.on_digest = self._on_begin, self._on_digest
+
+    def encode(self) -> bytes:
+        self.dirty = False
+        return msgspec.msgpack.encode(self._stored)
+
+    def status(self) -> VerificationStatus:
+        stored, members = self._stored, self._raft.configuration.members
+        return VerificationStatus(
+            last=stored.last,
+            passed_ms=stored.passed_ms,
+            unverified_since_ms=stored.passed_ms or stored.first_ms,
+            running=self._is_running(),
+            damaged={node: at_ms for node, (_start, at_ms) in stored.damaged.items() if node in members},
+            interval_seconds=self._config.verify_interval,
+        )
+
+    def _is_running(self) -> bool:
+        return self._applier.digests.due is not None or not all(run.has_ended for run in self._runs.values())
+
+    # Starting a verification, on the leader
+
+    async def run(self) -> Verification:
+        """Start a new verification, and return its result or a later one. Raises ReplicaError.
+
+        This waits as long as nodes work on their digests, but not for unreachable members.
+        """
+        self._applier.check_leading()
+        index = (await self._applier.propose(TakeDigest())).index
+        while (last := self._stored.last) is None or last.index < index:
+            if self._applier.stopping or not self._is_running():
+                raise OutcomeUnknown("the verification was interrupted")
+            await asyncio.sleep(self._config.members_pause)
+        return last
+
+    def on_reply_mismatch(self, node: str) -> None:
+        """Called when the replies of the follower `node` differ from this leader's."""
+        if self._timing.mismatch is None and self._release(node) == self._release(self._raft.id):
+            self._timing.mismatch = node
+            self._start_if_due()
+
+    def tick(self) -> None:
+        """Report progress, end the runs that wait in vain, and start a verification if one is due. Runs each second."""
+        raft, now = self._raft, self._monotonic()
+        if (index := self._applier.digests.newest) is not None:
+            self._send({"type": "digest_running", "index": index})
+        for index in [index for index, run in self._runs.items() if not run.has_ended]:
+            self._evaluate(index)
+        self._timing.observe(now, {node: self._start(node) for node in self._reachable()})
+        self._start_if_due()
+        self._earlier_commit = raft.commit_index
+
+    def _start_if_due(self) -> None:
+        raft, applier = self._raft, self._applier
+        if applier.leading_term is None or self._proposal is not None or self._is_running():
+            return
+        is_steady = all(
+            (raft.applied_index_of(node) or 0) >= self._earlier_commit and self._release(node) == self._release(raft.id)
+            for node in self._reachable()
+            if node != raft.id
+        )
+        reason = self._timing.reason(self._monotonic(), applier.wall_ms(), self._stored.last, is_steady=is_steady)
+        if reason is not None:
+            with suppress(ReplicaError):  # the next tick tries again
+                self._proposal = applier.propose(TakeDigest())
+                self._proposal.add_done_callback(self._on_proposal_done)
+                _log.info("verifying the data", reason=reason)
+
+    def _on_proposal_done(self, proposal: asyncio.Future[Any]) -> None:
+        self._proposal = None
+        if not proposal.cancelled():
+            proposal.exception()  # marks an error as retrieved: the verification then stays due
+
+    # Peers
+
+    def on_message(self, node: str, message: PeerMessage) -> None:
+        if node not in self._raft.configuration.members:
+            return
+        match message["type"]:
+            case "digest":
+                self._applier.digests.record(node, message["index"], message["digest"])
+            case "digest_awaited":
+                self._applier.digests.hurry(message["index"])
+            case "digest_running":
+                self._on_progress(node, message["index"])
+            case "verified":
+                with suppress(msgspec.DecodeError, RecursionError, UnicodeError):
+                    self._adopt(msgspec.msgpack.decode(message["result"], type=Verification))
+            case "damaged":
+                _log.error(f"{node} exits, because its data is damaged")
+                self._stored.damaged[node] = self._start(node), self._applier.wall_ms()
+                self.dirty = True
+
+    def on_connected(self, node: str) -> None:
+        """Send `node` the last result. A damaged node cannot start, so one that has started again is not damaged."""
+        damaged = self._stored.damaged
+        if node in damaged and damaged[node][0] != self._start(node):
+            del damaged[node]
+            self.dirty = True
+        if self._stored.last is not None:
+            self._members.peers.send([node], _result_message(self._stored.last))
+
+    def on_fatal(self, error: BaseException) -> None:
+        """Tell the peers if this node exits because of damage."""
+        if damage_record.damage_of(error, 0) is not None:
+            self._send({"type": "damaged"})
+
+    def _send(self, message: PeerMessage) -> None:
+        self._members.peers.send(self._raft.others, message)
+
+    def _reachable(self) -> list[str]:
+        own, is_reachable = self._raft.id, self._members.failure_detector.reachable
+        return [node for node in self._raft.configuration.members if node == own or is_reachable(node)]
+
+    def _release(self, node: str) -> tuple[str, int]:
+        hello = self._members.hello_of(node)
+        return (hello.version, hello.machine_version) if hello else ("", 0)
+
+    def _start(self, node: str) -> str:
+        hello = self._members.hello_of(node)
+        return f"{hello.node_uuid}/{hello.boot}" if hello else ""
+
+    # From digests to a result
+
+    def _on_begin(self, index: int, at_ms: int) -> None:
+        raft, now = self._raft, self._monotonic()
+        members = raft.memberships.base.members
+        voters = [node for node, member in members.items() if member.voter]
+        self._runs[index] = _Run(at_ms, list(members), voters, dict.fromkeys(members, now))
+        if len(self._runs) > _INDEXES_MAX:
+            del self._runs[min(self._runs)]
+        self._timing.on_begin(now)
+        if raft.leader is not None and self._release(raft.leader)[1] < self._config.machine_version:
+            self._applier.digests.hurry(index)  # an older leader starts a digest only for a client that waits
+
+    def _on_progress(self, node: str, newest: int) -> None:
+        for index, run in self._runs.items():
+            if index <= newest:
+                run.active_at[node] = self._monotonic()
+
+    def _on_digest(self, node: str, index: int, digest: str) -> None:
+        self._reports.setdefault(index, {})[node] = Report(digest, self._release(node), self._start(node))
+        if len(self._reports) > _INDEXES_MAX:
+            del self._reports[min(self._reports)]
+        if index in self._runs:
+            # Not at once: this node may exit, and must first send its own digest.
+            asyncio.get_running_loop().call_soon(self._evaluate, index)
+
+    def _evaluate(self, index: int) -> None:
+        """Derive the result at `index`, unless a digest is still expected. A late digest improves the result."""
+        run = self._runs.get(index)
+        if run is None or self._applier.stopping:
+            return
+        reports = {node: report for node, report in self._reports.get(index, {}).items() if node in run.members}
+        nodes = {node: self._outcome(node, reports, run) for node in run.members}
+        self._exit_if_differing(index, nodes)
+        silent_since = self._monotonic() - _SILENT_SECONDS
+        is_awaiting = any(
+            self._applier.digests.newest is not None if node == self._raft.id else run.active_at[node] > silent_since
+            for node in self._reachable()
+            if nodes.get(node) == "unfinished" and node not in reports
+        )
+        if run.has_ended or not is_awaiting:
+            run.has_ended = True
+            result = Verification(index, run.at_ms, nodes, {node: report.start for node, report in reports.items()})
+            if self._adopt(result):
+                self._send(_result_message(result))
+
+    def _outcome(self, node: str, reports: dict[str, Report], run: _Run) -> Outcome:
+        if node in reports:
+            return outcome_of(node, reports, run.voters)
+        return "damaged" if node in self._stored.damaged else "unfinished"
+
+    def _adopt(self, result: Verification) -> bool:
+        """Merge `result` into the last result, and return whether that has changed."""
+        stored = self._stored
+        self._exit_if_differing(result.index, result.nodes)
+        last = result if stored.last is None else stored.last.merge(result)
+        if last == stored.last:
+            return False
+        stored.last, self.dirty = last, True
+        stored.first_ms = stored.first_ms or last.at_ms
+        if last.result == "passed":
+            stored.passed_ms = last.at_ms
+        others = {node: outcome for node, outcome in last.nodes.items() if outcome != "equal"}
+        log = _log.error if last.result == "failed" else _log.info
+        log(f"verification of the data: {last.result}", index=last.index, **({"nodes": others} if others else {}))
+        return True
+
+    def _exit_if_differing(self, index: int, nodes: dict[str, Outcome]) -> None:
+        own = self._raft.id
+        if nodes.get(own) == "differs" and own in self._reports.get(index, {}):
+            self._fail(TablesDiffer(f"the tables are damaged: at log index {index}, they differ from the majority's"))
+
+
+def _result_message(result: Verification) -> PeerMessage:
+    return {"type": "verified", "result": msgspec.msgpack.encode(result)}

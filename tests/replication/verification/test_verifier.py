@@ -1,0 +1,144 @@
+"""Verifications among real replicas, whose tables are changed while they are down."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from raftq.replication.raft_replica import RaftReplica
+from raftq.replication.verification.results import Verification
+from raftq.storage.checksums import add_checksum
+from raftq.storage.database import Database
+from raftq.storage.digest import TablesState
+from raftq.storage.errors import EnvironmentDamaged, TablesDiffer
+from tests.replication.replicas import Replicas, enqueue, lease, replicas, until
+
+
+async def result_after(replica: RaftReplica[Any], index: int) -> Verification:
+    await until(lambda: (last := replica.status().verification.last) is not None and last.index >= index)
+    last = replica.status().verification.last
+    assert last is not None
+    return last
+
+
+async def restart_changed(cluster: Replicas, name: str, change: Callable[[bytes, bytes], bytes]) -> None:
+    """Restart a node. Meanwhile, `change` replaces the stored record that contains b"pay 100", given with its key."""
+    await cluster.stop(name)
+    database = Database(cluster.folder / name)
+    with database.begin_write() as txn:
+        [(key, stored)] = [item for item in txn.cursor(database.tables) if b"pay 100" in item[1]]
+        txn.put(key, change(key, stored), db=database.tables)
+    database.close()
+    await cluster.start(name)
+    await until(lambda: all(peer.reachable for one in cluster.running.values() for peer in one.status().peers))
+
+
+def with_wrong_checksum(_key: bytes, stored: bytes) -> bytes:
+    return stored.replace(b"pay 100", b"pay 900")
+
+
+def with_valid_checksum(key: bytes, stored: bytes) -> bytes:
+    return add_checksum(key, stored[:-8].replace(b"pay 100", b"pay 900"))
+
+
+async def enqueue_everywhere(cluster: Replicas) -> RaftReplica[Any]:
+    leader = await cluster.leader()
+    index = 0
+    for body in (b"first", b"pay 100", b"last"):  # in the middle, so that no lookup reads it as a neighbour
+        index = (await leader.propose(enqueue(body))).index
+    await until(lambda: all(replica.status().applied_index >= index for replica in cluster.running.values()))
+    return leader
+
+
+async def test_all_nodes_learn_the_result_and_keep_it_over_a_restart(tmp_path: Path) -> None:
+    async with replicas(tmp_path) as cluster:
+        await enqueue_everywhere(cluster)
+        index = await cluster.running["n2"].verify()
+        assert [(await result_after(one, index)).result for one in cluster.running.values()] == ["passed"] * 3
+        await cluster.kill("n3")
+        leader = await cluster.leader()
+        unfinished = await leader._verifier.run()
+        assert (unfinished.result, unfinished.nodes["n3"]) == ("unfinished", "unfinished")
+        await until(lambda: not leader._verifier.dirty)
+        for name in list(cluster.running):
+            await cluster.kill(name)
+        restarted = await cluster.start(leader.config.node_id)
+        assert restarted.status().verification.last == unfinished
+
+
+@pytest.mark.parametrize(
+    ("change", "error", "outcome"),
+    [(with_wrong_checksum, EnvironmentDamaged, "damaged"), (with_valid_checksum, TablesDiffer, "differs")],
+)
+@pytest.mark.parametrize("leads", [False, True])
+async def test_a_changed_node_stops_and_the_others_know_why(
+    tmp_path: Path, change: Callable[[bytes, bytes], bytes], error: type, outcome: str, leads: bool
+) -> None:
+    async with replicas(tmp_path, verify_interval=0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        await restart_changed(cluster, "n3", change)
+        if leads:
+            await leader.transfer("n3")
+        index = await (await cluster.leader()).verify()
+        assert (await result_after(leader, index)).nodes == {"n1": "equal", "n2": "equal", "n3": outcome}
+        await until(lambda: list(leader.status().verification.damaged) == ["n3"])
+        assert {name: type(fatal) for name, fatal in cluster.fatal.items()} == {"n3": error}
+        await cluster.kill("n3")
+        await cluster.start("n3")  # as after a person has deleted the damage record
+        await until(lambda: not leader.status().verification.damaged)
+        assert not cluster.running["n3"]._closed
+
+
+async def test_a_node_that_returns_is_verified(tmp_path: Path) -> None:
+    async with replicas(tmp_path, verify_settle=0.0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        await until(lambda: leader.status().verification.passed_ms is not None)
+        await restart_changed(cluster, "n3", with_valid_checksum)
+        await until(lambda: isinstance(cluster.fatal.get("n3"), TablesDiffer))
+
+
+async def test_a_single_node_verifies_its_checksums(tmp_path: Path) -> None:
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        assert (await (await enqueue_everywhere(cluster))._verifier.run()).result == "passed"
+        await restart_changed(cluster, "n1", with_wrong_checksum)
+        await (await cluster.leader()).verify()
+        await until(lambda: isinstance(cluster.fatal.get("n1"), EnvironmentDamaged))
+
+
+async def test_a_differing_reply_starts_a_verification_which_alone_decides(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replicas(tmp_path, verify_settle=3600.0) as cluster:
+        leader = await enqueue_everywhere(cluster)
+        await cluster.running["n2"].propose(lease())
+        index = (await leader.propose(enqueue(b"2"))).index
+        compared = leader._applier.reply_hashes._compared
+        await until(lambda: [last >= index for _first, last, _sum in compared.values()] == [True, True])
+        assert leader.status().verification == type(leader.status().verification)(interval_seconds=86_400.0)
+        hashes = cluster.running["n3"]._applier.reply_hashes
+        add = hashes.add
+        monkeypatch.setattr(hashes, "add", lambda index, _replies: add(index, ["wrong"]))
+        index = (await leader.propose(enqueue(b"3"))).index
+        assert (await result_after(leader, index)).result == "passed"
+        assert not cluster.fatal
+
+
+@pytest.mark.parametrize("interruption", ["full disk", "stop"])
+async def test_a_long_digest_lets_entries_be_applied_and_can_be_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interruption: str
+) -> None:
+    monkeypatch.setattr(TablesState, "step", lambda _state, _chunks: None)
+    async with replicas(tmp_path, size=1, verify_interval=0) as cluster:
+        leader = await cluster.leader()
+        await leader.verify()
+        await leader.propose(enqueue(b"1"))
+        assert leader.status().verification.running
+        if interruption == "stop":
+            await cluster.stop("n1")
+        else:
+            monkeypatch.setattr(leader.environment, "free_bytes", lambda: 0)
+            assert (await result_after(leader, 0)).result == "unfinished"
+        assert not cluster.fatal
