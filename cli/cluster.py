@@ -144,7 +144,9 @@ def _action_row(action: Action) -> tuple[str, ...]:
     name = action.name if action.namespace in (None, "default") else f"{action.namespace}/{action.name}"
     is_self_explanatory = action.did in ("paused", "resumed")
     changes = ", ".join(
-        f"{setting}={format_value(value)}" for setting, value in action.changes.items() if not is_self_explanatory
+        f"{setting}={' '.join(value) if setting == 'ids' else format_value(value)}"
+        for setting, value in action.changes.items()
+        if not is_self_explanatory
     )
     if action.did == "paused" and "seconds" in action.changes:
         changes = f"for {format_duration(action.changes['seconds'])}"

@@ -14,8 +14,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from raftq.api.http.response_schemas import Action
+from raftq.api.request.audit import ACTION_IDS_MAX
 
-#: Actions that are aggregated. Their `changes` field has the number of messages.
+#: Actions that are aggregated. Their `changes` field has the number of messages, and may have the first ids.
 AGGREGATED_ACTIONS: Final = frozenset(
     {"messages cancelled", "messages deleted", "messages made ready", "messages redriven", "leases ended"}
 )
@@ -76,4 +77,7 @@ def _row_key(action: Action) -> _RowKey:
 
 def _add_counts(first: Action, second: Action) -> Action:
     messages = sum(action.changes.get("messages", 0) for action in (first, second))
-    return replace(first, at_ms=min(first.at_ms, second.at_ms), changes=first.changes | {"messages": messages})
+    changes = first.changes | {"messages": messages}
+    if "ids" in second.changes:
+        changes["ids"] = [*first.changes.get("ids", ()), *second.changes["ids"]][:ACTION_IDS_MAX]
+    return replace(first, at_ms=min(first.at_ms, second.at_ms), changes=changes)

@@ -48,6 +48,19 @@ _SORT_CHUNK = 500
 #: Key of the queue metadata entry that lists, separated by spaces, the types of diagnostic findings that an operator
 #: has muted for the queue.
 _MUTED_KEY = "raftq.muted"
+#: The kinds of harm, the worst first. A type of cause that `_HARM` does not list delays work.
+_FAILS_ALL_WORK, _ENDANGERS_WORK, _DELAYS_WORK, _WAS_REQUESTED = range(4)
+_HARM: Final[dict[CauseType, int]] = {
+    "failing-queue": _FAILS_ALL_WORK,
+    "no-majority": _FAILS_ALL_WORK,
+    "silent-node": _ENDANGERS_WORK,
+    "disk": _ENDANGERS_WORK,
+    "full": _ENDANGERS_WORK,
+    "failing-worker": _ENDANGERS_WORK,
+    "failing-schedule": _ENDANGERS_WORK,
+    "paused": _WAS_REQUESTED,
+    "timed-pause": _WAS_REQUESTED,
+}
 
 
 class CauseList(ResponseStruct):
@@ -186,9 +199,13 @@ def _visible_causes(node: Node, namespace: str, token: TokenRecord | None, findi
     return sorted(causes, key=_sort_key)
 
 
-def _sort_key(cause: Cause) -> tuple[bool, bool, bool, int | None]:
-    """Return a key that sorts the worst cause first."""
-    return cause.headline is None, cause.level != "stuck", cause.since_ms is None, cause.since_ms
+def _sort_key(cause: Cause) -> tuple[bool, bool, int, int, bool, int | None]:
+    """Return a key that sorts the worst cause first: by level, kind of harm, waiting messages and age.
+
+    The number of waiting messages counts in powers of two, so that similar causes do not keep swapping places.
+    """
+    harm, size = _HARM.get(cause.type, _DELAYS_WORK), (cause.waiting or 0).bit_length()
+    return cause.headline is None, cause.level != "stuck", harm, -size, cause.since_ms is None, cause.since_ms
 
 
 async def current_causes(shared: MonitoringState) -> list[PastCause]:

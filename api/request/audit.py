@@ -12,7 +12,7 @@ get their own line. The other refusals of that second share one summary line.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
 import structlog
@@ -28,6 +28,8 @@ REFUSALS = (401, 403)
 LINES_PER_SECOND = 10
 #: Maximum number of client addresses in the summary line for suppressed refusals.
 ADDRESSES_MAX = 5
+#: Maximum number of message ids in one entry of the activity log.
+ACTION_IDS_MAX = 5
 _TEXT_MAX = 128
 _ADMIN_KINDS = ("token", "node")
 
@@ -58,6 +60,11 @@ class RequestActivity(NamedTuple):
     changes: Mapping[str, Any] = {}
     #: Name of the affected queue or other resource. None means the name in the request's first path parameter.
     name: str | None = None
+
+
+def activity_for_ids(ids: Sequence[str]) -> RequestActivity:
+    """Build the activity log entry for a request that changed these messages. Without any, nothing is logged."""
+    return RequestActivity(None if ids else "", {"messages": len(ids), "ids": list(ids[:ACTION_IDS_MAX])})
 
 
 def activity_for_messages(messages: int) -> RequestActivity:

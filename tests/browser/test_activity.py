@@ -35,6 +35,17 @@ def test_the_activity_says_who_deleted_a_queue(page: Any, url: str, client: Clie
     page.get_by_text("There is no such queue now.").wait_for()
 
 
+def test_the_activity_names_a_cancelled_message(page: Any, url: str, client: Client) -> None:
+    [message] = client.enqueue("regretted", [NewMessage(body=1)]).messages
+    client.cancel_message("regretted", message.id)
+    page.goto(f"{url}/#/activity?text={message.id}")
+    for width in (1280, 390):
+        page.set_viewport_size({"width": width, "height": 800})
+        verb = page.get_by_role("cell", name="messages cancelled")
+        assert verb.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
+    page.get_by_role("link", name=message.id).wait_for()
+
+
 def test_what_was_wrong_at_a_time_stands_among_the_actions(page: Any, url: str, client: Client) -> None:
     client.define_queue("late")
     text = "No consumer has asked for messages of `late` since 14:03 UTC. 61 messages wait."

@@ -57,7 +57,7 @@ def test_batches_are_found_by_their_state_and_name_and_the_view_has_an_address(
     page.get_by_text("2 batches").wait_for()
     page.get_by_role("button", name="not done").click()
     page.get_by_text("1 batch", exact=True).wait_for()
-    assert page.get_by_role("row").locator("strong").all_inner_texts() == ["nightly-2"]
+    assert page.get_by_role("row").locator("td:first-child a").all_inner_texts() == ["nightly-2"]
     page.reload()
     page.get_by_text("1 batch", exact=True).wait_for()
     assert page.get_by_label("Beginning of the name").input_value() == "nightly"
@@ -68,7 +68,8 @@ def test_a_message_leads_to_its_batch(page: Any, url: str, client: Client) -> No
     [message] = client.peek("drawings").messages
     page.goto(f"{url}/#/queues/drawings?message={message.id}")
     page.get_by_role("link", name="import-8").click()
-    page.get_by_role("row").filter(has_text="import-8").get_by_text("open, fails in").wait_for()
+    page.get_by_role("heading", name="import-8").wait_for()
+    page.get_by_text("open, fails in").wait_for()
 
 
 def test_the_overview_names_a_batch_that_waits_for_dead_letters(page: Any, url: str, client: Client) -> None:
@@ -79,7 +80,8 @@ def test_the_overview_names_a_batch_that_waits_for_dead_letters(page: Any, url: 
     cause = page.get_by_role("listitem").filter(has_text="Waits for dead letters").filter(has_text="import-9")
     cause.get_by_text("import-9 waits for 1 dead letter in films.dead.").wait_for()
     cause.get_by_role("link", name="Show batch").click()
-    page.get_by_role("row").filter(has_text="import-9").get_by_role("link", name="films.dead").wait_for()
+    page.get_by_text("hangs: dead letters").wait_for()
+    page.get_by_role("row").filter(has_text="dead letter").get_by_role("link", name="films.dead").wait_for()
 
 
 def test_a_batch_names_the_queue_message_and_worker_that_it_waits_for(page: Any, url: str, client: Client) -> None:
@@ -89,6 +91,12 @@ def test_a_batch_names_the_queue_message_and_worker_that_it_waits_for(page: Any,
     page.goto(f"{url}/#/batches?prefix=album")
     row = page.get_by_role("row").filter(has_text="album")
     row.get_by_text(f"thumbnails {message.id}, leased by {held.worker}, and 1 more").wait_for()
+    row.get_by_role("cell", name="waits for 2 parts").wait_for()
+    client.pause("thumbnails")
+    row.get_by_role("cell", name="hangs: paused").wait_for()
     row.get_by_role("link", name=message.id).click()
-    page.get_by_role("link", name="album").wait_for()
+    page.get_by_role("link", name="album").click()
+    page.get_by_role("row").filter(has_text=f"leased by {held.worker} for").wait_for()
+    page.locator(".causes").get_by_role("button", name="Resume").wait_for()
+    client.resume("thumbnails")
     client.ack("thumbnails", [one.receipt for one in [message, *client.lease("thumbnails")]])

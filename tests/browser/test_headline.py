@@ -24,6 +24,12 @@ def test_a_full_disk_stands_before_all_that_suffers_from_it(page: Any, url: str,
     page.route("**/v1/causes", lambda route: route.fulfill(json={"causes": causes}))
     page.goto(url)
     page.get_by_role("heading", name=headline).wait_for()
+    assert page.locator(".causes .headings").inner_text().split("\n")[-4:] == [
+        "Waiting",
+        "For",
+        "Last hour",
+        "What helps",
+    ]
     disk, many = page.locator(".causes li").all()
     assert "disk of" in disk.inner_text()
     page.locator(".nodes li").filter(has_text="n2").locator("progress.stuck").wait_for()

@@ -37,12 +37,20 @@ def test_the_workers_of_all_queues_are_on_one_page(page: Any, url: str, client: 
 def test_silent_workers_stand_first_and_say_since_when(page: Any, url: str) -> None:
     worker = {"queue": "mail", "waiting": False, "leased": 9, "holds": 1, "holds_since_ms": 1, "asked_at_ms": 1}
     consumers = [worker | {"worker": name, "silent": name == "hung"} for name in ("busy", "hung", "able")]
+    consumers.append(worker | {"worker": "slow", "silent": False, "waiting": True})
+    cause = {"type": "long-lease", "level": "look", "queue": "mail", "worker": "slow", "text": "", "since_ms": 1}
+    page.route("**/v1/causes", lambda route: route.fulfill(json={"causes": [cause]}))
     answer = {"consumers": consumers, "complete": True, "silent_nodes": []}
     page.route("**/v1/consumers", lambda route: route.fulfill(json=answer))
     page.goto(f"{url}/#/workers")
-    page.get_by_text("3 workers, 1 silent").wait_for()
+    page.get_by_text("4 workers, 1 silent").wait_for()
+    page.get_by_role("cell", name="may hang: on one job for").wait_for()
     names = page.get_by_role("row").locator("strong")
-    assert names.all_inner_texts() == ["hung", "able", "busy"]
+    assert names.all_inner_texts() == ["hung", "slow", "able", "busy"]
+    page.set_viewport_size({"width": 390, "height": 800})
+    row = page.get_by_role("row").filter(has_text="slow")
+    row.get_by_text("may hang").first.wait_for()
+    row.get_by_role("cell", name="1 leased").wait_for()
 
 
 def test_the_leases_of_a_worker_are_ended(page: Any, url: str, client: Client) -> None:

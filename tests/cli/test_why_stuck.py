@@ -56,6 +56,15 @@ async def test_the_worst_causes_come_first_and_the_rest_is_counted(
     assert heads == ["stuck  b  (no-consumer)", "stuck  c  (no-consumer)", "and 1 more: name a QUEUE, or add --json"]
 
 
+async def test_a_large_backlog_comes_before_a_small_one_that_is_older(raftq: Raftq) -> None:
+    await raftq("enqueue", "few", "x")
+    raftq.node.replica.later(600)
+    for _ in range(4):
+        await raftq("enqueue", "many", "x")
+    raftq.node.replica.later(300)
+    assert [cause["queue"] for cause in (await raftq("why", "--json")).json["causes"]] == ["many", "few"]
+
+
 async def test_many_queues_with_the_same_cause_are_one(raftq: Raftq) -> None:
     for at in range(8):
         await raftq("enqueue", f"jobs-{at}", "x")

@@ -40,7 +40,15 @@ const describeCause = ({ text, ended_at_ms: ended, times, others }) => {
 };
 
 /** Return the text of the Changes column: an action's new settings, or the description of a cause. */
-export const describeChanges = (action) => (isCause(action) ? describeCause(action.changes) : describeSettings(action));
+const describeChanges = (action) => (isCause(action) ? describeCause(action.changes) : describeSettings(action));
+
+/** Return the content of the Changes column. The messages that an action names are links to their history. */
+export const changesCell = (action) => {
+  const { ids, messages } = action.changes;
+  if (!Array.isArray(ids)) return h("span", { title: describeChanges(action) }, describeChanges(action));
+  const link = (id, index) => [index > 0 && ", ", h("a", { href: urlIn(action.namespace, "messages", id) }, id)];
+  return h("span", {}, messages > 1 && `${pluralize(messages, "message")}: `, ids.map(link), messages > ids.length && " and more");
+};
 
 const describeSettings = (action) => Object.entries(action.changes).map(([name, value]) => `${name.replaceAll("_", " ")}: ${JSON.stringify(value)}`).join(", ");
 
@@ -60,11 +68,11 @@ export const activity = ({ filter: initial }) => {
   const table = new Table(
     "Activity",
     [
-      { name: "when", label: "When", kind: "time", value: (action) => -action.at_ms, cell: (action) => [time(action.at_ms), h("span", { class: "note narrow" }, action.by)] },
-      { ...text("by", "Who", (action) => action.by), kind: "short" },
-      { ...text("did", "Did", actionTitle), kind: "short lead" },
-      { name: "what", label: "What", kind: "lead place", value: nameOf, cell: target },
-      text("changes", "Changes", describeChanges),
+      { name: "when", label: "When", kind: "time", value: (action) => -action.at_ms, cell: (action) => [h("span", { class: "broad" }, time(action.at_ms)), h("span", { class: "narrow" }, time(action.at_ms).slice(5, 16))] },
+      { ...text("by", "Who", (action) => action.by), kind: "short who" },
+      { ...text("did", "Did", actionTitle), kind: "phrase did" },
+      { name: "what", label: "What", kind: "place what", value: nameOf, cell: target },
+      { name: "changes", label: "Changes", kind: "changes", value: describeChanges, cell: changesCell },
     ],
     { key: (action) => action.key, sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },
   );
@@ -102,7 +110,7 @@ export const activity = ({ filter: initial }) => {
   load();
   return {
     title: "Activity",
-    element: h("div", { class: "full" }, h("div", { class: "bar" }, filter, times, status), problem, table.element),
+    element: h("div", { class: "full activity" }, h("div", { class: "bar" }, filter, times, status), problem, table.element),
     close: () => clearInterval(timer),
   };
 };

@@ -1,4 +1,4 @@
-// The Workers view: the workers of all queues, with their leases and lease rates. Silent workers come first.
+// The Workers view: the workers of all queues, with their leases and lease rates. Silent and hanging workers come first.
 
 import { h, render } from "./dom.js";
 import { endLeases } from "./end_leases.js";
@@ -8,6 +8,7 @@ import { queueLink } from "./links.js";
 import { may } from "./permissions.js";
 import { storeFilter, urlOf } from "./routing.js";
 import { Table } from "./table.js";
+import { mayHang, workerState } from "./worker_state.js";
 
 const POLL_MS = 5000;
 /** The second poll comes sooner than the others, because rates need two samples. */
@@ -39,11 +40,7 @@ const rateTracker = () => {
 
 const mayEnd = (worker) => worker.holds > 0 && Date.now() - worker.holds_since_ms > END_BUTTON_DELAY_MS && may("admin", worker.queue);
 
-const state = (worker) => {
-  if (worker.silent) return h("span", { class: "problem" }, `silent, asked ${age(worker.asked_at_ms)} ago`);
-  if (worker.waiting) return "waits for a message";
-  return `asked ${age(worker.asked_at_ms)} ago`;
-};
+const state = (worker) => workerState(worker, worker.queue);
 
 export const allWorkers = ({ filter: initial }) => {
   const measure = rateTracker();
@@ -59,14 +56,14 @@ export const allWorkers = ({ filter: initial }) => {
       {
         name: "worker",
         label: "Worker",
-        value: (worker) => `${worker.silent ? 0 : 1} ${worker.worker}`,
-        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), worker.silent && h("span", { class: "note stuck" }, "silent")],
+        value: (worker) => `${worker.silent ? 0 : mayHang(worker, worker.queue) ? 1 : 2} ${worker.worker}`,
+        cell: (worker) => [h("strong", { title: worker.worker }, worker.worker), h("span", { class: "note narrow" }, state(worker))],
       },
       { name: "queue", label: "Queue", kind: "lead", value: (worker) => worker.queue, cell: (worker) => queueLink(worker.queue) },
-      { name: "holds", label: "Leased", number: true, kind: "lead", value: (worker) => worker.holds, cell: (worker) => count(worker.holds) },
+      { name: "holds", label: "Leased", number: true, kind: "lead", unit: "leased", value: (worker) => worker.holds, cell: (worker) => count(worker.holds) },
       { name: "since", label: "Since", number: true, value: (worker) => -(worker.holds_since_ms ?? Infinity), cell: (worker) => age(worker.holds_since_ms) },
       { name: "speed", label: "Speed", number: true, value: (worker) => worker.speed, cell: (worker) => (worker.speed === null ? "–" : rate(worker.speed)) },
-      { name: "asked", label: "Now", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
+      { name: "asked", label: "Now", kind: "phrase", value: (worker) => -(worker.waiting ? Infinity : worker.asked_at_ms), cell: state },
       {
         name: "actions",
         label: "",

@@ -1,7 +1,8 @@
 // The Batches view: for each batch workflow a progress bar, the part that it waits for, and links to its dead letters.
 
+import { batchStatus, deadLetterLinks, isWaiting, pendingParts, progressBar } from "./batch_status.js";
 import { debounce, h, render } from "./dom.js";
-import { age, count, duration, pluralize } from "./format.js";
+import { age, count, pluralize } from "./format.js";
 import { get } from "./http.js";
 import { batchUrl, queueLink } from "./links.js";
 import { storeFilter, urlOf, withFilter } from "./routing.js";
@@ -12,44 +13,10 @@ const ROWS_MAX = 200;
 /** Finding a batch's pending parts needs a scan, so they are loaded only for this many batches, oldest first. */
 const PENDING_MAX = 10;
 
-const progressBar = (batch) => {
-  const gone = batch.cancelled + batch.lost;
-  const open = batch.left - batch.dead_letters;
-  const text = `${count(batch.acked)} acked, ${count(gone)} cancelled or lost, ${pluralize(batch.dead_letters, "dead letter")}, ${count(open)} still open`;
-  const part = (kind, number) => {
-    const element = h("span", { class: kind });
-    element.style.width = `${(100 * number) / (batch.parts || 1)}%`;
-    return element;
-  };
-  return h("div", { class: "parts", role: "img", "aria-label": text, title: text }, part("acked", batch.acked), part("gone", gone), part("dead", batch.dead_letters));
-};
-
-const state = (batch) => {
-  if (batch.state === "failed") return ["failed", h("span", { class: "note look" }, "not closed in time")];
-  return batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : batch.state;
-};
-
-/** Return the URL that lists the batch's dead letters in a queue. */
-const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { text: batch.name });
-
-/** Return the short status that narrow screens show instead of the last columns. */
-const narrowStatus = (batch) => {
-  if (batch.state === "failed") return h("span", { class: "note narrow look" }, "failed");
-  const [queue] = batch.dead_letter_queues;
-  return queue !== undefined && h("a", { class: "note narrow stuck", href: deadLettersUrl(queue, batch) }, pluralize(batch.dead_letters, "dead letter"));
-};
-
-const deadLetterLinks = (batch) => [
-  `${pluralize(batch.dead_letters, "dead letter")} in `,
-  batch.dead_letter_queues.map((queue, index) => [index > 0 && ", ", h("a", { class: "name", href: deadLettersUrl(queue, batch) }, queue)]),
-];
-
-const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
-
 /** Return batch name -> pending parts, for the oldest waiting batches. The value is null if the node is busy or too old. */
 const loadPending = async (all) => {
   const oldest = all.filter(isWaiting).sort((a, b) => a.created_at_ms - b.created_at_ms);
-  const load = async (batch) => [batch.name, await get(`v1/batches/${encodeURIComponent(batch.name)}/pending`).catch(() => null)];
+  const load = async (batch) => [batch.name, await pendingParts(batch)];
   return new Map(await Promise.all(oldest.slice(0, PENDING_MAX).map(load)));
 };
 
@@ -76,10 +43,15 @@ export const batches = ({ filter: initial }) => {
   let isUndone = initial.undone === "true";
   let latestRequest = 0;
   let timer;
+  const state = (batch, kind) => {
+    const { text, level = "" } = batchStatus(batch, pending.get(batch.name));
+    return h("span", { class: `${kind} ${level}`, title: text }, text);
+  };
+  const name = (batch) => [h("a", { class: "name", href: batchUrl(batch.name), title: batch.name }, batch.name), state(batch, "note narrow")];
   const table = new Table(
     "Batches",
     [
-      { name: "batch", label: "Batch", value: (batch) => batch.name, cell: (batch) => [h("strong", { title: batch.name }, batch.name), narrowStatus(batch)] },
+      { name: "batch", label: "Batch", value: (batch) => batch.name, cell: name },
       { name: "parts", label: "Parts", kind: "lead short", cell: progressBar },
       {
         name: "ended",
@@ -88,8 +60,8 @@ export const batches = ({ filter: initial }) => {
         value: (batch) => (batch.parts - batch.left) / (batch.parts || 1),
         cell: (batch) => `${count(batch.parts - batch.left)} of ${count(batch.parts)}`,
       },
-      { name: "letters", label: "Waits for", kind: "wide", value: (batch) => -batch.dead_letters, cell: (batch) => waitsFor(batch, pending.get(batch.name)) },
-      { name: "state", label: "State", kind: "place", value: (batch) => batch.state, cell: state },
+      { name: "letters", label: "Waits for", kind: "third", value: (batch) => -batch.dead_letters, cell: (batch) => waitsFor(batch, pending.get(batch.name)) },
+      { name: "state", label: "State", kind: "phrase", value: (batch) => batch.state, cell: (batch) => state(batch, "level") },
       { name: "age", label: "Age", number: true, value: (batch) => -batch.created_at_ms, cell: (batch) => age(batch.created_at_ms) },
     ],
     { sort: initial.sort, descending: initial.order === "down", change: () => saveFilter() },

@@ -31,10 +31,23 @@ const typeOf = (cause) => `${cause.type} ${cause.queue}`;
 /** Render a cause's text: highlight the names and commands between backticks, and convert times to local time. */
 const formatSentence = (text) => text.split("`").map((part, index) => (index % 2 ? h("span", { class: "term" }, part) : inLocalTime(part)));
 
+const headings = () =>
+  h(
+    "div",
+    { class: "headings" },
+    h("span"),
+    h("span", {}, "Where"),
+    h("span", { class: "why" }, "What is wrong, the worst first"),
+    h("div", { class: "number" }, h("span", {}, "Waiting"), h("span", {}, "For")),
+    h("span", { class: "sparkline" }, "Last hour"),
+    h("span", { class: "acts" }, "What helps"),
+  );
+
 /** Return `{element, update}`. With `onQueuePage`, rows show advice instead of the queue's name. */
 export const causeList = ({ onQueuePage = false } = {}) => {
   const sparklines = new Sparklines();
-  const list = h("ul", { class: onQueuePage ? "causes card alone" : "causes card", hidden: true });
+  const list = h("ul");
+  const card = h("div", { class: onQueuePage ? "causes card alone" : "causes card", hidden: true }, !onQueuePage && headings(), list);
   /** Row key -> `{cause, ended, isMuted}`, where `ended` is the time at which the cause disappeared. */
   let entries = new Map();
   /** The (type, queue) pairs that the user has just muted. They are hidden here until the cluster stops reporting them. */
@@ -60,7 +73,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
         h("small", {}, ended ? endedText(cause, isMuted) : formatSentence(cause.text)),
         onQueuePage && !ended && h("small", {}, formatSentence(cause.help)),
       ),
-      h("div", { class: "number" }, cause.waiting !== undefined && count(cause.waiting), h("small", {}, cause.since_ms && age(cause.since_ms))),
+      h("div", { class: "number" }, h("span", {}, cause.waiting !== undefined && count(cause.waiting)), h("small", {}, cause.since_ms && age(cause.since_ms))),
       !onQueuePage && (cause.queue ? sparklines.cell(cause.queue) : h("span")),
       h("div", { class: "acts" }, !ended && [remedyButton(cause, onQueuePage), moreMenu(cause)]),
     );
@@ -77,7 +90,7 @@ export const causeList = ({ onQueuePage = false } = {}) => {
       h("span", { class: "dot" }),
       h("strong", { class: "name" }, `${count(causes.length)} queues`),
       h("div", { class: "why" }, causeTitle(causes[0]), h("small", {}, causes.slice(0, 3).map((item, index) => [index > 0 && ", ", queueLink(item.queue)]), ` and ${count(causes.length - 3)} more`)),
-      h("div", { class: "number" }, count(causes.reduce((sum, item) => sum + (item.waiting ?? 0), 0))),
+      h("div", { class: "number" }, h("span", {}, count(causes.reduce((sum, item) => sum + (item.waiting ?? 0), 0)))),
       h("span"),
       h("div", { class: "acts" }, h("button", { click: () => expand(kind) }, "Show each")),
     );
@@ -105,8 +118,8 @@ export const causeList = ({ onQueuePage = false } = {}) => {
     const ended = [...entries].filter(stays).map(([key, item]) => [key, { ended: now, ...item }]);
     const rows = [...current, ...ended];
     entries = new Map(inUse(list) ? keepOrder(rows, [...entries.keys()], ([key]) => key) : rows);
-    list.hidden = !entries.size;
+    card.hidden = !entries.size;
     render(list, buildRows());
   };
-  return { element: list, update };
+  return { element: card, update };
 };

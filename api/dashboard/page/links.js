@@ -1,10 +1,9 @@
 // Links to queues, topics and batches, by their names.
 
 import { h } from "./dom.js";
-import { urlOf, withFilter } from "./routing.js";
+import { urlOf } from "./routing.js";
 
 export const queueLink = (name) => h("a", { class: "name", href: urlOf("queues", name), title: name }, name);
 export const topicLink = (name) => h("a", { class: "name", href: urlOf("topics", name), title: name }, name);
 
-/** Return the URL of the Batches view, filtered to names that begin with `name`. */
-export const batchUrl = (name) => withFilter(urlOf("batches"), { prefix: name });
+export const batchUrl = (name) => urlOf("batches", name);

@@ -35,10 +35,10 @@ export const queues = (params) => {
     "Queues",
     [
       { name: "name", label: "Queue", value: (queue) => queue.name, cell: name },
-      { ...number("ready", "Ready"), kind: "lead" },
+      { ...number("ready", "Ready"), kind: "lead", unit: "ready" },
       number("leased", "Leased"),
       number("delayed", "Delayed"),
-      { name: "oldest", label: "Oldest", number: true, kind: "lead", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
+      { name: "oldest", label: "Oldest", number: true, kind: "lead", unit: "oldest", value: (queue) => -(queue.oldest_ready_ms ?? Infinity), cell: (queue) => age(queue.oldest_ready_ms) },
       speed("enqueued", "In"),
       speed("acked", "Acked"),
       number("dead", "Dead letters", deadLetterCount),

@@ -7,6 +7,7 @@ import { get, path } from "./http.js";
 import { may } from "./permissions.js";
 import { polled, scrollRegion } from "./polling.js";
 import { disableIfGone, stableRows } from "./freeze_rows_on_hover.js";
+import { workerState } from "./worker_state.js";
 
 const COLUMNS = { Worker: "", Now: "", Leased: "number", Since: "number", "Messages taken in all": "number", Actions: "" };
 const PRODUCER_COLUMNS = { Program: "", Token: "", Messages: "number" };
@@ -28,7 +29,7 @@ export const workers = (queue) => {
       "tr",
       { "data-key": worker.worker },
       h("td", {}, worker.worker),
-      h("td", {}, worker.waiting ? "waits for a message" : `asked ${age(worker.asked_at_ms)} ago`),
+      h("td", {}, workerState(worker, queue)),
       [count(worker.holds), age(worker.holds_since_ms), count(worker.leased)].map((text) => h("td", { class: "number" }, text)),
       h("td", {}, worker.holds > 0 && may("admin", queue) && h("button", { click: end(worker.worker) }, "End leases")),
     );

@@ -7,8 +7,8 @@ const OVERSCAN_ROWS = 4;
 
 export class Table {
   /**
-   * columns: `{name, label, value, cell, number, kind}`. `value(row)` is the sort key, `cell(row)` the cell's content, and `kind` a CSS class: `lead`
-   * columns are also shown on phones. `change` is called when the user chooses another sort order.
+   * columns: `{name, label, value, cell, number, kind, unit}`. `value(row)` is the sort key, `cell(row)` the cell's content, and `kind` a CSS class: `lead`
+   * columns are also shown on phones, where `unit` follows the value instead of a heading. `change` is called when the user chooses another sort order.
    */
   constructor(label, columns, { sort, descending = false, key = (row) => row.name, change } = {}) {
     this.columns = columns;
@@ -73,7 +73,7 @@ export class Table {
     const cells = this.columns.map((column) => {
       const content = column.cell(row);
       const isZero = column.number && /^(0|0\/s|–)$/.test(content);
-      return h("td", { class: `${this.#kind(column)}${isZero ? " zero" : ""}` }, content);
+      return h("td", { class: `${this.#kind(column)}${isZero ? " zero" : ""}`, "data-unit": column.unit }, content);
     });
     return h("tr", { "aria-rowindex": index, "data-key": this.key(row) }, cells);
   }

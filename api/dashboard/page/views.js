@@ -2,6 +2,7 @@
 
 import { activity } from "./activity.js";
 import { allWorkers } from "./all_workers.js";
+import { batchPage } from "./batch_page.js";
 import { batches } from "./batches.js";
 import { cluster } from "./cluster.js";
 import { messageHistoryPage } from "./message_history.js";
@@ -32,7 +33,7 @@ export const VIEWS = [
   { path: "", title: "Overview", open: overview },
   { path: "queues", title: "Queues", open: queues, openItem: queue },
   { path: "workers", title: "Workers", open: allWorkers },
-  { path: "batches", title: "Batches", open: batches },
+  { path: "batches", title: "Batches", open: batches, openItem: batchPage },
   { path: "schedules", title: "Schedules", open: schedules },
   { path: "topics", title: "Topics", open: topics, openItem: topic },
   { path: "cluster", title: "Cluster", open: cluster },

@@ -12,7 +12,7 @@ from raftq.api.http.problems import Problem
 from raftq.api.http.response_schemas import CancelResponse, MessageStatus
 from raftq.api.http.responses import Response
 from raftq.api.request import auth, completion_wait
-from raftq.api.request.audit import activity_for_messages
+from raftq.api.request.audit import activity_for_ids
 from raftq.api.request.context import RequestContext
 from raftq.api.request.proposals import propose
 from raftq.api.request.reads import linearizable_view, requested_view, require_queue, seconds_parameter
@@ -195,5 +195,5 @@ async def cancel(ctx: RequestContext) -> Response:
     before = view.job(position)
     command = commands.CancelMessageBy(key, *position, "" if ctx.token is None else ctx.token.name)
     reply, _ = await propose(ctx, command, replies.Cancelled, key)
-    ctx.activity = activity_for_messages(0 if before is not None and before.cancelled else 1)
+    ctx.activity = activity_for_ids([] if before is not None and before.cancelled else [ctx.parameters[1]])
     return ctx.respond(CancelResponse("leased" if reply.leased else "dead"))

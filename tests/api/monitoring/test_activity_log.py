@@ -107,8 +107,16 @@ async def test_a_cancel_says_who_and_counts_once(client: Client) -> None:
     with capture_logs() as logs:
         for message in (waits, leased, leased):
             assert (await client("POST", f"/v1/queues/jobs/messages/{message}/cancel", {})).status == 200
-    assert await done(client) == [("messages cancelled", "queue", "jobs", {"messages": 2})]
+    assert await done(client) == [("messages cancelled", "queue", "jobs", {"messages": 2, "ids": [waits, leased]})]
     assert logs == [], "the audit log is for operators"
+
+
+async def test_a_row_of_cancels_names_only_its_first_messages(client: Client) -> None:
+    client.replica.apply(SetVersion(CancelMessage.since))
+    ids = await client.enqueue(*range(7))
+    for message in ids:
+        await client("POST", f"/v1/queues/jobs/messages/{message}/cancel", {})
+    assert await done(client) == [("messages cancelled", "queue", "jobs", {"messages": 7, "ids": ids[:5]})]
 
 
 async def test_topics_schedules_tokens_and_nodes_have_their_words(client: Client) -> None:

@@ -344,3 +344,15 @@ async def test_a_job_that_runs_far_longer_than_others_is_named_although_no_messa
     [cause] = (await client("GET", "/v1/causes")).json["causes"]
     assert (cause["type"], cause["level"], cause["worker"]) == ("long-lease", "look", "worker-3")
     assert cause["text"].endswith("Others take less than 1 s. No message waits.")
+
+
+async def test_a_queue_that_fails_every_job_comes_before_an_older_and_larger_backlog(client: Client) -> None:
+    await client.enqueue(*range(100), queue="unread")
+    client.replica.later(600)
+    for _ in range(15):
+        await fail(client, "worker-1")
+    causes = (await client("GET", "/v1/causes")).json["causes"]
+    assert [(cause["type"], cause["level"]) for cause in causes] == [
+        ("failing-queue", "stuck"),
+        ("no-consumer", "stuck"),
+    ]

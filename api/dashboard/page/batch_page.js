@@ -1,0 +1,66 @@
+// The page of one batch: whether it hangs and why, the outcomes of its parts, and the parts that it waits for.
+
+import { batchStatus, causesOfParts, deadLetterLinks, isWaiting, pendingParts, progressBar } from "./batch_status.js";
+import { causeList } from "./cause_list.js";
+import { currentCauses } from "./diagnostics_cache.js";
+import { fact, h, simpleTable } from "./dom.js";
+import { age, count, time } from "./format.js";
+import { get, path } from "./http.js";
+import { queueLink } from "./links.js";
+import { polled, scrollRegion } from "./polling.js";
+import { urlOf } from "./routing.js";
+
+const POLL_MS = 2000;
+const COLUMNS = { Message: "", Queue: "", State: "", Failures: "number" };
+
+const partState = (part) => {
+  if (part.dead_letter) return h("span", { class: "problem" }, "dead letter");
+  if (part.worker) return `leased by ${part.worker} for ${age(part.leased_at_ms)}`;
+  return part.due_ms ? `delayed until ${time(part.due_ms)}` : part.state;
+};
+
+const partRow = (part) =>
+  h(
+    "tr",
+    { "data-key": part.id },
+    h("td", {}, h("a", { href: urlOf("messages", part.id) }, part.id)),
+    h("td", {}, queueLink(part.queue)),
+    h("td", {}, partState(part)),
+    h("td", { class: part.failures ? "number" : "number zero" }, count(part.failures)),
+  );
+
+const partsSection = (batch, pending) => {
+  const parts = pending?.parts ?? [];
+  const rest = batch.left - parts.length;
+  return [
+    h("h2", {}, "Waits for"),
+    batch.dead_letters > 0 && h("p", {}, deadLetterLinks(batch)),
+    parts.length > 0 && scrollRegion("Parts", simpleTable(COLUMNS, parts.map(partRow))),
+    rest > 0 && h("p", { class: "quiet" }, `${count(rest)}${parts.length ? " more" : ""}${pending?.complete ? " not sent yet" : " not listed"}`),
+  ];
+};
+
+export const batchPage = (name) => {
+  const causes = causeList({ onQueuePage: true });
+  let pending = null;
+  const details = polled(async () => {
+    const batch = await get(path`v1/batches/${name}`);
+    pending = isWaiting(batch) ? await pendingParts(batch) : null;
+    const { text, level } = batchStatus(batch, pending);
+    const counts = { parts: batch.parts, acked: batch.acked, cancelled: batch.cancelled, lost: batch.lost, "dead letters": batch.dead_letters, open: batch.left - batch.dead_letters };
+    const facts = [
+      fact("state", h("span", { class: `level ${level ?? ""}` }, text)),
+      Object.entries(counts).map(([label, value]) => fact(label, h("span", { class: value ? null : "zero" }, count(value)))),
+      fact("created", time(batch.created_at_ms)),
+      batch.ended_at_ms && fact("ended", time(batch.ended_at_ms)),
+    ];
+    return [h("dl", { class: "facts" }, facts), h("section", {}, progressBar(batch)), isWaiting(batch) && partsSection(batch, pending)];
+  }, POLL_MS);
+  return {
+    title: name,
+    parent: { title: "Batches", path: "batches" },
+    element: h("div", {}, causes.element, details.element),
+    update: () => causes.update([...(currentCauses() ?? []).filter((cause) => cause.batch === name), ...causesOfParts(pending)]),
+    close: details.close,
+  };
+};

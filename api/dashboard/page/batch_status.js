@@ -1,0 +1,61 @@
+// Describes how far a batch is and whether it hangs, for the list of batches and for the page of one batch.
+
+import { causeTitle } from "./cause_types.js";
+import { currentCauses } from "./diagnostics_cache.js";
+import { h } from "./dom.js";
+import { age, count, duration, pluralize } from "./format.js";
+import { get, path } from "./http.js";
+import { urlOf, withFilter } from "./routing.js";
+
+/** A part that has been leased for this long is pointed out, even if the cluster reports no cause. */
+const LONG_LEASE_MS = 300000;
+/** Types of causes that hold up the messages of one worker, and types that hold up all waiting messages of a queue. */
+const WORKER_CAUSES = new Set(["silent-worker", "long-lease", "blocked-group"]);
+const QUEUE_CAUSES = new Set(["no-consumer", "paused", "timed-pause"]);
+
+export const isWaiting = (batch) => batch.left > 0 && !batch.ended_at_ms;
+
+/** Return the first parts that the batch waits for, or null if the node is busy or too old. */
+export const pendingParts = (batch) => get(path`v1/batches/${batch.name}/pending`).catch(() => null);
+
+/** Return the URL that lists the batch's dead letters in a queue. */
+export const deadLettersUrl = (queue, batch) => withFilter(urlOf("queues", queue), { text: batch.name });
+
+export const deadLetterLinks = (batch) => [
+  `${pluralize(batch.dead_letters, "dead letter")} in `,
+  batch.dead_letter_queues.map((queue, index) => [index > 0 && ", ", h("a", { class: "name", href: deadLettersUrl(queue, batch) }, queue)]),
+];
+
+export const progressBar = (batch) => {
+  const gone = batch.cancelled + batch.lost;
+  const open = batch.left - batch.dead_letters;
+  const text = `${count(batch.acked)} acked, ${count(gone)} cancelled or lost, ${pluralize(batch.dead_letters, "dead letter")}, ${count(open)} still open`;
+  const part = (kind, number) => {
+    const element = h("span", { class: kind });
+    element.style.width = `${(100 * number) / (batch.parts || 1)}%`;
+    return element;
+  };
+  return h("div", { class: "parts", role: "img", "aria-label": text, title: text }, part("acked", batch.acked), part("gone", gone), part("dead", batch.dead_letters));
+};
+
+const holdsUp = (cause, part) => {
+  if (cause.queue !== part.queue || part.dead_letter) return false;
+  if (cause.message === part.id || cause.type === "failing-queue") return true;
+  return part.state === "leased" ? WORKER_CAUSES.has(cause.type) && cause.worker === part.worker : QUEUE_CAUSES.has(cause.type);
+};
+
+/** Return the current causes of stuck work that hold up one of these parts, worst first. */
+export const causesOfParts = (pending) => (currentCauses() ?? []).filter((cause) => pending?.parts.some((part) => holdsUp(cause, part)));
+
+/** Return `{text, level}`: the state of the batch in words, and `stuck` or `look` if it needs a person. */
+export const batchStatus = (batch, pending) => {
+  if (batch.state === "failed") return { text: "failed: not closed in time", level: "look" };
+  if (batch.state === "open") return { text: batch.fails_at_ms ? `open, fails in ${duration((batch.fails_at_ms - Date.now()) / 1000)}` : "open" };
+  if (!isWaiting(batch)) return { text: batch.state };
+  if (batch.dead_letters) return { text: `${batch.dead_letters === batch.left ? "hangs" : "will hang"}: dead letters`, level: batch.dead_letters === batch.left ? "stuck" : "look" };
+  const [cause] = causesOfParts(pending);
+  if (cause) return { text: `hangs: ${causeTitle(cause).toLowerCase()}`, level: cause.level };
+  const since = Math.min(...(pending?.parts ?? []).map((part) => part.leased_at_ms ?? Infinity));
+  if (Date.now() - since > LONG_LEASE_MS) return { text: `may hang: a part has run for ${age(since)}`, level: "look" };
+  return { text: `waits for ${pluralize(batch.left, "part")}` };
+};
