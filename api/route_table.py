@@ -30,7 +30,18 @@ from raftq.api.monitoring import (
 from raftq.api.openapi import docs_page, generator
 from raftq.api.request.audit import Kind, RouteActivity
 from raftq.api.request.routing import Handler, Permission, Route
-from raftq.api.routes import batches, cluster, queues, redrives, schedules, stats, tokens, topics, transactions
+from raftq.api.routes import (
+    batches,
+    cluster,
+    quarantines,
+    queues,
+    redrives,
+    schedules,
+    stats,
+    tokens,
+    topics,
+    transactions,
+)
 from raftq.api.routes.messages import (
     bulk_actions,
     bulk_job_status,
@@ -58,6 +69,7 @@ _KINDS: Final[dict[str, Kind]] = {
     "queues": "queue",
     "topics": "topic",
     "schedules": "schedule",
+    "quarantines": "queue",
     "tokens": "token",
     "cluster": "node",
 }
@@ -340,6 +352,15 @@ ROUTES: tuple[Route, ...] = (
     ),
     get("cluster", "/v1/cluster/digest", cluster.digest, CLUSTER, resp.Digests, leader=True),
     get("cluster", "/v1/cluster/snapshot", cluster.snapshot, CLUSTER, resp.SNAPSHOT),
+    get("quarantines", "/v1/quarantines", quarantines.list_all, TOKEN, quarantines.QuarantineList, query=CONSISTENCY),
+    delete(
+        "quarantines",
+        "/v1/quarantines/{kind}/{name}",
+        quarantines.lift,
+        CLUSTER,
+        quarantines.Quarantine,
+        "quarantine lifted",
+    ),
     get("tokens", "/v1/token", tokens.read_own, TOKEN, resp.Rights),
     get("tokens", "/v1/token/aws", aws.read_aws, TOKEN, resp.AwsKeys),
     post("tokens", "/v1/tokens", tokens.create, CLUSTER, req.TOKEN, {201: resp.CreateTokenResponse}, "created"),

@@ -52,6 +52,7 @@ COMMANDS = {
     ),
     "completion": CommandEntry("raftq.cli.shell_completion", "Let the shell complete commands and names of queues."),
     "cluster": CommandEntry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
+    "quarantine": CommandEntry("raftq.cli.quarantine", "List and lift quarantines."),
     "activity": CommandEntry("raftq.cli.cluster", "Show who deleted, purged, paused or changed what."),
     "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
     "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
@@ -87,7 +88,7 @@ SECTIONS = {
         "write",
         "read",
     ),
-    "Cluster": ("cluster", "activity", "node", "doctor", "backup", "restore", "recover", "kill", "start"),
+    "Cluster": ("cluster", "activity", "quarantine", "node", "doctor", "backup", "restore", "recover", "kill", "start"),
     "Access": ("tokens", "tls", "secret"),
     "Tools": (),
 }

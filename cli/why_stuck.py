@@ -99,7 +99,8 @@ def print_causes(causes: Sequence[Cause]) -> None:
         blocks.setdefault(kind if cause.queue and counts[kind] > SIMILAR_MAX else index, []).append(cause)
     for similar in list(blocks.values())[:CAUSES_MAX]:
         cause = similar[0]
-        subject = cause.headline or cause.queue or cause.schedule or cause.batch or cause.node or "the cluster"
+        subject = cause.headline or cause.queue or cause.topic or cause.schedule or cause.batch or cause.node
+        subject = subject or "the cluster"
         text = cause.text
         if len(similar) > 1:
             subject = f"{len(similar):,} queues"

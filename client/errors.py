@@ -6,7 +6,7 @@ RaftqError
 │   │   ├── NotFound        the queue, message, topic, schedule or token does not exist
 │   │   ├── Unauthorized    the token is missing, unknown, revoked or expired
 │   │   ├── Forbidden       the token does not allow it
-│   │   └── Busy            the queue was full, or the leader was overloaded, until the deadline
+│   │   └── Busy            the queue was full or quarantined, or the leader was overloaded, until the deadline
 │   └── Unavailable         no node accepted the request before the deadline; Busy is a subclass, too
 ├── LeaseLost               the lease of a delivery has expired, or may have: another program may have the message
 ├── JobFailed               the work on a message has failed for good, or the message was removed
@@ -107,8 +107,8 @@ class Unavailable(NotApplied):
 
 
 class Busy(Refused, Unavailable):
-    """The queue was full, or the leader was overloaded, at every attempt until the deadline. The operation did not
-    happen. Try again later."""
+    """The queue was full or quarantined, or the leader was overloaded, at every attempt until the deadline. The
+    operation did not happen. Try again later."""
 
     @property
     def is_queue_full(self) -> bool:

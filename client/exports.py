@@ -34,6 +34,7 @@ from raftq.client.models import (
     NewMessage,
     NextMessage,
     Page,
+    Quarantine,
     Redrive,
     Settled,
 )
@@ -83,6 +84,7 @@ __all__ = [
     "Page",
     "Patience",
     "PauseQueue",
+    "Quarantine",
     "Queue",
     "QueueSettings",
     "RaftqError",

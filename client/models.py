@@ -379,6 +379,30 @@ class QueueConsumers(Model, kw_only=True):
     consumers: list[QueueConsumer]
 
 
+class Quarantine(Model, kw_only=True):
+    """A queue, topic, batch or schedule that is stopped, because a defect of raftq occurred in it."""
+
+    #: `task` is background work that belongs to none of the others, such as the cleanup of a deleted queue.
+    kind: Literal["queue", "topic", "batch", "schedule", "task"] | str
+    name: str
+    #: Index of the log entry that failed.
+    entry: int
+    #: Class of the exception, and where in raftq it was raised.
+    error: str
+    place: str
+    #: The release of raftq in which the entry failed.
+    release: str
+    since_ms: int
+    #: The queue that has received dead letters, follow-ups, published messages or ticks in place of the quarantined
+    #: queue, or None if there is no such message.
+    holding_queue: str | None = None
+    held_messages: int = 0
+
+
+class Quarantines(Model):
+    quarantines: list[Quarantine]
+
+
 class Cause(Model, kw_only=True):
     """A diagnostic finding: why work is stuck, or something that deserves attention.
 
@@ -399,6 +423,7 @@ class Cause(Model, kw_only=True):
     queue: str | None = None
     #: If `queue` is a partition, and a pause or a setting is the cause: the queue to resume or change.
     partitioned_queue: str | None = None
+    topic: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None

@@ -55,6 +55,8 @@ from raftq.client.models import (
     Producers,
     Published,
     Purged,
+    Quarantine,
+    Quarantines,
     QueueConsumer,
     QueueConsumers,
     Reasons,
@@ -447,6 +449,18 @@ class Operations(SettleOperations):
         request.
         """
         return (await self._get("/v1/causes" if queue is None else _queue(queue, "/causes"), Causes)).causes
+
+    async def quarantines(self) -> list[Quarantine]:
+        """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""
+        return (await self._get("/v1/quarantines", Quarantines)).quarantines
+
+    async def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
+        """Let a quarantined queue, or a topic, batch, schedule or task (`kind`), run again. Needs a cluster token.
+
+        Messages in the `holding_queue` of the result stay there until they are moved. Raises NotFound.
+        """
+        path = f"/v1/quarantines/{quote(kind, safe='')}/{quote(name, safe='')}"
+        return await self._exchange(ApiRequest("DELETE", path, idempotent=True), Quarantine)
 
     async def muted_causes(self, queue: str) -> list[str]:
         """Return the types of causes that are muted for the queue. Raises NotFound."""

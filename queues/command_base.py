@@ -40,6 +40,8 @@ class QueueCommand(msgspec.Struct, array_like=True, forbid_unknown_fields=True, 
     #: The older command type that this one replaces. Both cache their replies under the same key, so that a retry is
     #: recognized even if its first attempt was made with the older command, before an upgrade.
     retry_of: ClassVar[type[QueueCommand] | None] = None
+    #: Whether the command also runs if the queue, topic or schedule that it addresses is quarantined.
+    passes_quarantine: ClassVar[bool] = False
 
     def needs_disk_space(self) -> bool:
         """Return whether the command adds messages or large results.

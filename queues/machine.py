@@ -26,6 +26,8 @@ from raftq.queues.features.message_ttl import MessageTtls
 from raftq.queues.features.metadata import QueueMetadata
 from raftq.queues.features.partitions import Partitions
 from raftq.queues.features.pauses import Pauses
+from raftq.queues.features.quarantine import refusals
+from raftq.queues.features.quarantine.quarantines import Quarantines
 from raftq.queues.features.queue_options import QueueOptions
 from raftq.queues.features.replace_keys import ReplaceKeys
 from raftq.queues.features.results import CompletedRange, Results
@@ -62,6 +64,7 @@ class Machine:
         self._hooks = self._state.hooks
         self._schedules, self._results = self._state.component(Schedules), self._state.component(Results)
         self._id_skips = self._state.component(IdSkips)
+        self._quarantined = self._state.component(Quarantines).by_owner
         self._view = View(self._state)
         #: Index of the log entry that is being applied, or None between entries.
         self._entry: int | None = None
@@ -80,6 +83,8 @@ class Machine:
         if meta.index != self._entry:
             self._begin(meta)
         handler = (partitions.handler(state, command) if state.partitioned else None) or HANDLERS[type(command)]
+        if self._quarantined:
+            handler = refusals.guarded(state, command, handler)
         request, key = getattr(command, "request", None), None
         if request is not None and (key := dedup.request_key(state, command)) is not None:
             cached = state.reply_cache.find(key)

@@ -40,6 +40,7 @@ class QueueDefined(Reply, tag=5):
 
 
 class DeleteQueue(QueueCommand, tag=9):
+    passes_quarantine = True
     queue: QueueKey
 
 

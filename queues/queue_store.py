@@ -88,6 +88,10 @@ class QueueStore:
         """Mark the queue's record as dirty, so that it is written at the end of the log entry."""
         self._changed[queue.number] = queue
 
+    def changed(self) -> list[QueueRecord]:
+        """Return the queues that the current log entry has changed, in the order of their first change."""
+        return list(self._changed.values())
+
     def has_room(self, more: int = 1) -> bool:
         """Return whether `more` additional queues can be created."""
         return self._cluster.queues + more <= QUEUES_MAX

@@ -6,6 +6,7 @@ backpressure to large leases. Every node also reports jobs to `FailureStreaks` a
 
 from __future__ import annotations
 
+import sys
 from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
@@ -15,6 +16,8 @@ from raftq.queues import commands, replies
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.expiry import Expire
+from raftq.queues.features.quarantine import blame
+from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
 from raftq.queues.features.transactions import Transact
@@ -64,6 +67,7 @@ class QueueMachine(Machine, StateMachine[View]):
         super().__init__(tables, version_max)
         self._needs_token, self._on_effects, self._on_ended = needs_token, on_effects, on_ended
         self._effects: list[Effect] = []
+        self._muted = False
         self._due_commands = DueCommands(self)
         self._lease_backpressure = LeaseBackpressure(self.view)
         self._streaks = self._state.component(FailureStreaks)
@@ -100,9 +104,23 @@ class QueueMachine(Machine, StateMachine[View]):
         super().end_entry(meta)
         if self._effects:
             effects, self._effects = self._effects, []
-            self._on_effects(effects)
-        if ended := self.take_completed():
+            if not self._muted:
+                self._on_effects(effects)
+        if (ended := self.take_completed()) and not self._muted:
             self._on_ended(ended)
+
+    def mute(self, *, muted: bool) -> None:
+        self._muted = muted
+
+    @property
+    def supports_void(self) -> bool:
+        return self.version >= QUARANTINE_VERSION
+
+    def owner_of_failure(self, command: Command | None) -> str | None:
+        return blame.owner_of_failure(self._state, command, sys.exception())
+
+    def is_quarantined(self, owner: str) -> bool:
+        return owner in self._quarantined
 
     def admit(
         self, command: Command | None, sender: RemoteClient | None, full: ReplicaError | None

@@ -78,11 +78,11 @@ def dead_letter_queue(state: State, meta: Meta, queue: QueueRecord) -> QueueReco
 
 
 def get_or_create_queue(state: State, meta: Meta, key: str) -> QueueRecord:
-    """Return the queue, and create it if needed.
+    """Return the queue that receives indirect messages for `key`, and create it if needed.
 
     The limit on the number of queues does not apply, because a refusal here would lose a message.
     """
-    key = state.first_queue_key(key)
+    key = state.first_queue_key(state.receiver_key(key))
     queue = state.queues.get(key) or state.queues.create(key, QueueSettings(), meta.index, limited=False)
     assert queue is not None, key
     return queue

@@ -61,6 +61,7 @@ class State:
         "cluster",
         "compaction_timers",
         "deadlines",
+        "diverted",
         "hooks",
         "last_lease",
         "open_leases",
@@ -90,6 +91,8 @@ class State:
         self.waiting = WaitingMessages(txn, self.cluster, self.blocks, self.wall_timers, self.hooks)
         #: Key of each partitioned queue -> its partitions.
         self.partitioned: dict[str, PartitionedName] = {}
+        #: Key of each queue that takes no messages now -> key of the queue that receives them in its place.
+        self.diverted: dict[str, str] = {}
         #: The most recent lease of the current or latest log entry, from which `Machine.deliveries` reads its messages.
         self.last_lease = NO_LEASE
         #: The lease records that the current `Transact` command settles, by key. They are cached so that each is
@@ -112,6 +115,21 @@ class State:
         """Return `key`, or the key of its first partition if it names a partitioned queue."""
         name = self.partitioned.get(key)
         return key if name is None else name.queues[0]
+
+    def whole_queue_key(self, key: str) -> str:
+        """Return the key of the partitioned queue if `key` is one of its partitions, else `key`."""
+        parent = key.rpartition(".")[0]
+        name = self.partitioned.get(parent)
+        return parent if name is not None and key in name.queues else key
+
+    def receiver_key(self, key: str) -> str:
+        """Return the key of the queue that receives the dead letters, follow-ups and other indirect messages for `key`.
+
+        It differs from `key` only while that queue is diverted, and the queue may not exist yet.
+        """
+        while self.diverted and (receiver := self.diverted.get(self.whole_queue_key(key))) is not None:
+            key = receiver
+        return key
 
     def flush(self) -> None:
         """Write all buffered changes to the tables."""

@@ -5,35 +5,60 @@ cleanup of outcomes and cached replies (wall time); the compaction of sparse blo
 schedules (wall time).
 
 Invariant, except for compaction: every record that can become due has exactly one timer, whose time can be derived from
-the record itself. Only deleted queues may leave timers without a record.
+the record itself. Only deleted queues may leave timers without a record. A timer may be parked, see `TimerParking`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Protocol
 
 from raftq.queues import keys
 from raftq.queues.records import EMPTY
 from raftq.replication.state_machine import Tables
 
+#: Maximum number of timers that one call of `TimerIndex.due` parks.
+PARKED_PER_STEP_MAX = 500
+
+
+class TimerParking(Protocol):
+    """A place for due timers that must not run yet. Its methods receive keys of the timer table, except `holder_of`."""
+
+    def holder_of(self, record_key: bytes) -> str | None:
+        """Return the name of what holds back the timer of this record, or None if the timer may run."""
+
+    def park(self, key: bytes, owner: str) -> None: ...
+
+    def discard(self, key: bytes) -> None:
+        """Remove the timer, if it is parked."""
+
 
 class TimerIndex:
-    __slots__ = ("_first", "_table", "_txn")
+    __slots__ = ("_first", "_txn", "parking", "table")
 
     def __init__(self, txn: Tables, table: bytes) -> None:
         self._txn = txn
-        self._table = table
+        self.table = table
+        #: None unless timers may be parked.
+        self.parking: TimerParking | None = None
         self._first = FirstKeyCache(txn, table, keys.timer_key(table, keys.MS_MAX + 1))
 
     def add(self, ms: int, record: bytes) -> None:
-        key = keys.timer_key(self._table, ms, record)
+        key = keys.timer_key(self.table, ms, record)
         self._txn.put(key, EMPTY)
         self._first.on_add(key)
 
     def remove(self, ms: int, record: bytes) -> None:
-        key = keys.timer_key(self._table, ms, record)
+        key = keys.timer_key(self.table, ms, record)
         self._txn.delete(key)
         self._first.on_remove(key)
+        if self.parking is not None:
+            self.parking.discard(key)
+
+    def park(self, ms: int, record: bytes, holder: str) -> None:
+        assert self.parking is not None, holder
+        self.remove(ms, record)
+        self.parking.park(keys.timer_key(self.table, ms, record), holder)
 
     def earliest(self) -> int | None:
         key = self._first.get()
@@ -42,11 +67,18 @@ class TimerIndex:
     def due(self, now_ms: int) -> Iterator[tuple[int, bytes]]:
         """Yield (due time, record key) of all timers that are due, the earliest first.
 
-        The caller must remove each timer before it requests the next.
+        The caller must remove each timer before it requests the next. Timers that `parking` holds back are parked
+        instead, and too many of them end the iteration early.
         """
-        end = keys.timer_key(self._table, min(now_ms, keys.MS_MAX) + 1)
-        while (key := self._first.get()) is not None and key < end:
-            yield keys.parse_timer_key(key)
+        end = keys.timer_key(self.table, min(now_ms, keys.MS_MAX) + 1)
+        parked = 0
+        while (key := self._first.get()) is not None and key < end and parked < PARKED_PER_STEP_MAX:
+            ms, record = keys.parse_timer_key(key)
+            if self.parking is not None and (holder := self.parking.holder_of(record)) is not None:
+                self.park(ms, record, holder)
+                parked += 1
+            else:
+                yield ms, record
 
 
 _CACHES_MAX = 10_000

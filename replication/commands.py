@@ -52,6 +52,8 @@ class Void(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=113,
     error: str
     #: Where the exception was raised. It contains no data of users.
     text: str
+    #: The release of raftq in which the entry failed.
+    release: str = ""
 
 
 class Retry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=114, gc=False):
@@ -64,21 +66,21 @@ class Retry(msgspec.Struct, array_like=True, forbid_unknown_fields=True, tag=114
 
 
 #: The commands that `StateMachine.control` receives.
-Control = TakeDigest | SetVersion | Incarnate
+Control = TakeDigest | SetVersion | Incarnate | Void
 
 #: The tags of the control commands. The tag is the second byte of an encoded command; the first is the msgpack array
 #: header.
 TAGS: Final = (10, 11, 12, 113, 114)
 
-_decoder = msgspec.msgpack.Decoder(Control | Void | Retry)
+_decoder = msgspec.msgpack.Decoder(Control | Retry)
 
 encode = encoding.as_msgpack
 
 
-def decode(data: bytes | memoryview) -> Control | Void | Retry:
+def decode(data: bytes | memoryview) -> Control | Retry:
     """Decode a command whose tag is in `TAGS`. Raises UnknownCommand."""
     try:
-        command: Control | Void | Retry = _decoder.decode(data)
+        command: Control | Retry = _decoder.decode(data)
     except msgspec.DecodeError as error:
         raise UnknownCommand(f"{UnknownCommand.__doc__} ({error})") from error
     return command

@@ -106,6 +106,15 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
         "reasons": ': 463 "no such mailbox", 216 "template missing"',
     },
     "slow-consumers": {"come": "46", "acked": "17", "growth": "1,740"},
+    "quarantined": {
+        "owner": "queue `thumbnails`",
+        "entry": "48211",
+        "release": "0.5.0",
+        "error": "KeyError at leases.py:214",
+        "wait": " 59 messages wait.",
+        "advice": "See [a queue is quarantined](operations.md#a-queue-is-quarantined).",
+    },
+    "held-messages": {"queue": "thumbnails-held-in-quarantine", "target": "thumbnails"},
     "failing-schedule": {"schedule": "nightly", "failures": "13 times", "failure": "its queue is full"},
     "waiting-batch": {
         "batch": "import-7",

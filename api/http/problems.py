@@ -36,6 +36,7 @@ KINDS = {
     "unknown-schedule": (404, "There is no such schedule"),
     "unknown-batch": (404, "There is no such batch"),
     "unknown-redrive": (404, "This queue had no redrive"),
+    "unknown-quarantine": (404, "There is no such quarantine"),
     "unknown-token": (404, "There is no such token"),
     "unknown-node": (404, "There is no such node in the cluster"),
     "method-not-allowed": (405, "This path does not support this method"),
@@ -50,6 +51,7 @@ KINDS = {
     "invalid": (422, "A field of the request is invalid"),
     "overloaded": (429, "Too many requests are waiting"),
     "queue-full": (429, "The queue is full"),
+    "quarantined": (429, "A defect has stopped the queue, topic, batch or schedule"),
     "headers-too-large": (431, "The head of the request is over a limit"),
     "internal": (500, "The node failed on this request"),
     "no-leader": (503, "The cluster has no leader now"),
@@ -147,6 +149,11 @@ def from_refusal(reason: str, detail: str, queue: str) -> Problem:
             return unknown_token()
         case "unknown_redrive":
             return unknown_redrive()
+        case "quarantined":
+            return quarantined(detail)
+        case "unknown_quarantine":
+            kind, name = _kind_and_name(detail)
+            return Problem("unknown-quarantine", f"The {kind} {name} is not quarantined: `raftq quarantine` lists all.")
         case "invalid":
             field, colon, what = detail.partition(": ")
             return invalid(field, what) if colon and field.isidentifier() else invalid("request", detail)
@@ -167,6 +174,22 @@ def unknown(kind: str, key: str) -> Problem:
     fields: dict[str, Any] = {kind: name}
     plural = "batches" if kind == "batch" else f"{kind}s"
     return Problem(f"unknown-{kind}", f"There is no {kind} {name}: create it with PUT /v1/{plural}/{name}.", **fields)
+
+
+def quarantined(owner: str) -> Problem:
+    """Return the 429 Problem for a request to a quarantined owner, such as `queue default/jobs`."""
+    kind, name = _kind_and_name(owner)
+    detail = (
+        f"The {kind} {name} is quarantined, because a defect of raftq occurred in it. Its data is kept. Retry later: "
+        "`raftq why` tells an operator what to do."
+    )
+    fields: dict[str, Any] = {kind: name}
+    return Problem("quarantined", detail, retry_after=2, **fields)
+
+
+def _kind_and_name(owner: str) -> tuple[str, str]:
+    kind, _, key = owner.partition(" ")
+    return kind, key.rpartition("/")[2]
 
 
 def unknown_message(advice: str = "") -> Problem:

@@ -26,6 +26,7 @@ from raftq.api.request.reads import (
     require_unpartitioned_queue,
     seconds_parameter,
 )
+from raftq.replication.replica import NotLeader
 
 _MS_MAX = 10**13
 #: Number of recent operator actions on a queue that are searched for pauses and resumes, to show them in the queue's
@@ -117,6 +118,7 @@ async def activity(ctx: RequestContext) -> Response:
     result = await _query_actions(shared, ACTIONS_MAX if has_time_range else limit, key)
     if bool_parameter(ctx, "nodes"):
         result.actions += filter(None, map(_node_action, shared.history.marks))
+    result.actions += _quarantine_actions(shared, key)
     result.actions = [action for action in result.actions if since_ms <= action.at_ms <= until_ms]
     if bool_parameter(ctx, "causes"):
         result.actions += map(as_action, shared.cause_history.between(since_ms, until_ms, key))
@@ -133,6 +135,20 @@ def _time_parameter_ms(ctx: RequestContext, name: str, default: int) -> int:
     if not (text.isascii() and text.isdigit() and int(text[:20]) <= _MS_MAX):
         raise problems.invalid(f"query.{name}", "give a time in milliseconds since 1970")
     return int(text)
+
+
+def _quarantine_actions(shared: MonitoringState, queue: str | None) -> list[Action]:
+    """Return an entry for each current quarantine, with "-" as the operator. With a queue key, only for that queue."""
+    try:
+        found = shared.node.replica.stale().quarantines()
+    except NotLeader:  # a snapshot is replacing the tables
+        return []
+    changes = [{"entry": info.entry, "error": info.error} for info in found]
+    return [
+        Action(info.since_ms, "-", None, "quarantined", info.kind, info.namespace, info.name, change)
+        for info, change in zip(found, changes, strict=True)
+        if queue is None or (info.kind, info.key) == ("queue", queue)
+    ]
 
 
 def _node_action(mark: HistoryMark) -> Action | None:

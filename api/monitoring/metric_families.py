@@ -302,6 +302,12 @@ def _causes(scrape: Scrape) -> Iterator[Sample]:
         yield from {**counts, **scrape.causes}.items()
 
 
+def _quarantines(scrape: Scrape) -> Iterator[Sample]:
+    if scrape.sums is not None:
+        for info in scrape.shared.node.replica.stale().quarantines():
+            yield (info.kind, info.namespace or "", info.name, str(info.entry), info.error), 1
+
+
 #: Name and help of the causes metric, used by both `/metrics` and `/metrics/detailed`.
 CAUSES = ("raftq_causes", "Causes why work is stuck, or deserves a look: `raftq why` says them in words.")
 
@@ -311,6 +317,13 @@ FAMILIES = (
     *_raft_families(),
     *_queue_families(),
     Family(CAUSES[0], "gauge", CAUSES[1], _causes, ("type", "level")),
+    Family(
+        "raftq_quarantined",
+        "gauge",
+        "1 for each queue, topic, batch, schedule or task that a defect has stopped, with the log entry that failed.",
+        _quarantines,
+        ("kind", "raftq_namespace", "name", "entry", "error"),
+    ),
 )
 
 

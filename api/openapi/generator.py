@@ -194,6 +194,10 @@ def may_need_leader(route: Route) -> bool:
     return route.leader or "consistency" in route.query
 
 
+#: The paths under which a change is refused if its queue, topic, batch or schedule is quarantined.
+_MAY_BE_QUARANTINED = ("/v1/queues/", "/v1/topics/", "/v1/batches/", "/v1/schedules/", "/v1/transactions", "/q/")
+
+
 def problem_types(route: Route) -> list[str]:
     """Return the slugs of all problem types that the route can respond with."""
     types = ["malformed", "invalid", "internal", *PROBLEMS.get(f"{route.method} {route.pattern}", ())]
@@ -212,6 +216,7 @@ def problem_types(route: Route) -> list[str]:
         types += ["no-leader"] + ([] if route.proxied else ["not-leader"])
     if route.leader:
         types += ["overloaded", "outcome-unknown", "conflict"]
+        types += ["quarantined"] if route.pattern.startswith(_MAY_BE_QUARANTINED) else []
     # A route that lists records can be refused with 429, because the number of concurrent scans is limited.
     if "limit" in route.query or "prefix" in route.query:
         types.append("overloaded")

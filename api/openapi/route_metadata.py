@@ -21,6 +21,7 @@ PATH: dict[str, Any] = {
         "pattern": RECEIPT_PATTERN,
         "description": "The receipt in the answer to the lease.",
     },
+    "kind": {"enum": ["queue", "topic", "batch", "schedule", "task"], "description": "What is quarantined."},
     "asset": {"type": "string", "description": "A file of the page."},
 }
 #: The pattern of a message id without its anchors, for use in `QUERY` below. `QUERY` has the schema of each query
@@ -220,6 +221,7 @@ PROBLEMS: Final[dict[str, tuple[str, ...]]] = {
     "PUT /v1/batches/{batch}": ("unknown-batch", "disk-reserve"),
     "GET /v1/batches/{batch}": ("overloaded",),
     "GET /v1/batches/{batch}/results": ("conflict",),
+    "DELETE /v1/quarantines/{kind}/{name}": ("unknown-quarantine",),
     "GET /v1/stream": ("overloaded",),
     "GET /v1/events": ("overloaded",),
     "GET /v1/consumers": ("overloaded",),

@@ -2,8 +2,8 @@
 
 Each pushed message costs one credit, and settling the message on the same stream returns the credit. The next lease
 begins when the last push has been written to the socket, so at most one push is buffered for a client that does not
-read. If a lease fails because the node is overloaded or has lost the leader, it is retried after the problem's
-Retry-After.
+read. If a lease fails because the node is overloaded or has lost the leader, or the queue is quarantined, it is
+retried after the problem's Retry-After.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Subscriptions:
                 except (NotLeader, Overloaded, OutcomeUnknown) as error:
                     await subscription.wait(problems.from_replica_error(error).retry_after or 1)
                 except Problem as refusal:
-                    if refusal.kind != "overloaded":
+                    if refusal.kind not in ("overloaded", "quarantined"):
                         raise
                     await subscription.wait(refusal.retry_after or 1)
         except ConnectionError:

@@ -42,6 +42,8 @@ ISOLATION_WAIT_SECONDS = 60.0
 #: Per queue, the maximum number of messages that may wait for the response to their ack while the handler works on
 #: further messages.
 SETTLING_MAX = 100
+#: How long the first job waits for the settings of all queues to be in place. Later, it waits only for its own queue.
+SET_UP_SECONDS = 3.0
 
 _log = Log("raftq.worker")
 
@@ -269,11 +271,14 @@ class WorkerRun:
                 raise
         if self._context.processes is not None:
             await self._context.processes.start()
-        await asyncio.gather(*[self._set_up_queue(binding) for binding in self._bindings if binding.client is None])
+        # A quarantined queue refuses changes for a long time. `_serve_queue` then sets it up, while the others run.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SET_UP_SECONDS):
+                await asyncio.gather(*[self._set_up_queue(item) for item in self._bindings if item.client is None])
 
     async def _serve_queue(self, binding: QueueBinding) -> None:
         """Handle the messages of one queue until the worker stops. Raises Refused."""
-        if binding.client is not None:
+        if binding.client is not None or binding.key not in self._settings:
             await self._unless_stopping(self._set_up_queue(binding))
         in_processes = any(handler in self._in_processes for handler in binding.handlers)
         concurrency = binding.concurrency or (self._process_count if in_processes else self._concurrency)

@@ -79,6 +79,8 @@ def incarnate(state: State, meta: Meta, _command: Incarnate) -> tuple[Incarnated
     for key, value in state.txn.scan(keys.LEASE, keys.LEASE + b"\xff"):
         lease = records.decode_lease(value)
         queue = state.queues.by_number(keys.queue_of(key))
+        if queue is not None and state.receiver_key(queue.key) != queue.key:
+            continue  # the queue is quarantined, and its leases expire after that has ended
         held = (1 << lease.count) - 1 & ~records.decode_bits(lease.settled)
         if queue is not None and held:
             ready.setdefault(queue.number, (queue, queue.leasable))

@@ -33,6 +33,7 @@ class PurgeQueue(QueueCommand, tag=14):
     Older receipts and message ids become invalid.
     """
 
+    passes_quarantine = True
     queue: QueueKey
     request: RequestKey | None = None
 

@@ -192,11 +192,11 @@ def validate_target(state: State, queue: QueueRecord, target: str | None) -> Ref
 def target_of(state: State, queue: QueueRecord, dead: DeadLetter | None, requested: str | None) -> QueueRecord | None:
     """Return the queue that receives a redriven message: `requested`, or else the queue that dead-lettered the message.
 
-    Return None if that queue does not exist, or is the queue that the message is in now.
+    Return None if that queue does not exist, takes no messages now, or is the queue that the message is in now.
     """
     origin = None if dead is None else dead.queue
     key = origin if requested is None else requested
-    target = None if key is None else state.queues.get(key)
+    target = None if key is None or state.receiver_key(key) != key else state.queues.get(key)
     return None if target is queue else target
 
 

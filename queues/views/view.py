@@ -11,6 +11,7 @@ from raftq.queues.features.lease_limits import LeaseLimits
 from raftq.queues.features.message_history import HistoryReads
 from raftq.queues.features.metadata import MetadataReads
 from raftq.queues.features.pauses import PauseReads
+from raftq.queues.features.quarantine.quarantine_reads import QuarantineInfo, QuarantineReads
 from raftq.queues.features.queue_export import CopyReads
 from raftq.queues.features.queue_options import OptionReads
 from raftq.queues.features.redrives import RedriveReads
@@ -30,6 +31,7 @@ from raftq.queues.reads import (
     QueueInfo,
     Reads,
 )
+from raftq.queues.records import QueueRecord
 from raftq.queues.state import State
 from raftq.queues.views import diagnostics, next_lease_estimate
 from raftq.queues.views.diagnostics import QueueDiagnostics
@@ -44,6 +46,7 @@ __all__ = [
     "MessageOutcome",
     "MessageState",
     "PeekedMessage",
+    "QuarantineInfo",
     "QueueCounters",
     "QueueInfo",
     "View",
@@ -60,6 +63,7 @@ class View(
     OptionReads,
     PartReads,
     PauseReads,
+    QuarantineReads,
     RedriveReads,
     ResultReads,
     ScheduleReads,
@@ -96,8 +100,12 @@ class View(
         """Return an estimate of what the next leases of a queue will return."""
         found = self._lookaheads.get(key)
         if found is None:
-            found = self._lookaheads[key] = Lookahead(self._state, key, self._queue_records(key))
+            found = self._lookaheads[key] = Lookahead(self._state, key, self._leasable_queues(key))
         return found
+
+    def _leasable_queues(self, key: str) -> list[QueueRecord]:
+        """Return the records of the queue or its partitions, or none if the queue is quarantined."""
+        return [] if self._state.diverted and self.queue_quarantine(key) else self._queue_records(key)
 
     def ready(self, key: str, groups: list[str] | None = None, *, whole_groups: bool = False) -> int:
         """Return how many messages could be leased now, optionally only from these groups.
@@ -108,17 +116,17 @@ class View(
         count = sum(
             [
                 next_lease_estimate.count_leasable(self._state, queue, groups, whole_groups=whole_groups)
-                for queue in self._queue_records(key)
+                for queue in self._leasable_queues(key)
             ]
         )
         return self._state.component(LeaseLimits).allowed(key, count)  # partitions share one limit
 
     def diagnostics(self, key: str, failures_min: int) -> QueueDiagnostics | None:
         """Return the facts that explain why a queue's messages are waiting, including a message that has failed at
-        least `failures_min` times. Return None for an unknown queue and for a partitioned name.
+        least `failures_min` times. Return None for an unknown or quarantined queue, and a partitioned name.
         """
         queue = self._state.queues.peek(key)
-        if queue is None:
+        if queue is None or self.queue_quarantine(key):
             return None
         first = next(self._ready(queue, keys.PRIORITY_MAX, 0), None) if queue.ready else None
         data = None if first is None else first.read().data

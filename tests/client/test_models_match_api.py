@@ -25,6 +25,7 @@ from raftq.api.monitoring import (
     workers,
 )
 from raftq.api.monitoring.causes import cause_types
+from raftq.api.routes import quarantines
 from raftq.client import models, settings, stats, transactions
 from raftq.client.worker.handler_function import Options
 
@@ -66,6 +67,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.QueueConsumer, workers.Consumer, set()),
     (models.LeasesEnded, shown.EndLeasesResponse, set()),
     (models.Redrive, shown.Redrive, set()),
+    (models.Quarantine, quarantines.Quarantine, set()),
+    (models.Quarantines, quarantines.QuarantineList, set()),
     (models.Cause, cause_types.Cause, set()),
     (models.Causes, diagnosis_routes.QueueCauses, set()),
     (models.Muted, diagnosis_routes.MutedResponse, set()),

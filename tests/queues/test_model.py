@@ -103,6 +103,7 @@ from tests.queues.model.fair_queue_rules import TurnRules
 from tests.queues.model.lease_limit_rules import LeaseLimitRules
 from tests.queues.model.message_option_rules import OptionRules
 from tests.queues.model.pause_rules import PauseRules
+from tests.queues.model.quarantine_rules import QuarantineRules
 from tests.queues.model.replica import Outcome, Replica
 from tests.queues.model.strategies import (
     ATTRIBUTES,
@@ -128,7 +129,9 @@ from tests.queues.model.visible_state import earliest, held_by_workers, holders,
 EXAMPLES = int(os.environ.get("RAFTQ_MODEL_EXAMPLES", "150"))
 
 
-class MachineModel(AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, TopicRules, TurnRules):
+class MachineModel(
+    AgeRules, BatchRules, LeaseLimitRules, OptionRules, PauseRules, QuarantineRules, TopicRules, TurnRules
+):
     def __init__(self) -> None:
         super().__init__()
         self.folder = Path(tempfile.mkdtemp(dir="/dev/shm" if Path("/dev/shm").is_dir() else None))

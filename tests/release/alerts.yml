@@ -155,6 +155,27 @@ tests:
               summary: A job runs far longer than the others of its queue, on 1 of the workers.
               description: "`raftq why` names the message and the worker. If that is normal for a queue: `raftq why QUEUE --mute long-lease`."
 
+  - name: A queue is quarantined for five minutes
+    interval: 1m
+    input_series:
+      - series: 'raftq_quarantined{job="raftq", instance="n1", kind="queue", raftq_namespace="default", name="jobs", entry="48", error="KeyError"}'
+        values: "1x5 stale"
+      - series: 'raftq_quarantined{job="raftq", instance="n2", kind="queue", raftq_namespace="default", name="jobs", entry="48", error="KeyError"}'
+        values: "1x5 stale"
+      - {series: 'raftq_causes{job="raftq", instance="n1", type="quarantined", level="stuck"}', values: "1x5 0x5"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: RaftqStuck, exp_alerts: []}
+      - eval_time: 1m
+        alertname: RaftqQuarantine
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftq, kind: queue, raftq_namespace: default, name: jobs, entry: "48", error: KeyError}
+            exp_annotations:
+              summary: The queue jobs is quarantined, after KeyError in log entry 48.
+              description: >-
+                A defect of raftq has stopped it, and its data is kept. `raftq move jobs --to NEW` moves its messages to a new
+                queue. After an upgrade that fixes the defect: `raftq quarantine lift --kind queue jobs`.
+      - {eval_time: 7m, alertname: RaftqQuarantine, exp_alerts: []}
+
   - name: Messages wait in a queue with workers, and in one of dead letters
     interval: 1m
     input_series:

@@ -38,6 +38,8 @@ const CAUSE_TYPES = {
   "rate-limit": { title: "At its rate limit", button: "Show settings", open: tab("settings") },
   "dead-letters": { title: "Dead letters", button: "Show reasons", open: tab("reasons") },
   "slow-consumers": { title: "Consumers are too slow", button: "Show workers", open: tab("workers") },
+  quarantined: { title: "Quarantined after a defect" },
+  "held-messages": { title: "Held during a quarantine" },
   "failing-schedule": { title: "A schedule fails" },
   "waiting-batch": { title: "Waits for dead letters" },
   "open-batch": { title: "Not closed yet" },

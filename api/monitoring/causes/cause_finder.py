@@ -16,7 +16,7 @@ from msgspec.structs import astuple
 from raftq.api.http import identifiers
 from raftq.api.interfaces import Node
 from raftq.api.monitoring.activity_log import ActivityLog, query_last_pauses
-from raftq.api.monitoring.causes import batch_rules, failure_rules, node_rules, queue_rules
+from raftq.api.monitoring.causes import batch_rules, failure_rules, node_rules, quarantine_rules, queue_rules
 from raftq.api.monitoring.causes.cause_types import Finding
 from raftq.api.monitoring.causes.consumer_activity import UNKNOWN_ACTIVITY, query_consumer_activity
 from raftq.api.monitoring.causes.dead_letter_reasons import DeadLetterReasons
@@ -27,6 +27,7 @@ from raftq.api.monitoring.stats_history import MINUTE_MS, StatsHistory
 from raftq.api.monitoring.time_series import HOUR_MS
 from raftq.api.state.consumer_records import ConsumerTracker
 from raftq.api.state.incremental_scans import RECORDS_PER_STEP, Scanner
+from raftq.queues.features.quarantine.quarantines import HOLDING_SUFFIX
 from raftq.queues.views.diagnostics import QueueDiagnostics
 from raftq.queues.views.failure_streaks import FailureReads
 
@@ -90,6 +91,7 @@ class CauseFinder:
                     self._queue_findings_at = monotonic()
                 await self._refresh_batches()
                 self._findings = [
+                    *quarantine_rules.find_all(self._node.replica.stale()),
                     *self._queue_findings,
                     *await self._find_failures(list(FailureReads(self._node.replica.stale()).failure_streaks())),
                     *await self._scan_pages(self._schedule_page),
@@ -114,6 +116,7 @@ class CauseFinder:
         names = list(dict.fromkeys(view.names(key)[-1] for key in keys))
         return [
             *(finding for finding in node_findings if finding.cause.headline),
+            *(finding for name in names for finding in quarantine_rules.find_for_queue(view, name)),
             *await self._find_failures(names),
             *await self._evaluate(states, detailed=True),
         ]
@@ -278,6 +281,8 @@ class CauseFinder:
         The findings for idle queues are cached, because evaluating 3,000 such queues would take 50 ms each time.
         """
         queue = facts.queue
+        if queue.key.endswith(HOLDING_SUFFIX):  # a holding queue is meant to have no consumers
+            return quarantine_rules.find_for_holding_queue(self._node.replica.stale(), queue.key)
         has_timed_pause = queue.pause is not None and queue.pause.until_ms is not None
         # Bypass the cache: in these cases, the findings and their texts depend on the current time.
         if facts.detailed or queue.leased or queue.failing is not None or has_timed_pause:

@@ -42,8 +42,8 @@ _PAUSE_FACTOR: Final = 50
 #: The file is saved at least this often, even if no cause began or ended.
 _SAVE_INTERVAL_MS: Final = 300_000
 
-SubjectKind = Literal["queue", "schedule", "batch", "node"]
-_SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "schedule", "batch", "node")
+SubjectKind = Literal["queue", "topic", "schedule", "batch", "node"]
+_SUBJECT_KINDS: Final[tuple[SubjectKind, ...]] = ("queue", "topic", "schedule", "batch", "node")
 
 
 class PastCause(msgspec.Struct, kw_only=True, omit_defaults=True):

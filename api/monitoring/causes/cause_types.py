@@ -35,6 +35,8 @@ CauseType = Literal[
     "lease-limit",
     "dead-letters",
     "slow-consumers",
+    "quarantined",
+    "held-messages",
     "failing-schedule",
     "waiting-batch",
     "open-batch",
@@ -80,6 +82,7 @@ class Cause(ResponseStruct, kw_only=True, omit_defaults=True):
     queue: str | None = None
     #: If `queue` is a partition, and a pause or a setting is the cause: the queue to resume or change.
     partitioned_queue: str | None = None
+    topic: str | None = None
     schedule: str | None = None
     batch: str | None = None
     node: str | None = None
@@ -242,6 +245,20 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "Start more workers, or let each one take more at once.",
         "in each of the last 5 minutes, more messages came than were acked, and the queue grew by 10 or more, and "
         "still grows",
+    ),
+    "quarantined": CauseTemplate(
+        "stuck",
+        "The {owner} is quarantined, because log entry {entry} failed in raftq {release} with {error}.{wait}",
+        "",
+        "{advice} Please report the defect, with the log of a node.",
+        "a defect of raftq has stopped a queue, topic, batch, schedule or background task",
+    ),
+    "held-messages": CauseTemplate(
+        "stuck",
+        "{wait} in `{queue}`, which stood in for `{target}` during a quarantine.",
+        "",
+        "`raftq move {queue} --to {target}` delivers them.",
+        "a quarantine has ended, and its holding queue is not empty",
     ),
     "failing-schedule": CauseTemplate(
         "stuck",

@@ -22,6 +22,8 @@ OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
     "failing-queue": "failing-message",
     "failing-worker": "failing-message",
     "timed-pause": "paused",
+    "quarantined": "paused",
+    "held-messages": "no-consumer",
     "lease-limit": "rate-limit",
 }
 

@@ -182,6 +182,8 @@ async def _poll(
                 await ctx.shared.waiters.wait(waiter, deadline)  # a new leader wakes the waiter
             continue
         info = require_queue(view, queue)
+        if (quarantine := view.queue_quarantine(queue)) is not None:
+            raise problems.quarantined(quarantine.owner)
         if command.groups is not None and info.settings.max_leased_per_group is None:
             raise problems.invalid("groups", commands.WITHOUT_GROUPS)
         lookahead = view.lookahead(queue)

@@ -24,6 +24,7 @@ from raftq.chaos.simulation.reference import (
     fair_queue_audit,
     message_history_audit,
     message_options,
+    quarantine_audit,
 )
 from raftq.queues import keys, records
 from raftq.queues.blocks import COMPACTION_VERSION, Block, sparseness
@@ -93,6 +94,7 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     because it is released: a fair queue's round robin may count messages that do not exist, and a batch that is being
     deleted may lack its counts of dead letters.
     """
+    txn = quarantine_audit.without_parking(txn)
     queues = {queue.number: queue for queue in _read_queues(txn)}
     deleted = {keys.queue_of(key) for key, _ in _table(txn, keys.DELETED)}
     cluster = records.decode_cluster(txn.get(keys.CLUSTER) or b"\x90")

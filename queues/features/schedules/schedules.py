@@ -107,6 +107,7 @@ class DefineScheduleWithRepeat(DefineSchedule, tag=49):
 
 
 class DeleteSchedule(QueueCommand, tag=25):
+    passes_quarantine = True
     schedule: ScheduleKey
 
 
@@ -198,7 +199,7 @@ class Schedules(Feature):
     def __init__(self, state: State) -> None:
         self._txn = state.txn
         self._cluster = state.cluster
-        self._ticks = TimerIndex(state.txn, TICK)
+        self.ticks = TimerIndex(state.txn, TICK)
 
     def find(self, key: str) -> ScheduleRecord | None:
         value = self._txn.get(schedule_key(key))
@@ -255,7 +256,7 @@ class Schedules(Feature):
         self._remove_timer(key, schedule)
         schedule.state.next_ms = next_ms
         if next_ms is not None:
-            self._ticks.add(next_ms, key)
+            self.ticks.add(next_ms, key)
         self._txn.put(key, records.encode(schedule))
 
     def delete(self, schedule: ScheduleRecord) -> None:
@@ -268,15 +269,15 @@ class Schedules(Feature):
 
     def _remove_timer(self, key: bytes, schedule: ScheduleRecord) -> None:
         if schedule.state.next_ms is not None:
-            self._ticks.remove(schedule.state.next_ms, key)
+            self.ticks.remove(schedule.state.next_ms, key)
 
     def next_ms(self) -> int | None:
         """Return the wall time of the earliest next tick over all schedules."""
-        return self._ticks.earliest()
+        return self.ticks.earliest()
 
     def due(self, now_ms: int, limit: int) -> list[ScheduleRecord]:
         """Return up to `limit` schedules that have a tick due at the wall time `now_ms`, earliest first."""
-        earliest = self._ticks.earliest()
+        earliest = self.ticks.earliest()
         if earliest is None or earliest > now_ms:
             return []
         end = keys.timer_key(TICK, min(now_ms, keys.MS_MAX) + 1)
@@ -388,8 +389,9 @@ def _enqueue(
     if definition.topic is not None:
         return publishing.publish(state, meta, Publish(definition.topic, parts))
     assert definition.queue is not None, schedule
-    apply = partition_routing.enqueue if definition.queue in state.partitioned else enqueue
-    return apply(state, meta, Enqueue(definition.queue, parts))
+    key = state.receiver_key(definition.queue)
+    apply = partition_routing.enqueue if key in state.partitioned else enqueue
+    return apply(state, meta, Enqueue(key, parts))
 
 
 def _is_duplicate(reply: Enqueued | Published) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftq.queues import message_format
+from raftq.queues import message_format, retries
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, RequestKey, handles, ready_effects
 from raftq.queues.dedup import ID_OWNERS
 from raftq.queues.enqueue import (
@@ -157,7 +157,10 @@ def publish(state: State, meta: Meta, command: Publish) -> tuple[Published | Ref
     copies = []
     rotated: list[PartitionedRecord] = []
     for (key, _, metadata), message_filter in zip(subscriptions, message_filters, strict=True):
-        queue = state.queues.get(state.first_queue_key(key))
+        receiver = state.receiver_key(key) if state.diverted else key
+        if receiver != key:
+            retries.get_or_create_queue(state, meta, receiver)
+        queue = state.queues.get(state.first_queue_key(receiver))
         if queue is None:
             raise_invariant_broken(f"{key} is subscribed to {topic.key}, and there is no such queue")
         queue_parts = parts
@@ -171,7 +174,7 @@ def publish(state: State, meta: Meta, command: Publish) -> tuple[Published | Ref
         else:
             filter_inputs = filter_inputs or _filter_inputs(command, any(item.reads_body for item in message_filters))
             copy = _filter_messages(queue, queue_parts, counts, filter_inputs, message_filter)
-        record = state.component(Partitions).get(key)
+        record = state.component(Partitions).get(receiver)
         cost += _cost(copy, partitioned=record is not None)
         if cost > COPIES_MAX:
             return too_large(len(subscriptions)), []

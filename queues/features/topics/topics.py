@@ -85,6 +85,7 @@ class DefineTopicWithMetadata(DefineTopic, tag=33):
 class DeleteTopic(QueueCommand, tag=20):
     """Remove the topic and its subscriptions. Published messages stay in the queues."""
 
+    passes_quarantine = True
     topic: TopicKey
 
 
@@ -99,6 +100,7 @@ class Subscribe(QueueCommand, tag=21):
 
 
 class Unsubscribe(QueueCommand, tag=22):
+    passes_quarantine = True
     topic: TopicKey
     queue: QueueKey
 

@@ -5,7 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from raftq.queues import commands as c
+from raftq.queues.features.batches.follow_up_backlog import BACKLOG
+from raftq.queues.features.quarantine import owners
 from raftq.queues.features.schedules import tick_proposer
+from raftq.replication.commands import Void
 from tests.queues.swarm import messages
 from tests.queues.swarm.queue_commands import FILTERS
 from tests.queues.swarm.workload import Workload, generates
@@ -97,3 +100,19 @@ def create_token(load: Workload, kind: Any) -> Any:
 @generates(c.RevokeToken, weight=0.3)
 def revoke_token(load: Workload, kind: Any) -> Any:
     return kind(_token_id(load))
+
+
+@generates(Void, weight=0.3)
+def void(load: Workload, kind: Any) -> Any:
+    state = load.replicas.leader._state
+    cleanup = owners.of_queue_number(state, load.random.randrange(1, 8))
+    others = [f"topic {_topic(load)}", f"schedule {schedule_key(load)}", cleanup, owners.task(BACKLOG), None]
+    others += [f"batch {batch.key}" for batch in load.view.batches("default", limit=1)[0]]
+    owner = load.pick(owners.of_queue(state, load.queue()), load.pick(*others))
+    return kind(load.replicas.index, owner, "KeyError", "leases.py:1")
+
+
+@generates(c.LiftQuarantine, weight=1.5, essential=True)
+def lift_quarantine(load: Workload, kind: Any) -> Any:
+    found = load.view.quarantines()
+    return kind(load.pick(*found).owner) if found else None

@@ -7,7 +7,7 @@ from typing import Any
 
 from raftq.chaos.simulation.reference import table_audit
 from raftq.queues import commands as c
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import SetVersion, Void
 from tests.queues.swarm import drain, limits, message_commands, other_commands, queue_commands, reads  # noqa: F401
 from tests.queues.swarm.replicas import Replicas
 from tests.queues.swarm.themes import THEMES
@@ -61,6 +61,9 @@ class Run:
                 self._audit()
             elif random.random() < self._catch_up_rate:
                 self._catch_up(random.choice([0, 0, 0, 70_000, _HOUR_MS, 25 * _HOUR_MS]))
+        for quarantine in load.view.quarantines():
+            self._apply([c.LiftQuarantine(quarantine.owner)])
+        self._weights[Void] = 0
         # What is kept for a day is due alone in the end, so that the small steps reach it.
         replicas.advance(_HOUR_MS)
         replicas.do(c.Expire())

@@ -14,7 +14,7 @@ from raftq.replication.state_machine import Meta
 
 def incarnate(model: ModelState, meta: Meta) -> Reply:
     released = 0
-    for queue in model.queues.values():
+    for queue in model.running_queues():
         held = [(lease_id, slot) for lease_id, lease in queue.leases.items() for slot in lease]
         for lease_id, slot in [pair for pair in held if pair[1].state == "held"]:
             record_attempt(model, meta, queue, slot.message, lease_id, "released")

@@ -172,6 +172,7 @@ def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -
             shares,
             (partitioned.next_enqueue_partition + uses_round_robin) % len(partitioned.keys),
         )
+    key = model.receiver(key)
     queue = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
     before = len(queue.leasable())
     _store_one(model, meta, queue, part)

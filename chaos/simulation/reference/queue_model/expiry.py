@@ -115,7 +115,7 @@ def due_by_lease_time(model: ModelState, meta: Meta) -> list[tuple[Any, Queue, i
     Each item is (sort key, queue, lease id or group key). The sort key begins with the due time.
     """
     found: list[tuple[Any, Queue, int | str]] = []
-    for queue in model.queues.values():
+    for queue in model.running_queues():
         for group, window in queue.windows.items():
             name = group.encode()
             found.append(((window.slides_ms, 0, queue.first_queue_number, len(name), name), queue, group))
@@ -165,8 +165,11 @@ def due_by_wall_time(model: ModelState, meta: Meta) -> list[tuple[Any, Any, Any]
         for dedup_id, (ms, *_) in queue.dedup.items():
             if ms <= until:
                 found.append(((ms, 0, queue.first_queue_number, dedup_id.encode()), queue.dedup, dedup_id))
+    for queue in model.running_queues():
         if queue.redrive is not None and queue.redrive.due_ms is not None and queue.redrive.due_ms <= until:
-            found.append(((queue.redrive.due_ms, -1, queue.number), queue, queue.redrive))
+            target = queue.redrive.command.target
+            if target is None or model.receiver(target) == target:
+                found.append(((queue.redrive.due_ms, -1, queue.number), queue, queue.redrive))
         if queue.retention_check_ms is not None and queue.retention_check_ms <= until:
             found.append(((queue.retention_check_ms, 1, queue.number), queue, queue))
         found += [(order, queue, option) for order, option in model.message_options.due(queue) if order[0] <= until]

@@ -224,6 +224,7 @@ def dead_letter(model: ModelState, meta: Meta, queue: Queue, dead: list[Message]
             continue
         queue.counts["dead_lettered"] += 1
         key = model.partitioned[key].keys[0] if key in model.partitioned else key
+        key = model.receiver(key)
         target = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
         counted = m.failures, m.deliveries, m.enqueued_at_ms, meta.wall_ms
         origin = message_format.DeadLetter(queue.key, queue.number, m.priority, m.number, reason, *counted)

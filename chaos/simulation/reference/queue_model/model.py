@@ -25,6 +25,7 @@ from raftq.chaos.simulation.reference.queue_model.leases import extend_leases, l
 from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
 from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_partitioned, is_partition
 from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_operator
+from raftq.chaos.simulation.reference.queue_model.quarantines import apply_with_quarantines
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
 from raftq.chaos.simulation.reference.queue_model.queue_settings import (
     define_queue,
@@ -114,7 +115,7 @@ class Model(ModelState):
     def _apply_idempotently(self, meta: Meta, command: commands.Command) -> Reply:
         request = getattr(command, "request", None)
         if request is None:
-            return self.dispatch(meta, command)
+            return apply_with_quarantines(self, meta, command)
         kind = next((base for base in _BASE_COMMANDS if isinstance(command, base)), type(command))
         request_id = request.id
         if isinstance(command, commands.Transact):
@@ -127,7 +128,7 @@ class Model(ModelState):
             if isinstance(repeated, Enqueued | Leased | replies.Transacted | replies.Published):
                 repeated.repeated = True
             return repeated
-        reply = self.dispatch(meta, command)
+        reply = apply_with_quarantines(self, meta, command)
         cache = self._reply_cache_for(command)
         without_effect = (
             isinstance(reply, Refused)

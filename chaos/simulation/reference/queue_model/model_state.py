@@ -10,6 +10,7 @@ from raftq.chaos.simulation.reference.batch_model import Batches
 from raftq.chaos.simulation.reference.message_options import MessageOptions
 from raftq.chaos.simulation.reference.queue_state import Message, Partitioned, Queue, Topic
 from raftq.queues import commands, replies
+from raftq.queues.features.quarantine.quarantines import Quarantine, holding_queue
 from raftq.queues.replies import Reply
 from raftq.replication.state_machine import Meta
 
@@ -50,6 +51,24 @@ class ModelState(ABC):
         self.skip_after: int | None = None
         #: The messages that the most recent lease command delivered.
         self.last_leased: list[Message] = []
+        #: Owner, such as "queue default/a" -> its quarantine.
+        self.quarantines: dict[str, Quarantine] = {}
+
+    def owner_of_queue(self, key: str) -> str:
+        """Return the name under which a queue is quarantined. All partitions of a queue have the same."""
+        return f"queue {next((name for name, whole in self.partitioned.items() if key in whole.keys), key)}"
+
+    def receiver(self, key: str) -> str:
+        """Return the queue that receives dead letters and other indirect messages for `key`: its holding queue, if
+        it is quarantined.
+        """
+        while self.quarantines and (owner := self.owner_of_queue(key)) in self.quarantines:
+            key = holding_queue(owner.removeprefix("queue "))
+        return key
+
+    def running_queues(self) -> list[Queue]:
+        """Return the queues that are not quarantined."""
+        return [queue for key, queue in self.queues.items() if self.receiver(key) == key]
 
     @abstractmethod
     def dispatch(self, meta: Meta, command: Any) -> Reply:

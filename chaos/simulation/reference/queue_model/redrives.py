@@ -79,7 +79,7 @@ def redrive_one(model: ModelState, meta: Meta, queue: Queue, command: Redrive, m
     target = model.queues.get(key or "")
     matches = filters.parse(command.filter).matches(unpacked.attributes, unpacked.body)
     exhausted = command.redrives_max is not None and extension.redriven >= command.redrives_max
-    if target is None or target is queue or exhausted or not matches:
+    if target is None or target is queue or model.receiver(target.key) != target.key or exhausted or not matches:
         return False
     queue.messages.remove(message)
     queue.counts["redriven"] += 1

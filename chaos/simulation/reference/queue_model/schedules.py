@@ -121,4 +121,4 @@ def _enqueue_tick(
     if definition.topic is not None:
         return model.dispatch(meta, commands.Publish(definition.topic, [part]))
     assert definition.queue is not None
-    return model.dispatch(meta, Enqueue(definition.queue, [part], auto_create=True))
+    return model.dispatch(meta, Enqueue(model.receiver(definition.queue), [part], auto_create=True))

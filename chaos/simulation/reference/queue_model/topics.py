@@ -133,6 +133,9 @@ def publish(model: ModelState, meta: Meta, command: commands.Publish, topic: Top
             matching = [
                 (position, queue_state.strip_attributes(part, command.attribute)) for position, part in matching
             ]
+        key = model.receiver(key)
+        if not _exists(model, key):
+            create_queue(model, meta, key, QueueSettings())
         partitioned = model.partitioned.get(key)
         shares = {key: matching} if matching else {}
         if partitioned is not None:
