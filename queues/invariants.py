@@ -1,7 +1,7 @@
 """The exception for broken invariants of the state machine.
 
 A node whose tables contradict each other must not continue, because it would return wrong data. So a broken invariant
-raises an exception that makes the node exit, instead of returning a reply.
+raises an exception that makes the node roll back and halt, instead of returning a reply.
 """
 
 from __future__ import annotations
