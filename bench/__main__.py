@@ -32,6 +32,7 @@ from raftq.bench import (
     sqs,
     system_stats,
     throughput,
+    verification,
     workers,
 )
 from raftq.bench.connection import BenchmarkError
@@ -46,6 +47,7 @@ BENCHMARKS: Final[dict[str, Callable[..., BenchmarkResult]]] = {
     "failover": failover.run,
     "steady": leader_stability.run,
     "catchup": catchup.run,
+    "verify": verification.run,
     "scale": large_backlog.run,
     "crowd": idle_connections.run,
     "overload": overload.run,
