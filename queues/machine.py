@@ -1,7 +1,7 @@
 """The queue state machine. It applies the commands of the log in order and returns a reply to each.
 
 The state machine is deterministic: it reads no clock and no random source, and changes only its tables. An invalid
-command gets the reply `Refused`. A broken invariant raises InvariantBroken, and the process must then exit.
+command gets the reply `Refused`. A broken invariant raises InvariantBroken, and the node then rolls back.
 
 Invariant: at the end of each log entry, the tables depend only on the entries so far. It does not matter how entries
 were grouped into checkpoints, or whether the process restarted in between.

@@ -19,6 +19,7 @@ from raftq.api.monitoring.causes.cause_types import TEMPLATES, CauseType, Level
 from raftq.api.request.shared_state import SharedState
 from raftq.api.routes.stats import age_seconds
 from raftq.queues.views.job_timings import Timings
+from raftq.replication.halts.failures import MachineErrors
 from raftq.replication.replica import NotLeader, Status
 from raftq.replication.stage_metrics import BOUNDS, Histogram
 
@@ -124,6 +125,19 @@ def _reachable(scrape: Scrape) -> Iterator[Sample]:
     return (((peer.id,), peer.reachable) for peer in scrape.status.peers if peer.id != scrape.status.node_id)
 
 
+def _halted(scrape: Scrape) -> Iterator[Sample]:
+    status, halt = scrape.status, scrape.status.halt
+    if halt is None or all(other.node != status.node_id for other in status.halts):
+        yield ("", "", "", ""), 0
+    else:
+        yield (str(halt.index), halt.error, ",".join(halt.missing), halt.command), 1
+
+
+def _machine_errors(scrape: Scrape) -> Iterator[Sample]:
+    counts = scrape.shared.node.replica.machine_errors
+    return (((method,), counts.get(method, 0)) for method in MachineErrors.METHODS)
+
+
 def _stages(scrape: Scrape) -> Iterator[Sample]:
     stages = scrape.shared.node.replica.stages
     yield ("turn",), scrape.shared.admission.refusal_delays
@@ -222,6 +236,12 @@ def _node_families() -> Iterator[Family]:
     yield _gauge(
         "raftq_ready", "1 when this node can serve writes, itself or through the leader.", lambda s: s.status.ready
     )
+    text = "1 when this node has halted. The labels then have the log entry, its exception, the nodes that have not "
+    text += "promised to skip it, and the command with which a person voids it."
+    yield Family("raftq_halted", "gauge", text, _halted, ("entry", "error", "missing", "command"))
+    text = "Exceptions of the state machine on this node. apply: in a log entry. admit, weight_of: a request was "
+    text += "refused. due: timers are late."
+    yield Family("raftq_machine_errors_total", "counter", text, _machine_errors, ("method",))
     yield Family(
         "raftq_role", "gauge", "1 for the current role of this node, 0 for the others.", _roles, ("node", "role")
     )

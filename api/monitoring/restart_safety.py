@@ -50,6 +50,8 @@ def check_all_nodes(status: Status) -> list[Restart]:
 
 def restart_blocker(status: Status, node: str) -> str:
     """Return why `node` must not be restarted now, or "" if a restart is safe. `status` must be the leader's."""
+    if status.halt is not None and status.halt.passed == [node]:
+        return f"it is the only node that has applied log entry {status.halt.index}, at which others have halted"
     return why_needed(node, {peer.id: _entries_behind(status, peer) for peer in status.peers if peer.voter})
 
 

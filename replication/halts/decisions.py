@@ -96,7 +96,7 @@ class Decisions:
         return next((node for node in passed if raft.can_succeed(node)), None)
 
     def _void(self, own: Halt, clock: ClusterClock) -> None:
-        void = commands.encode(Void(own.index, own.owner, own.error, own.text))
+        void = commands.encode(Void(own.index, own.owner, own.error, own.text, self._halts.promises[own.index].release))
         if index := self._append([void, *self._incarnations(own.index)], clock):
             self._raft.voided_index, self._raft.void_index = own.index, index
 

@@ -55,6 +55,7 @@ class LocalReplica:
         #: How far `clock_ms` is ahead of the nodes' clocks.
         self.clocks_were_ahead_ms = 0
         self.stages = Stages()
+        self.machine_errors: dict[str, int] = {}
         self._on_effects, self._on_ended = on_effects, on_ended
         #: The leader, if this node is a follower that forwards its commands.
         self.above: LocalNode | None = None

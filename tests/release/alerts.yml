@@ -19,6 +19,31 @@ tests:
               summary: n2 is down, or Prometheus cannot scrape it.
               description: A cluster of three tolerates no further failure. The last line of the node's log says why it ended.
 
+  - name: A node has halted
+    interval: 30s
+    input_series:
+      - {series: 'raftq_halted{job="raftq", instance="n1", entry="7", error="KeyError", missing="n3", command="raftq cluster void --without n3"}', values: "1x10"}
+      - {series: 'raftq_halted{job="raftq", instance="n2"}', values: "0x10"}
+      - {series: 'raftq_machine_errors_total{job="raftq", instance="n1", method="apply"}', values: "0 1x9"}
+      - {series: 'raftq_machine_errors_total{job="raftq", instance="n1", method="due"}', values: "0x10"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RaftqHalted
+        exp_alerts:
+          - exp_labels: {severity: critical, job: raftq, instance: n1, entry: "7", error: KeyError, missing: n3, command: raftq cluster void --without n3}
+            exp_annotations:
+              summary: "n1 has halted: log entry 7 raised KeyError."
+              description: >-
+                No promise from n3. Run `raftq why`: it says what to do. The last resort is
+                `raftq cluster void --without n3`, which can lose acknowledged messages.
+      - eval_time: 2m
+        alertname: RaftqDefect
+        exp_alerts:
+          - exp_labels: {severity: warning, job: raftq, instance: n1, method: apply}
+            exp_annotations:
+              summary: The state machine of n1 raised an exception in `apply`.
+              description: This is a defect of raftq. Run `raftq why`, and report it with the errors in the node's log.
+
   - name: No node hears a leader
     interval: 30s
     input_series:

@@ -41,6 +41,8 @@ WHOLE: dict[str, dict[str, Any]] = {
     "stopping": {},
     "digest": {"index": 8, "digest": "00ff"},
     "digest_awaited": {"index": 8},
+    "digest_asked": {},
+    "halt": {"applied": 8, "halt": b""},
     "digest_running": {"index": 8},
     "verified": {"result": b"\x80"},
     "damaged": {},
