@@ -80,6 +80,8 @@ def _run(cluster: LocalCluster, data: Path, *, tour: bool, restart: bool) -> Non
     click.echo(f"ready after {time.monotonic() - started_at:.1f} s, with the data in {data}:")
     for node in cluster.nodes:
         status = f"process {node.pid}" if node.pid else f"is down: {last_line(Path(node.log))}"
+        if node.id in cluster.damaged():
+            status += f", is damaged and waits to copy the data again: see {node.log}"
         click.echo(f"  {node.id}  {node.api_url}  {status}{'  leader' if node.id == leader else ''}")
     credentials = http_probe.NO_CREDENTIALS if cluster.secure is None else _tour_credentials(cluster.secure, data, tour)
     if cluster.secure is not None and cluster.secure.first_token is not None:

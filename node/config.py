@@ -124,6 +124,21 @@ class Config(Struct, frozen=True, kw_only=True):
         Switch,
         about("Start with an empty folder, and wait to be added to the cluster of `members` (`raftq cluster add`)."),
     ] = False
+    reseed_damaged: Annotated[
+        Literal["auto", "off"],
+        Word,
+        about(
+            "auto: a node whose data is damaged copies it again from the others, if the leader finds that safe. "
+            "off: it exits with code 13."
+        ),
+    ] = "auto"
+    reseed_empty: Annotated[
+        Switch,
+        about(
+            "With `join`: a member whose folder is empty copies the data again by itself, after a minute. Its old "
+            "folder can then never return, even if that was only not mounted."
+        ),
+    ] = False
     api_listen: Annotated[
         Address, about("Address for HTTP. Port 0: a free port, which the log line `started` names.")
     ] = "127.0.0.1:7701"

@@ -26,13 +26,12 @@ from raftq.node.backups import Backups
 from raftq.node.config import Config
 from raftq.node.identity import Identity
 from raftq.node.metrics import collect_metrics
+from raftq.node.replica_settings import replica_config
+from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
-from raftq.queues.commands import VERSION_MAX
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.views.view import View
-from raftq.replication.raft.progress import Timing
 from raftq.replication.raft_replica import RaftReplica
-from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage.environment import Environment
 
 _log = structlog.get_logger("raftq.node")
@@ -59,7 +58,7 @@ class Node:
         self._leader: str | None = None
         self._api = Api(self)
         self.replica: RaftReplica[View] = RaftReplica(
-            _replica_config(config, identity, security),
+            replica_config(config, identity, security),
             environment,
             partial(
                 QueueMachine,
@@ -72,6 +71,8 @@ class Node:
             on_call=self._api.on_peer_request,
             on_fatal=self._on_fatal,
         )
+        self.reseed = ReseedUpkeep(config, identity, self.replica, self._api.shared.activity.add)
+        self.replica.fail_if_folder_is_empty()
         self._background_tasks: list[asyncio.Future[None]] = []
         self._backups = Backups(environment.folder, self.replica.backup, self._spare_bytes)
 
@@ -93,6 +94,7 @@ class Node:
 
     def _background_coroutines(self) -> Iterator[Coroutine[Any, Any, None]]:
         """Yield the coroutines that run in the background until the node stops."""
+        yield self.reseed.run()
         if self.security.certificate_sets:
             from raftq.node import certificates  # imported lazily: the import takes 0.1 seconds
 
@@ -114,6 +116,13 @@ class Node:
     async def stop_api(self) -> None:
         """Stop the API after a fatal error, so that clients fail over to another node."""
         await self._api.stop()
+
+    async def close(self) -> None:
+        """After a fatal error and `stop_api`, release the peer address and the data folder."""
+        for task in self._background_tasks:
+            task.cancel()
+        await self.replica.close()
+        self.environment.close()
 
     def leads(self) -> bool:
         return self._role == "leader"
@@ -181,29 +190,4 @@ def _limits(config: Config, files_max: int) -> Limits:
         read_seconds=config.body_seconds_max,
         write_seconds=config.write_seconds_max,
         keepalive_seconds=config.idle_seconds_max,
-    )
-
-
-def _replica_config(config: Config, identity: Identity, security: Security) -> ReplicaConfig:
-    return ReplicaConfig(
-        node_id=config.node_id,
-        cluster_id=config.cluster_id,
-        node_uuid=identity.node_uuid,
-        boot=identity.boot,
-        boot_id=identity.boot_id,
-        members=config.first_members,
-        join=config.join,
-        peer_listen=config.peer_listen,
-        peer_address=config.public_peer_address,
-        api_url=config.public_url,
-        version=raftq.__version__,
-        timing=Timing(
-            election_min=config.election_ms_min / 1000,
-            election_max=config.election_ms_max / 1000,
-            heartbeat=config.heartbeat_ms / 1000,
-        ),
-        disk_reserve_bytes=config.disk_reserve_bytes,
-        forwards=config.forwards_max,
-        machine_version=VERSION_MAX,
-        peer_security=security.peer,
     )

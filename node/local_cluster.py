@@ -29,6 +29,8 @@ from raftq.node_process import last_line
 FIRST_PORT = 7701
 #: Default difference between a node's peer port and its API port.
 PEER_PORT_OFFSET = 1000
+#: The files of `storage.damage_record` and `storage.reseed_marker`, which cannot be imported without LMDB.
+_DAMAGE_RECORD, _RESEED_MARKER = "damaged", "reseed.json"
 
 
 class NodeExit(NamedTuple):
@@ -187,18 +189,24 @@ class LocalCluster:
     def leader(self) -> str | None:
         """Return the leader if it is running and all running nodes agree on it, otherwise None.
 
-        Joining nodes that have not been added yet are ignored.
+        Joining nodes that have not been added yet are ignored, and so are damaged nodes that wait to be re-seeded.
         """
-        joining = {node.id for node in self.nodes if node.joins}
+        joining = {node.id for node in self.nodes if node.joins or Path(node.data, _RESEED_MARKER).exists()}
+        damaged = self.damaged()
         responses = {
             node_id: http_probe.cluster_status(self.url(node_id), credentials=self.credentials)
             for node_id in self.running
+            if node_id not in damaged
         }
         waiting = {node_id for node_id, response in responses.items() if response and not response["nodes"]} & joining
         leaders = {
             response["leader"] if response else None for node, response in responses.items() if node not in waiting
         }
         return next((leader for leader in leaders if len(leaders) == 1 and leader in self._processes), None)
+
+    def damaged(self) -> list[str]:
+        """Return the running nodes that have found their data damaged, and have not given it up yet."""
+        return [node.id for node in self.nodes if node.id in self.running and Path(node.data, _DAMAGE_RECORD).exists()]
 
     def wait_ready(self, seconds: float = 60.0) -> str:
         """Wait until every running node knows the leader, and return the leader.
@@ -218,6 +226,9 @@ class LocalCluster:
             if exited.code != Exit.FENCED and not (has_majority and exited.code in (Exit.DAMAGED, Exit.DIVERGED)):
                 raise Fatal(Exit.NOT_READY, f"{exited.node} ended: {exited.last_line}")
             self.keep_down(exited.node)
+        if (damaged := self.damaged()) and len(self._processes) - len(damaged) <= len(self.nodes) // 2:
+            line = f"the data of {', '.join(damaged)} is damaged, and no majority is left: see raftq recover --help"
+            raise Fatal(Exit.NOT_READY, line)
         return self.leader()
 
     def _open(self, size: int | None, port: int | None, peer_port: int | None, secure: bool) -> LocalClusterState:

@@ -9,6 +9,7 @@ import ctypes
 import gc
 import os
 import signal
+import socket
 import sys
 from contextlib import suppress
 from typing import Any
@@ -30,19 +31,25 @@ from raftq.node import (
 from raftq.node.config import Config
 from raftq.node.exit_codes import Exit, Fatal
 from raftq.node.lifecycle import Node
+from raftq.node.reseed import repair
+from raftq.node.security import Security
 from raftq.replication.commands import UnknownCommand
 from raftq.replication.raft.follower import Diverged
-from raftq.replication.replica import Fenced
+from raftq.replication.replica import EmptyFolderRefused, Fenced
+from raftq.replication.reseed.conditions import VOTERS_MIN
 from raftq.storage import damage_record
+from raftq.storage.damage_record import Damage
 from raftq.storage.digest import digest
 from raftq.storage.environment import Environment
-from raftq.storage.errors import StorageError
+from raftq.storage.errors import EnvironmentDamaged, StorageError
 
 #: GIL switch interval. Python's default of 5 ms is ten times as long as a whole iteration of the replication loop. The
 #: thread that writes to disk must wait for the GIL, so a shorter interval lets it finish sooner: under load, it
 #: completes 1.2 times as many commits with 0.1 ms as with 0.5 ms.
 SWITCH_SECONDS = 0.0001
 _STOP_API_SECONDS = 2.0
+#: Shorter than the time after which the liveness probe of `deploy/kubernetes/` fails.
+_RELEASE_SECONDS = 30.0
 
 _log = structlog.get_logger("raftq.node")
 
@@ -67,28 +74,59 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
     if (refusal := network_exposure.refusal_reason(config)) is not None:
         raise Fatal(Exit.CONFIG, refusal)
     node_security = security.load(config)
-    api_socket = listen_sockets.bind(config.api_listen, "api_listen")
-    config = listen_sockets.with_bound_port(config, api_socket)
-    data_folders.refuse_cluster_folder(config.data)
+    while not stop.done():  # a further round follows a repair of the data folder
+        with listen_sockets.bind(config.api_listen, "api_listen") as api_socket:
+            config = listen_sockets.with_bound_port(config, api_socket)
+            try:
+                await _run_node(config, node_security, api_socket, files_max, stop)
+                return
+            except (EmptyFolderRefused, EnvironmentDamaged) as error:
+                failure = error
+        if isinstance(failure, EmptyFolderRefused):
+            repair.wait_to_be_added(config)
+            continue
+        damage.remember(config.data, failure)
+        found = _repairable_damage(config, failure)
+        if found is None or stop.done() or not await repair.reseed(config, node_security, found, stop):
+            raise failure
+
+
+def _repairable_damage(config: Config, error: BaseException) -> Damage | None:
+    """Return the damage that `error` proves, if the settings allow a re-seed."""
+    return damage_record.damage_of(error, 0) if config.reseed_damaged == "auto" else None
+
+
+async def _run_node(
+    settings: Config, node_security: Security, api_socket: socket.socket, files_max: int, stop: asyncio.Future[str]
+) -> None:
+    """Run the node until it is told to stop, or raise its fatal error.
+
+    If a repair may follow that error, the data folder and the peer address are released first.
+    """
+    data_folders.refuse_cluster_folder(settings.data)
+    config = repair.resume(settings)
     damage_record.check(config.data)
     environment = Environment(
         config.data, accept=lambda named: identity.check_owner(named, config.data, config.cluster_id, config.node_id)
     )
-    _check_first_members(config, environment)
-    incomplete = startup_checks.incomplete_record_warning(environment)
-    own_identity = identity.record_start(environment, config.cluster_id, config.node_id)
-    node = Node(config, environment, own_identity, node_security)
+    try:
+        _check_first_members(config, environment)
+        incomplete = startup_checks.incomplete_record_warning(environment)
+        own_identity = identity.record_start(environment, config.cluster_id, config.node_id)
+        warnings = [*filter(None, [incomplete]), *startup_checks.warnings(config, environment, files_max)]
+        node = Node(config, environment, own_identity, node_security)
+    except EnvironmentDamaged:
+        environment.close()
+        raise
     await node.start(api_socket)
     _log.info(
         "started", api=config.public_url, peers=config.peer_listen, data=str(config.data), start=own_identity.boot
     )
-    # no members are known: the node was started with `join` and an empty data folder
-    if not node.replica.status().peers:
+    # No members are known: the node was started with `join` and an empty data folder.
+    if not node.replica.status().peers and not repair.is_unfinished(config):
         add_arguments = f"{config.node_id} --peer-address {config.public_peer_address}"
         _log.info(f"waiting until a node of the cluster adds this one: raftq cluster add {add_arguments}")
-    for warning in [*filter(None, [incomplete]), *startup_checks.warnings(config, environment, files_max)]:
-        _log.warning(warning)
-    for warning in network_exposure.warnings(config):
+    for warning in [*warnings, *network_exposure.warnings(config)]:
         _log.warning(warning)
     for certificates in node_security.certificate_sets:
         certificates.poll()
@@ -96,7 +134,10 @@ async def _serve(config: Config, *, until_stdin_closes: bool) -> None:
     stop_or_failure: list[asyncio.Future[Any]] = [stop, node.failed]
     await asyncio.wait(stop_or_failure, return_when=asyncio.FIRST_COMPLETED)
     if node.failed.done():
-        raise await _root_cause(node, node.failed.result())
+        error = await _root_cause(node, node.failed.result())
+        if isinstance(error, EmptyFolderRefused) or _repairable_damage(config, error):
+            await _release(node, error)
+        raise error
     _log.info("stopping", reason=stop.result())
     await node.stop()
     if node.failed.done():
@@ -128,6 +169,19 @@ async def _root_cause(node: Node, error: BaseException) -> BaseException:
         except StorageError as storage_error:
             return storage_error
     return error
+
+
+async def _release(node: Node, error: BaseException) -> None:
+    """Close the node that has failed with `error`. If that fails too, raise Fatal: only an exit frees its files."""
+    gc.unfreeze()  # the node's objects were frozen after its start
+    try:
+        async with asyncio.timeout(_RELEASE_SECONDS):
+            await node.close()
+    except Exception as failure:
+        damage.remember(node.folder, error)
+        if len(node.replica.status().peers) < VOTERS_MIN:
+            raise Fatal(Exit.DAMAGED, f"{node.folder}: {error}") from failure
+        raise Fatal(Exit.UNEXPECTED, f"{node.folder}: {error}. Start the node again, to repair it") from failure
 
 
 def _tune_memory() -> None:

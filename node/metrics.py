@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from raftq.api.interfaces import NodeMetric
 from raftq.node.config import Config
+from raftq.node.reseed.upkeep import ReseedUpkeep
 from raftq.node.security import Security
 from raftq.replication.raft_replica import RaftReplica
 from raftq.storage.environment import Environment
@@ -20,6 +21,7 @@ class MetricsSource(Protocol):
     environment: Environment
     security: Security
     replica: RaftReplica[Any]
+    reseed: ReseedUpkeep
     leaders_met: int
 
 
@@ -45,6 +47,10 @@ def _metrics() -> Iterator[Metric]:
     yield Metric("raftq_snapshots_installed_total", "counter", text, lambda node: node.replica.snapshots_installed)
     text = "Bytes of snapshots sent to other nodes."
     yield Metric("raftq_snapshot_sent_bytes_total", "counter", text, lambda node: node.replica.snapshot_bytes_sent)
+    text = "Unix time at which this node last gave up damaged data to copy it again; 0 if it never did."
+    yield Metric("raftq_reseeded_timestamp_seconds", "gauge", text, lambda node: node.reseed.reseeded_seconds)
+    text = "Disk space of the damaged files that are kept after a re-seed."
+    yield Metric("raftq_reseed_kept_bytes", "gauge", text, lambda node: node.reseed.kept_bytes)
     text = "How often this node has found a new leader."
     yield Metric("raftq_leaders_met_total", "counter", text, lambda node: node.leaders_met)
     text = "Unix time at which the first certificate of this node or of its authorities expires; +Inf without any."

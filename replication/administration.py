@@ -62,7 +62,7 @@ class Administration:
             return int(await self._call_leader("add", [node, peer_address, replaces], token))
         if node == replaces:
             await self._step_down_if_self(node)
-        return await self._change_members(
+        return await self.change_members(
             lambda current, live: membership.add_member(current, node, peer_address, replaces, live)
         )
 
@@ -70,7 +70,7 @@ class Administration:
         if self._applier.can_forward():
             return int(await self._call_leader("remove", node, token))
         await self._step_down_if_self(node)
-        return await self._change_members(lambda current, live: membership.remove_member(current, node, live))
+        return await self.change_members(lambda current, live: membership.remove_member(current, node, live))
 
     async def digest(self, within: float = 10.0, *, token: Token | None = None) -> tuple[int, dict[str, str | None]]:
         if self._applier.can_forward():
@@ -99,7 +99,7 @@ class Administration:
         decisions.check_request(index, without)
         for node in without:
             if node in self._raft.configuration.members:
-                await self._change_members(partial(_without, node), even_if_halted=True)
+                await self.change_members(partial(_without, node), even_if_halted=True)
         self._schedule()
         return await decisions.void_on_request(index, without, RPC_TIMEOUT_SECONDS)
 
@@ -118,7 +118,7 @@ class Administration:
         if node == self._raft.id and len(self._raft.voters) > 1:
             raise NotLeader(await self.transfer())
 
-    async def _change_members(self, change: Change, *, even_if_halted: bool = False) -> int:
+    async def change_members(self, change: Change, *, even_if_halted: bool = False) -> int:
         self._applier.check_leading(even_if_halted=even_if_halted)
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
         self._applier.changes.request(change, future)

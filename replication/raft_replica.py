@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from raftq.replication.cycle import Cycle
 from raftq.replication.raft.state import PeerMessage
-from raftq.replication.replica import PeerStatus, Status, View
+from raftq.replication.replica import EmptyFolderRefused, PeerStatus, Status, View
+from raftq.replication.reseed.approvals import ReseedApprovals
+from raftq.replication.reseed.empty_folder import EmptyFolder
 from raftq.storage.snapshot import SnapshotError, SnapshotHead
 
 
@@ -43,6 +47,7 @@ class RaftReplica(Cycle[View]):
             clock_offset_ms=self._clock.offset_ms,
             leaderless_seconds=self._members.failure_detector.leaderless_seconds,
             troubles=self._member_health.problems,
+            reseeds=self.reseeds.reports() or self._empty_folder.reports(),
             verification=self._verifier.status(),
             halts=applier.halts.members(),
             halt=applier.decisions.summary(),
@@ -107,11 +112,45 @@ class RaftReplica(Cycle[View]):
     def snapshot_bytes_sent(self) -> int:
         return self._snapshots.sent_bytes
 
+    # Re-seeding
+
+    @cached_property
+    def reseeds(self) -> ReseedApprovals:
+        return ReseedApprovals(
+            self._raft,
+            self._members,
+            verify=self._verify_data,
+            change_members=self._administration.change_members,
+            halted=lambda: [halt.node for halt in self._applier.halts.members()],
+            tables_bytes=self.environment.tables_bytes,
+            on_failure=self.fail,
+        )
+
+    @cached_property
+    def _empty_folder(self) -> EmptyFolder:
+        return EmptyFolder(self.config, self._raft, self.environment.free_bytes)
+
+    async def _verify_data(self) -> Mapping[str, str]:
+        return (await self._verifier.run()).nodes
+
+    def votes_with_own_folder(self) -> bool:
+        """Return whether the applied configuration has this node as a voter, with the uuid of this data folder."""
+        applied = self._raft.memberships.base
+        return self._members.self_fencing.is_named(applied) and self._raft.id in applied.voters
+
+    def fail_if_folder_is_empty(self) -> None:
+        """From now on, fail with EmptyFolderRefused instead of fencing a folder that has no entries yet."""
+        error = EmptyFolderRefused(f"the folder is empty, but the member {self._raft.id} had another one")
+        self._members.self_fencing.on_empty_folder = lambda: self.fail(error)
+
     # Start and stop
 
     async def start(self) -> None:
         """Start listening for peers and running the replication loop. Raises OSError if the peer address is in use."""
         self._loop = asyncio.get_running_loop()
+        members, empty_folder = self._members, self._empty_folder
+        members.reseed_request, members.on_refusal = empty_folder.request, empty_folder.on_refused
+        members.decide_reseed = self.reseeds.decide
         await self._peers.start()
         self._ticked_at = self._monotonic()
         self._ticker = self._loop.call_later(self.config.tick, self._tick)
@@ -146,6 +185,7 @@ class RaftReplica(Cycle[View]):
             self._shut_down()
         await self._administration.rpc.close()
         await self._peers.close()
+        await self.reseeds.close()
         await self._snapshots.stop()
         if self._installing is not None:
             await asyncio.gather(self._installing, return_exceptions=True)

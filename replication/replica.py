@@ -100,6 +100,10 @@ class Fenced(ReplicaError):
     """This node's data folder is permanently excluded from the cluster: it was removed, emptied, or is an old copy."""
 
 
+class EmptyFolderRefused(ReplicaError):
+    """This node started on an empty folder without `join`, but the cluster knows the member with another folder."""
+
+
 class Committed(msgspec.Struct, gc=False):
     """The result of a proposed command that a majority has on disk, with its log index and position in the entry."""
 
@@ -204,6 +208,23 @@ class HaltSummary(msgspec.Struct, frozen=True):
     risk: str
 
 
+class Reseed(msgspec.Struct, frozen=True):
+    """A member that waits to copy the data again, is copying it, or has just finished, as seen by the leader."""
+
+    node: str
+    state: Literal["waiting", "copying", "done"]
+    #: "checksum" or "digest" for damage, or "empty".
+    cause: str
+    #: Seconds since the member first asked this leader.
+    seconds: float
+    #: The command with which an operator decides instead of the leader.
+    command: str
+    #: Why the member waits.
+    reason: str = ""
+    #: False if the member waits for an operator.
+    automatic: bool = True
+
+
 class Status(msgspec.Struct):
     node_id: str
     cluster_id: str
@@ -225,6 +246,8 @@ class Status(msgspec.Struct):
     leaderless_seconds: float = 0.0
     #: On the leader: the health problems of the members that respond.
     troubles: list[MemberProblem] = []
+    #: On the leader: the members that are being re-seeded. On a node that waits with an empty folder: itself.
+    reseeds: list[Reseed] = []
     verification: VerificationStatus = msgspec.field(default_factory=VerificationStatus)
     #: The members that are halted, including this node, as far as they are connected to it.
     halts: list[Halt] = []

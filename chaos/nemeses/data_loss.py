@@ -26,6 +26,8 @@ from raftq.client.request_retries import Patience
 #: Exit codes of a node whose data folder is damaged (13), and of a node that the cluster refuses as a member (21).
 EXIT_CODES: Final = (13, 21)
 _PAGE_BYTES: Final = 4096
+#: The file that a node creates in its data folder when it starts again without its old data.
+_RESEED_MARKER: Final = "reseed.json"
 #: Timeout for a node to detect that it must not use its data folder, and to exit.
 _DETECTION_SECONDS: Final = 20.0
 #: Timeout for a membership change, and for a new node to catch up.
@@ -138,16 +140,19 @@ async def _expect_refusal(context: NemesisContext, node: str, exited: asyncio.Fu
 
     Report an error if it becomes ready instead, or exits for another reason. It is not an error if the node keeps
     running without becoming ready: a node that was replaced earlier starts with `--join`, and may just wait to be
-    added.
+    added. Nor is it an error if the node gives up the folder by itself, to be re-seeded.
     """
+    marker = context.cluster.data(node) / _RESEED_MARKER
     try:
         async with asyncio.timeout(_DETECTION_SECONDS):
-            code = (await asyncio.shield(exited)).code
+            while not (await asyncio.wait([exited], timeout=0.1))[0]:
+                if marker.exists():
+                    return
     except TimeoutError:
         if await context.probes.get(node, "/readyz") is not None:
             context.report_error(f"{node} went on with a folder that it may not use")
         return
-    if code not in EXIT_CODES:
+    if (code := exited.result().code) not in EXIT_CODES:
         context.report_error(f"{node} ended with {code}, and not for its folder")
 
 

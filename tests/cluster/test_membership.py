@@ -183,21 +183,22 @@ def ends_fenced(running: Up, node: str, why: str) -> None:
 
 def test_a_wiped_folder_is_fenced_and_comes_back_by_one_command(running: Up, up: Callable[..., Up]) -> None:
     wiped = follower(running)
+    command = f"raftq cluster replace {wiped} {wiped} --peer-address {running.node(wiped).peer_address}"
     with load_on(running) as load:
         assert run("kill", wiped, "--data", str(running.data))[0] == 0
         shutil.rmtree(running.data / wiped)
         run("start", wiped, "--data", str(running.data))
-        ends_fenced(running, wiped, "has another data folder")
-    # It also ends when the whole cluster restarts, and the others continue without it.
+        wait_until(lambda: command in Path(running.node(wiped).log).read_text(), 90, "the command in the log")
+    # It also waits when the whole cluster restarts, and the others continue without it.
     assert running.interrupt() == Exit.STOPPED
     again = up(new=False)
     again.wait_for(READY)
-    again.wait_for(f"  {wiped}  ", "is down: ", "has another data folder")
+    urls = ",".join(node.api_url for node in sorted(again.nodes(), key=lambda node: node.id != wiped))
+    wait_until(lambda: command in run("why", "--url", urls)[1], 90, "the command in raftq why")
     with load_on(again, load):
-        said = change(again, "replace", wiped, wiped)
-        assert said.endswith(f"the old data of {wiped} is still in {again.data / wiped}")
+        code, said = run(*command.split()[1:], "--url", urls)
+        assert code == 0, said
     assert voters(again) == ["n1", "n2", "n3"]
-    assert again.node(wiped).data == str(again.data / f"{wiped}-2")
     assert_equal(again)
 
 

@@ -20,6 +20,8 @@ from tests.cluster.up import READY, Up, run
 
 pytestmark = pytest.mark.cluster
 
+NO_RESEED = {"RAFTQ_RESEED_DAMAGED": "off"}
+
 
 def is_alive(pid: int) -> bool:
     try:
@@ -99,7 +101,7 @@ def test_a_node_that_needs_a_person_is_not_started_again(up: Callable[..., Up]) 
     first = up()
     first.wait_for(READY)
     first.interrupt()
-    again = up(new=False)
+    again = up(new=False, environ=NO_RESEED)
     again.wait_for(READY)
     node = again.node("n3")
     run("kill", "n3", f"--data={again.data}")
@@ -114,7 +116,7 @@ def test_a_cluster_starts_without_a_damaged_node_while_a_majority_runs(up: Calla
     first.wait_for(READY)
     first.interrupt()
     (first.data / "n3" / "data.mdb").write_bytes(b"no environment" * 1000)
-    again = up(new=False)
+    again = up(new=False, environ=NO_RESEED)
     again.wait_for(READY)
     again.wait_for("  n3  ", "is down: ")
     assert [node.kept_down for node in again.nodes()] == [False, False, True]

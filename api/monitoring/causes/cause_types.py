@@ -45,6 +45,7 @@ CauseType = Literal[
     "no-majority",
     "disk",
     "lagging-node",
+    "reseed",
     "clock",
 ]
 
@@ -320,6 +321,14 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Look at the load, the disk and the network of its machine. Restart it if it is well otherwise.",
         "a node that answers is behind, and does not come nearer for a minute, or catch up within 5",
+    ),
+    "reseed": CauseTemplate(
+        "look",
+        "`{node}` {state}.",
+        "",
+        "{advice}",
+        "a node with damaged data or an empty folder waits to copy the data again, copies it, or did so in the last "
+        "hour. It is stuck after 90 seconds of waiting, and at once if only a person can decide",
     ),
     "clock": CauseTemplate(
         "look",

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from raftq.api.monitoring.causes import reseed_rules
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
 from raftq.replication.replica import MemberProblem, PeerStatus, Status
 
@@ -32,11 +33,15 @@ _GRACE_SECONDS: Final = {
 
 def find(status: Status, now_ms: int) -> Iterator[Finding]:
     """Yield the causes that concern nodes or the whole cluster. `now_ms` is the cluster's wall time."""
-    if status.leaderless_seconds > LEADERLESS_SECONDS:
+    yield from (reseed_rules.finding(reseed, now_ms) for reseed in status.reseeds)
+    # A node that waits with an empty folder sees no leader, even if the cluster has one.
+    if status.leaderless_seconds > LEADERLESS_SECONDS and not any(own.node == status.node_id for own in status.reseeds):
         yield _no_majority_cause(status, now_ms)
     if status.leader is None:
         return
-    for peer in status.peers:
+    # A node that asks for a re-seed runs, although it does not respond as a member.
+    asking = {reseed.node for reseed in status.reseeds if reseed.state == "waiting"}
+    for peer in (peer for peer in status.peers if peer.id not in asking):
         grace_seconds = SILENT_SECONDS if peer.stopping is False else STOPPING_SECONDS
         if not peer.reachable and peer.silent_seconds is not None and peer.silent_seconds > grace_seconds:
             yield _silent_node_cause(peer, peer.silent_seconds, now_ms)

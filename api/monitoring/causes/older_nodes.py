@@ -25,6 +25,7 @@ OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
     "quarantined": "paused",
     "held-messages": "no-consumer",
     "lease-limit": "rate-limit",
+    "reseed": "silent-node",
 }
 
 

@@ -1,0 +1,34 @@
+"""Diagnostic rules for members that copy the data again: those that wait for it, are copying, or have just finished."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftq.api.monitoring.causes.cause_types import Finding, make_finding
+from raftq.replication.replica import Reseed
+
+#: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
+STUCK_SECONDS: Final = 90.0
+
+
+def finding(reseed: Reseed, now_ms: int) -> Finding:
+    since_ms, node = now_ms - round(1000 * reseed.seconds), reseed.node
+    is_empty = reseed.cause == "empty"
+    # The description of the damage may contain a key, so it is left to the node's log.
+    what = "an empty data folder" if is_empty else "damaged data"
+    if reseed.state != "waiting":
+        did = "is copying the data again" if reseed.state == "copying" else "has copied the data again, and votes"
+        advice = "Stop no other node until it votes." if reseed.state == "copying" else "Nothing is to be done."
+        if not is_empty:
+            advice += " Its log names the damage: check the disk and the memory of its machine."
+        return make_finding("reseed", None, since_ms, node=node, state=f"had {what}. It {did}", advice=advice)
+    if is_empty:
+        advice = f"If its volume is only not mounted, mount it. If the old folder is lost: `{reseed.command}`."
+    else:
+        advice = f"It keeps asking. If you know that the other nodes have the right data: `{reseed.command}`."
+    if reseed.automatic:
+        state = f"has {what}, and waits to copy the data again: {reseed.reason}"
+    else:
+        state = f"runs with {what}, and takes no part until it is replaced"
+    level = "look" if reseed.automatic and reseed.seconds < STUCK_SECONDS else "stuck"
+    return make_finding("reseed", None, since_ms, level=level, node=node, state=state, advice=advice)

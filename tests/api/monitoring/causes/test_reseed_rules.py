@@ -1,0 +1,45 @@
+"""What `raftq why` says about a member that copies the data again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftq.api.monitoring.causes import node_rules
+from raftq.api.monitoring.causes.cause_types import Cause
+from raftq.replication.replica import Reseed
+from tests.api.monitoring.causes.test_node_rules import NOW_MS, peer, status
+
+COMMAND = "raftq cluster replace n3 n3 --peer-address n3:8701"
+WAITING = Reseed("n3", "waiting", "checksum", 5.0, COMMAND, "n4 is a learner")
+
+
+def causes(silent_seconds: float | None, **fields: Any) -> list[Cause]:
+    seen = status(peer("n2"), peer("n3", silent_seconds), reseeds=[replace(WAITING, **fields)])
+    return [found.cause for found in node_rules.find(seen, NOW_MS)]
+
+
+def test_a_node_that_asks_is_not_reported_as_silent_and_is_stuck_if_it_waits_for_long() -> None:
+    [cause] = causes(500.0)
+    assert (cause.type, cause.level, cause.node) == ("reseed", "look", "n3")
+    assert cause.text == "`n3` has damaged data, and waits to copy the data again: n4 is a learner."
+    assert [cause.level for cause in causes(500.0, seconds=90.0)] == ["stuck"]
+
+
+def test_an_empty_folder_without_the_setting_is_stuck_at_once_and_names_the_command() -> None:
+    [cause] = causes(500.0, cause="empty", automatic=False)
+    assert cause.level == "stuck"
+    assert f"`{COMMAND}`" in cause.help
+
+
+def test_a_node_that_dies_while_it_copies_is_also_reported_as_silent() -> None:
+    assert [cause.type for cause in causes(500.0, state="copying")] == ["reseed", "silent-node"]
+    [cause] = causes(None, state="done", seconds=900.0)
+    assert (cause.level, cause.text) == ("look", "`n3` had damaged data. It has copied the data again, and votes.")
+
+
+def test_a_node_that_waits_with_an_empty_folder_does_not_claim_that_the_cluster_has_no_leader() -> None:
+    seen = status(leader=None, leaderless_seconds=30.0)
+    seen.reseeds = [replace(WAITING, node=seen.node_id, cause="empty", automatic=False)]
+    assert [found.cause.type for found in node_rules.find(seen, NOW_MS)] == ["reseed"]

@@ -1,0 +1,59 @@
+"""When a damaged node may ask for a re-seed, and what it knows about itself then."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from raftq.node import identity
+from raftq.node.config import Config
+from raftq.node.reseed import member_file, repair
+from raftq.node.reseed.member_file import Member
+from raftq.storage import reseed_marker
+from raftq.storage.environment import Environment
+
+THREE = {node: f"{node}:8701" for node in ("n1", "n2", "n3")}
+OWN = identity.new("c1", "n3")
+
+
+def settings(folder: Path = Path(), **others: Any) -> Config:
+    return Config(**{"node_id": "n3", "cluster_id": "c1", "data": folder, "members": THREE} | others)
+
+
+def test_only_a_member_of_a_cluster_of_three_or_more_asks() -> None:
+    assert repair.can_ask(settings(members={}), Member(OWN, THREE))
+    assert repair.can_ask(settings(), Member(OWN, {}))
+    assert repair.can_ask(settings(members={"n1": "n1:8701"}, join=True), Member(OWN, {}))
+    assert not repair.can_ask(settings(join=True), Member(OWN, {"n1": "n1:8701", "n3": "n3:8701"}))
+    assert not repair.can_ask(settings(members={}), Member(OWN, {}))
+
+
+def test_the_folder_of_another_node_or_cluster_is_never_given_up() -> None:
+    for owner in (identity.new("c1", "n2"), identity.new("c2", "n3")):
+        assert not repair.can_ask(settings(join=True, reseed_empty=True), Member(owner, THREE))
+
+
+def test_a_folder_whose_identity_is_unreadable_counts_as_empty() -> None:
+    assert not repair.can_ask(settings(join=True), None)
+    assert not repair.can_ask(settings(reseed_empty=True), None)
+    assert repair.can_ask(settings(join=True, reseed_empty=True), None)
+
+
+def test_the_identity_comes_from_the_log_or_else_from_its_copy(tmp_path: Path) -> None:
+    with closing(Environment(tmp_path, map_bytes=1 << 24)) as environment:
+        own = identity.record_start(environment, "c1", "n3")
+    member_file.write(tmp_path, Member(identity.new("before-recovery", "n3"), THREE))
+    assert member_file.salvage(tmp_path, "c1") == Member(own, {})
+    (tmp_path / "data.mdb").write_bytes(b"\xff" * 8192)
+    member_file.write(tmp_path, Member(own, THREE))
+    assert member_file.salvage(tmp_path, "c1") == Member(own, THREE)
+    (tmp_path / member_file.FILE_NAME).write_bytes(b"{")
+    assert member_file.salvage(tmp_path, "c1") is None
+
+
+def test_an_unfinished_reseed_forces_join(tmp_path: Path) -> None:
+    assert not repair.resume(settings(tmp_path)).join
+    for step, joins in (("moving", True), ("joining", True), ("done", False)):
+        reseed_marker.write(tmp_path, reseed_marker.Marker(step, 1000))
+        assert repair.resume(settings(tmp_path)).join == joins

@@ -1,0 +1,115 @@
+"""Real replicas decide on the requests of a damaged node and of a node with an empty folder."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec.structs import replace
+
+from raftq.replication.network import peers
+from raftq.replication.network.wire import ReseedRequest
+from raftq.replication.replica import EmptyFolderRefused
+from raftq.replication.replica_config import ReplicaConfig
+from raftq.replication.reseed import conditions
+from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
+from raftq.storage.checksums import add_checksum
+from tests.replication.replicas import Replicas, drain, enqueue, replicas, until
+
+DAMAGED = ReseedRequest("checksum", "a flipped bit", uuid="uuid-n3", boot=1, spare_bytes=1 << 40)
+
+
+@pytest.fixture(autouse=True)
+def _ask_often(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peers, "REFUSED_SECONDS", 0.05)
+
+
+@asynccontextmanager
+async def without_n3(folder: Path) -> AsyncIterator[tuple[Replicas, ReplicaConfig]]:
+    """Yield a cluster with one message whose node n3 has stopped, and the settings of n3."""
+    async with replicas(folder) as cluster:
+        await (await cluster.leader()).propose(enqueue(b"kept"))
+        config = cluster.running["n3"].config
+        await cluster.kill("n3")
+        yield cluster, config
+
+
+def ask(config: ReplicaConfig, reasons: list[str], **request: Any) -> asyncio.Task[None]:
+    node = DamagedNode(config, {}, lambda: replace(DAMAGED, **request), reasons.append)
+    return asyncio.create_task(asyncio.wait_for(node.wait_for_approval(), 60))
+
+
+async def start_empty(cluster: Replicas, **settings: Any) -> None:
+    shutil.rmtree(cluster.folder / "n3")
+    await cluster.start("n3", node_uuid="new", **settings)
+
+
+def states(cluster: Replicas) -> list[str]:
+    return [reseed.state for reseed in cluster.running["n1"].status().reseeds]
+
+
+async def test_a_damaged_node_is_approved_once_its_folder_is_fenced_and_votes_again(tmp_path: Path) -> None:
+    async with without_n3(tmp_path) as (cluster, config):
+        # The node knows no address, and learns the leader's when that dials it.
+        await ask(replace(config, members={}), [])
+        member = cluster.running["n1"]._raft.memberships.base.members["n3"]
+        assert (member.voter, member.uuid, member.void, states(cluster)) == (False, None, "uuid-n3", ["copying"])
+        await ask(config, [])  # as after a crash before the marker was written
+        await start_empty(cluster, join=True)
+        await until(cluster.running["n3"].votes_with_own_folder)
+        assert states(cluster) == ["done"]
+        assert await drain(cluster.running["n3"]) == [b"kept"]
+
+
+async def test_a_damaged_node_waits_while_the_others_differ_until_an_operator_decides(tmp_path: Path) -> None:
+    async with without_n3(tmp_path) as (cluster, config):
+        environment, reasons = cluster.running["n2"].environment, []
+        with environment.begin_write() as txn:
+            txn.put(b"\xfeonly here", add_checksum(b"\xfeonly here", b"value"), db=environment.tables)
+        asking = ask(config, reasons)
+        await until(lambda: any("do not agree" in reason for reason in reasons))
+        leader = cluster.running["n1"]
+        [report] = leader.status().reseeds
+        assert (report.state, report.cause, report.reason) == ("waiting", "checksum", reasons[-1])
+        assert report.command == f"raftq cluster replace n3 n3 --peer-address {config.peer_address}"
+        assert (leader._raft.voters, asking.done()) == (("n1", "n2", "n3"), False)
+        await leader.add("n3", config.peer_address, replaces="n3")
+        await asking
+
+
+async def test_a_damaged_folder_that_is_not_the_members_changes_nothing(tmp_path: Path) -> None:
+    async with without_n3(tmp_path) as (cluster, config):
+        with pytest.raises(ReseedRefused, match="has another data folder"):
+            await ask(config, [], uuid="another")
+        assert (cluster.running["n1"]._raft.voters, states(cluster)) == (("n1", "n2", "n3"), [])
+
+
+async def test_an_empty_folder_is_taken_back_only_with_the_setting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(conditions, "ABSENT_SECONDS", 0.0)
+    async with without_n3(tmp_path) as (cluster, _):
+        await start_empty(cluster, join=True)
+        await until(lambda: states(cluster) == ["waiting"])
+        assert "reseed_empty" in cluster.running["n1"].status().reseeds[0].reason
+        await cluster.kill("n3")
+        await start_empty(cluster, join=True, reseed_empty=True)
+        await until(cluster.running["n3"].votes_with_own_folder)
+        assert await drain(cluster.running["n3"]) == [b"kept"]
+
+
+async def test_an_empty_folder_that_started_without_join_can_still_join(tmp_path: Path) -> None:
+    async with without_n3(tmp_path) as (cluster, config):
+        await start_empty(cluster)
+        cluster.running["n3"].fail_if_folder_is_empty()
+        await until(lambda: "n3" in cluster.fatal)
+        assert isinstance(cluster.fatal.pop("n3"), EmptyFolderRefused)
+        await cluster.kill("n3")
+        await cluster.start("n3", node_uuid="new", join=True)
+        await cluster.running["n1"].add("n3", config.peer_address, replaces="n3")
+        await until(cluster.running["n3"].votes_with_own_folder)
