@@ -16,7 +16,7 @@ from raftq.queues import commands, replies
 from raftq.queues.command_base import Effect, QueueCommand
 from raftq.queues.commands import VERSION_MAX, Command
 from raftq.queues.expiry import Expire
-from raftq.queues.features.quarantine import blame
+from raftq.queues.features.quarantine import blame, refusals
 from raftq.queues.features.quarantine.quarantines import QUARANTINE_VERSION
 from raftq.queues.features.results import CompletedRange
 from raftq.queues.features.schedules.tick_proposer import TickProposer
@@ -28,7 +28,7 @@ from raftq.queues.views.job_timings import JobTimings
 from raftq.queues.views.view import Delivery, View
 from raftq.replication.commands import Control
 from raftq.replication.entries import Clocks
-from raftq.replication.replica import NothingReady, ReplicaError, TokenRefused
+from raftq.replication.replica import NothingReady, Quarantined, ReplicaError, TokenRefused
 from raftq.replication.state_machine import (
     AppendGuard,
     DetailedReply,
@@ -127,6 +127,8 @@ class QueueMachine(Machine, StateMachine[View]):
     ) -> AppendGuard | None:
         if sender is not None:
             self._check_token(sender)
+        if self._quarantined and isinstance(command, QueueCommand):
+            self._check_quarantine(command)
         if full is not None and isinstance(command, QueueCommand) and command.needs_disk_space():
             raise full
         if not isinstance(command, Lease):
@@ -134,6 +136,12 @@ class QueueMachine(Machine, StateMachine[View]):
         if sender is not None and not (command.request or self.view().lookahead(command.queue).ready_for(command)):
             raise NothingReady
         return partial(self._lease_backpressure.may_enter, command)
+
+    def _check_quarantine(self, command: QueueCommand) -> None:
+        """Raise Quarantined if an owner of the command is, unless this is a retry that may get a cached reply."""
+        owner = refusals.blocking_owner(self._state, command)
+        if owner is not None and not (getattr(command, "request", None) and self.view().has_cached_reply(command)):
+            raise Quarantined(owner)
 
     def _check_token(self, sender: RemoteClient) -> None:
         """Raise TokenRefused if the sender's token is missing but required, unknown, or expired."""

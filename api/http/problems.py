@@ -255,6 +255,8 @@ def from_replica_error(error: replica.ReplicaError) -> Problem:
             return no_leader()
         case replica.Overloaded():
             return Problem("overloaded", "Too many operations are waiting. Slow down and retry.", retry_after=1)
+        case replica.Quarantined():
+            return quarantined(str(error))
         case replica.TooLarge():
             return Problem("too-large", f"The request is too large: {error}. Send fewer messages at once.")
         case replica.TokenRefused():

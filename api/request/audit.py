@@ -31,12 +31,12 @@ ADDRESSES_MAX = 5
 #: Maximum number of message ids in one entry of the activity log.
 ACTION_IDS_MAX = 5
 _TEXT_MAX = 128
-_ADMIN_KINDS = ("token", "node")
+_ADMIN_KINDS = ("task", "token", "node")
 
 _log = structlog.get_logger("raftq.audit")
 
 
-Kind = Literal["queue", "topic", "schedule", "token", "node"]
+Kind = Literal["queue", "topic", "schedule", "batch", "task", "token", "node"]
 
 
 class RouteActivity(NamedTuple):
@@ -60,6 +60,8 @@ class RequestActivity(NamedTuple):
     changes: Mapping[str, Any] = {}
     #: Name of the affected queue or other resource. None means the name in the request's first path parameter.
     name: str | None = None
+    #: Kind of the affected resource. None means the kind of the route.
+    kind: Kind | None = None
 
 
 def activity_for_ids(ids: Sequence[str]) -> RequestActivity:
@@ -118,13 +120,14 @@ class AuditLog:
         action_name = route_activity.action if activity.action is None else activity.action
         if not action_name:
             return
+        kind = activity.kind or route_activity.kind
         action = Action(
             at_ms=ctx.node.replica.wall_ms(),
             by=operator_name(ctx),
             token=None if ctx.token is None else ctx.token.id,
             did=action_name,
-            kind=route_activity.kind,
-            namespace=None if route_activity.kind in _ADMIN_KINDS else identifiers.namespace(),
+            kind=kind,
+            namespace=None if kind in _ADMIN_KINDS else identifiers.namespace(),
             name=ctx.parameters[0] if activity.name is None else activity.name,
             changes={name: _truncate(value) for name, value in activity.changes.items()},
         )

@@ -69,7 +69,7 @@ async def lift(ctx: RequestContext) -> Response:
     reply, _ = await propose(ctx, command, replies.QuarantineLifted, key)
     info = read_before_change(ctx, lambda view: view.describe_quarantine(reply.quarantine))
     info = info or QuarantineInfo.of(reply.quarantine)
-    ctx.activity = RequestActivity(None, {"entry": info.entry, "error": info.error}, name)
+    ctx.activity = RequestActivity(None, {"entry": info.entry, "error": info.error}, name, info.kind)
     return ctx.respond(_to_response(info))
 
 

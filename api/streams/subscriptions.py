@@ -21,7 +21,7 @@ from raftq.api.streams.frames import CREDIT_MAX, AddCredit, Extend, Settlement, 
 from raftq.api.streams.operation_context import OperationContext
 from raftq.api.streams.stream_writer import StreamWriter
 from raftq.queues import commands
-from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded
+from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, Quarantined
 
 SUBSCRIPTIONS_MAX = 64
 #: Maximum size of the bodies in one push, unless a single message is larger.
@@ -143,7 +143,7 @@ class Subscriptions:
                 try:
                     await self._lease_and_push(subscription)
                 # Retry after a pause. If the leader has changed, the stream is closing, which ends this loop.
-                except (NotLeader, Overloaded, OutcomeUnknown) as error:
+                except (NotLeader, Overloaded, OutcomeUnknown, Quarantined) as error:
                     await subscription.wait(problems.from_replica_error(error).retry_after or 1)
                 except Problem as refusal:
                     if refusal.kind not in ("overloaded", "quarantined"):

@@ -91,7 +91,6 @@ class CauseFinder:
                     self._queue_findings_at = monotonic()
                 await self._refresh_batches()
                 self._findings = [
-                    *quarantine_rules.find_all(self._node.replica.stale()),
                     *self._queue_findings,
                     *await self._find_failures(list(FailureReads(self._node.replica.stale()).failure_streaks())),
                     *await self._scan_pages(self._schedule_page),
@@ -99,7 +98,8 @@ class CauseFinder:
                 ]
                 self._findings += node_rules.find(self._node.replica.status(), self._node.replica.wall_ms())
                 self._findings_at = monotonic()
-            return self._findings
+            quarantines = quarantine_rules.find_all(self._node.replica.stale())  # cheap, so never cached
+            return [*quarantines, *self._findings] if quarantines else self._findings
 
     def invalidate(self) -> None:
         """Discard the cached results, so that the next request searches again."""

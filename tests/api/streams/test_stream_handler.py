@@ -21,7 +21,7 @@ from raftq.api.streams import coalescing, subscriptions, websocket
 from raftq.api.streams.frames import FORMATS, InvalidOperation, Settlement
 from raftq.api.streams.stream_handler import Stream as ServedStream
 from raftq.queues import commands
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import Committed, NotLeader, OutcomeUnknown, Overloaded, ReplicaError
 from tests.api.conftest import Client, Serve
 from tests.api.fake_node import LocalReplica
@@ -415,6 +415,29 @@ async def test_subscriptions_take_turns_under_max_leased(client: Client, connect
         await first.ask(settle("ack", first.pushed[acked]))
         await until(lambda total=3 + acked: len(first.pushed) + len(second.pushed) == total)
     assert (len(first.pushed), len(second.pushed)) == (3, 1)
+
+
+async def test_a_subscription_outlasts_a_quarantine(
+    client: Client, connect: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lifted, refusals = asyncio.Event(), list[float]()
+
+    async def wait(_subscription: Any, seconds: float) -> None:
+        refusals.append(seconds)
+        await lifted.wait()
+
+    monkeypatch.setattr(subscriptions.Subscription, "wait", wait)
+    await client.enqueue("a")
+    client.replica.apply(SetVersion(commands.VERSION_MAX))
+    client.replica.apply(Void(1, "queue default/jobs", "KeyError", ""))
+    stream = await connect(client)
+    subscribe = {"id": "s", "op": "subscribe", "queue": "jobs", "credit": 1}
+    _, refused, accepted = await stream.ask(subscribe, put("b"), put("c", queue="other"))
+    assert (refused["status"], refused["applied"], len(accepted["messages"])) == (429, "no", 1)
+    await until(lambda: bool(refusals))
+    await client("DELETE", "/v1/quarantines/queue/jobs")
+    lifted.set()
+    await until(lambda: len(stream.pushed) == 1)
 
 
 async def test_two_subscriptions_have_their_own_credit(client: Client, connect: Open) -> None:

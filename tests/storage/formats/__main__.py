@@ -64,6 +64,7 @@ from raftq.queues.commands import (
     LeaseBy,
     LeaseGroups,
     LeaseGroupsBy,
+    LiftQuarantine,
     ManageMessages,
     MessageOption,
     Nack,
@@ -100,7 +101,7 @@ from raftq.queues.features.unique_jobs import PREFIXES, HoldsId
 from raftq.queues.machine import Machine
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.replication.clock_and_io_providers import Dependencies
-from raftq.replication.commands import Incarnate, SetVersion, TakeDigest
+from raftq.replication.commands import Incarnate, SetVersion, TakeDigest, Void
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica_config import ReplicaConfig
 from raftq.storage import digest, snapshot
@@ -173,6 +174,7 @@ class Story:
         await self._aged()
         await self._paused()
         await self._paused_for_a_time()
+        await self._quarantined()
         await self._do(SkipIds())
         await self._do(TakeDigest())
 
@@ -576,6 +578,21 @@ class Story:
         number, lease = await self._lease("default/checked", 3, 10 * MINUTE_MS)
         receipts = [CheckedSlots(lease, [0], 8_986_625), CheckedSlots(lease, [1], [2]), CheckedSlots(lease, [2], [4])]
         assert (await self._do(Ack("default/checked", number, receipts))).results == [b"\0", b"\0", b"\1"]
+
+    async def _quarantined(self) -> None:
+        """A quarantined queue with a parked timer and a holding queue, and a queue whose quarantine was lifted."""
+        await self._do(DefineQueue("default/feeder", QueueSettings(dead_letter_queue="default/broken")))
+        await self._do(Enqueue("default/feeder", [_part("diverted")]))
+        for name in ("broken", "mended"):
+            await self._do(Enqueue(f"default/{name}", [_part("parked", delay_ms=5_000)]))
+            # The `Void` names its own entry, so that it voids no command.
+            index = (await self._replica.propose(Expire())).index + 1
+            await self._do(Void(index, f"queue default/{name}", "KeyError", "leases.py:7", "0.5.0"))
+        number, lease = await self._lease("default/feeder", 1)
+        await self._do(Reject("default/feeder", number, [Slots(lease, [0])]))
+        await self._pass(6)
+        await self._do(LiftQuarantine("queue default/mended"))
+        await self._pass(1)
 
     async def _extended_late(self) -> None:
         """A lease that has expired and continues, for one of its messages."""

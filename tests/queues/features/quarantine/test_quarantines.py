@@ -13,6 +13,7 @@ from raftq.queues.features.quarantine.quarantines import holding_queue
 from raftq.queues.replicated_machine import QueueMachine
 from raftq.queues.replies import QueueReady, Refused, Ticked
 from raftq.replication.commands import Incarnate, SetVersion, Void
+from raftq.replication.replica import Quarantined
 from tests.queues.conftest import QUEUE, Driver, blob
 
 OWNER, OTHER, TOPIC, SCHEDULE = f"queue {QUEUE}", "default/other", "default/news", "default/often"
@@ -66,6 +67,8 @@ def test_only_the_commands_of_the_quarantined_queue_are_refused_also_after_a_res
         c.Redrive(OTHER, QUEUE),
     ):
         assert driver.do(command) == REFUSED
+        with pytest.raises(Quarantined, match=OWNER):
+            QueueMachine(driver.txn).admit(command, None, None)
     assert (driver.info().ready, driver.info(OTHER).ready) == (1, 1)
     assert driver.do(c.Lease(OTHER, 1)).ranges
 
