@@ -188,7 +188,7 @@ class JobTimings:
         chosen, step = _spread(ack.leases, meta)
         samples = []
         for receipts in chosen:
-            lease = leases.find(self._state, queue, ack.queue_number, receipts.lease_id)
+            lease = leases.find(self._state, queue, ack.queue_number, receipts)
             if isinstance(lease, WorkerLeaseRecord):
                 held = leases.bits_of(receipts.slots, lease.count) & ~decode_bits(lease.settled)
                 if held:
