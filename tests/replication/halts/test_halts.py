@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -17,12 +17,15 @@ from raftq.replication import commands, entries
 from raftq.replication.commands import Incarnate, UnknownCommand
 from raftq.replication.halts import promises
 from raftq.replication.raft.follower import Diverged
-from raftq.replication.raft.journal import REGULAR
+from raftq.replication.raft.journal import CONFIGURATION, REGULAR
+from raftq.replication.raft.membership import Configuration, Member
+from raftq.replication.raft.progress import Flow
 from raftq.replication.raft_replica import RaftReplica
 from raftq.replication.replica import ChangeRefused, CheckFailed, Fenced, Halted, HaltSummary, OutcomeUnknown
 from raftq.storage.errors import EnvironmentDamaged
 from tests.replication.halts.faulty_machine import Defects, FaultyMachine, Put
 from tests.replication.replicas import Replicas, free_addresses, until
+from tests.storage.data_folders import SmallSegments
 
 BAD = "secret body"
 
@@ -280,6 +283,56 @@ async def test_a_member_that_was_removed_after_the_entry_must_be_named_and_an_in
         assert (await cluster.halted("n1", "n2")).missing == ["n3"]
         await leader.void(index, ["n3"])
         await cluster.agree_on("first", "incarnate")
+
+
+async def test_a_version_switch_among_the_voided_commands_is_proposed_again(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, 1) as cluster:
+        cluster.plant()
+        node = cluster.running["n1"]
+        failing = node.propose(Put("jobs", BAD))
+        node._members.machine_version = lambda: 99  # type: ignore[method-assign]
+        node._applier.switch_version()
+        with pytest.raises(OutcomeUnknown):
+            await failing
+        await cluster.agree_on("first")
+        assert node._applier.machine.version == 99
+
+
+async def test_a_recovered_node_keeps_its_promise_and_needs_a_decision_about_the_lost_members(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        await cluster.kill("n3")
+        cluster.plant()
+        await cluster.fail()
+        index = (await cluster.halted("n1", "n2")).index
+        term, clocks = cluster.running["n1"].status().term + 1, cluster.running["n1"]._applier._last_clocks()
+        for name in ("n2", "n1"):
+            await cluster.kill(name)
+        alone = Configuration({"n1": Member(cluster.voters["n1"], uuid="recovered")})
+        incarnation = entries.encode(clocks, [commands.encode(Incarnate())], REGULAR)
+        with closing(SmallSegments(tmp_path / "n1", map_bytes=1 << 30)) as environment:
+            environment.append({}, [(term, CONFIGURATION + alone.encode()), (term, incarnation)])
+        node = await cluster.start("n1", node_uuid="recovered")
+        await until(lambda: any(halt.since and halt.promised for halt in node.status().halts))
+        assert (await cluster.halted("n1")).missing == ["n2", "n3"]
+        await node.void(index, ["n2", "n3"])
+        await cluster.agree_on("first", "incarnate")
+
+
+async def test_a_snapshot_from_a_leader_that_has_passed_ends_a_promise(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path, flow=Flow(lag_bytes=64 * 1024), checkpoint_pause=0.01) as cluster:
+        cluster.plant("n3")
+        leader = cluster.running["n1"]
+        values = ["first", (await leader.propose(Put("jobs", BAD))).reply]
+        await cluster.halted("n3")
+        await cluster.kill("n3")
+        end = leader.status().last_index
+        while leader.status().first_index <= end + 1:
+            values.append((await leader.propose(Put("other", "x" * 8000))).reply)
+        follower = await cluster.start("n3")
+        await cluster.agree_on(*values)
+        assert follower.snapshots_installed == 1
+        follower._applier.check_halts()
+        assert not follower._applier.halts.promises
 
 
 async def test_a_node_that_has_applied_a_voided_entry_stops(tmp_path: Path) -> None:
