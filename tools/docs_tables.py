@@ -126,6 +126,14 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     "failed-batch": {"batch": "import-7", "length": "1 h"},
     "silent-node": {"stopped": ""},
     "no-majority": {"others": ", and does not reach `n1` and `n3`"},
+    "halted": {
+        "entry": "4711",
+        "error": "KeyError",
+        "place": "queues/leases.py:120 in lease",
+        "nodes": "`n1` and `n2`",
+        "obstacle": "n3 did not promise to skip the entry",
+        "advice": "Start `n3`, or [decide without it](operations.md#when-the-cluster-has-halted).",
+    },
     "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
     "lagging-node": {"entries": "4,000 entries", "did": "come nearer", "length": "2 min"},
     "clock": {

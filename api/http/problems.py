@@ -55,6 +55,7 @@ KINDS = {
     "headers-too-large": (431, "The head of the request is over a limit"),
     "internal": (500, "The node failed on this request"),
     "no-leader": (503, "The cluster has no leader now"),
+    "halted": (503, "The node has halted at a log entry that raised an exception"),
     "not-formed": (503, "The cluster has not formed yet"),
     "catching-up": (503, "The node has not copied all data yet"),
     "outcome-unknown": (503, "It is not known whether the request took effect"),
@@ -238,6 +239,18 @@ def no_leader() -> Problem:
     )
 
 
+def halted(index: int) -> Problem:
+    detail = (
+        f"This node has halted, because log entry {index} raised an exception. Retry, also at another node. If it "
+        "lasts, `raftq why` says what to do."
+    )
+    return Problem("halted", detail, retry_after=1)
+
+
+def if_halted(status: replica.Status) -> Problem | None:
+    return next((halted(halt.index) for halt in status.halts if halt.node == status.node_id), None)
+
+
 def not_formed() -> Problem:
     detail = "The cluster has no token yet: it gets the first one when all its nodes run. Start them, and retry."
     return Problem("not-formed", detail, retry_after=1)
@@ -246,6 +259,10 @@ def not_formed() -> Problem:
 def from_replica_error(error: replica.ReplicaError) -> Problem:
     """Return the problem for an error of the replica."""
     match error:
+        case replica.Halted():
+            return halted(error.index)
+        case replica.CheckFailed():
+            return Problem("internal", f"This is a defect of raftq ({error}); the node logged it.", applied="no")
         case replica.NotLeader(leader=str(leader)):
             detail = (
                 f"{leader} leads, and this node cannot send it commands now: it is not connected, or {leader} runs an "

@@ -213,7 +213,7 @@ def problem_types(route: Route) -> list[str]:
         if part in route.pattern and not creates:
             types.append(kind)
     if may_need_leader(route):
-        types += ["no-leader"] + ([] if route.proxied else ["not-leader"])
+        types += ["no-leader", "halted"] + ([] if route.proxied else ["not-leader"])
     if route.leader:
         types += ["overloaded", "outcome-unknown", "conflict"]
         types += ["quarantined"] if route.pattern.startswith(_MAY_BE_QUARANTINED) else []

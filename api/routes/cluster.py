@@ -164,6 +164,8 @@ async def _catch_up(ctx: RequestContext) -> None:
         except NotLeader:  # A node that is busy catching up may briefly lose contact with its leader.
             if replica.status().applied_index == applied_index:
                 break
+    if (halt := replica.status().halt) is not None and halt.passed and not replica.accepts_commands():
+        raise Problem("conflict", f"This node has halted, and lacks later changes: ask {halt.passed[0]}.")
     if replica.accepts_commands():
         raise Problem("conflict", "This node is still catching up: wait, or ask another node.")
 
@@ -191,6 +193,8 @@ async def readiness(ctx: RequestContext) -> Response:
     if node.stopping:
         raise problems.stopping()
     status = node.replica.status()
+    if (halted := problems.if_halted(status)) is not None:
+        raise halted
     if not status.ready:
         leader = f"the leader {status.leader} is not confirmed" if status.leader else "there is no leader"
         raise Problem("no-leader", f"Not ready: {leader} in term {status.term}. Retry.", retry_after=1)

@@ -75,7 +75,7 @@ async def stream(ctx: RequestContext) -> Response:
     protocol = websocket.negotiate_protocol(ctx)
     websocket.check_upgrade(ctx)
     if not ctx.node.replica.accepts_commands():
-        raise problems.no_leader()
+        raise problems.if_halted(ctx.node.replica.status()) or problems.no_leader()
     # Refresh the cached state machine version now, which may need a round trip to the leader. An enqueue cannot wait
     # for that later, because the enqueues of a stream must keep their order.
     await confirm_version(ctx, commands.VERSION_MAX)

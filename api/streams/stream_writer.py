@@ -17,7 +17,7 @@ from raftq.api.request.context import RequestContext
 from raftq.api.state.loop_throttle import wake
 from raftq.api.streams.frames import FrameFormat
 from raftq.api.streams.websocket import WebSocket
-from raftq.replication.replica import NotLeader, ReplicaError, Stopping
+from raftq.replication.replica import Halted, NotLeader, ReplicaError, Stopping
 
 #: Maximum size of an outgoing frame, unless a single item is larger.
 FRAME_BYTES_MAX = 1024 * 1024
@@ -60,6 +60,8 @@ class StreamWriter(WebSocket):
         match error:
             case Problem():
                 return error
+            case Halted():
+                return problems.from_replica_error(error)
             case NotLeader():
                 detail = "This node does not lead any more, and did not do the operation: connect again, and repeat it."
                 host = self.handshake_ctx.request.headers.get(hdrs.HOST)

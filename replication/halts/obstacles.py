@@ -43,7 +43,7 @@ class Obstacles(NamedTuple):
         if halt.owner is None:
             reasons.append("it is unknown what to quarantine")
         if halt.quarantined:
-            reasons.append(f"{halt.owner} is already quarantined")
+            reasons.append("what is at fault is already quarantined")
         if self.recent_voids >= VOIDS_PER_HOUR_MAX:
             reasons.append(f"{self.recent_voids} entries were already voided in the last hour")
         return reasons

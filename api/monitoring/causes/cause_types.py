@@ -43,6 +43,7 @@ CauseType = Literal[
     "failed-batch",
     "silent-node",
     "no-majority",
+    "halted",
     "disk",
     "lagging-node",
     "reseed",
@@ -306,6 +307,13 @@ TEMPLATES: Final[Mapping[CauseType, CauseTemplate]] = {
         "",
         "Start the nodes that are down: more than half of them must reach each other. If they run, read their logs.",
         "the node that you ask has seen no leader for 5 seconds",
+    ),
+    "halted": CauseTemplate(
+        "stuck",
+        "Log entry {entry} raised {error} at {place}, which has halted {nodes}. The halt lasts because {obstacle}.",
+        "",
+        "{advice}",
+        "a node has halted, because a log entry raised an exception twice",
     ),
     "disk": CauseTemplate(
         "look",

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftq.api.monitoring.causes import reseed_rules
 from raftq.api.monitoring.causes.cause_types import Finding, format_count, format_duration, format_list, make_finding
-from raftq.replication.replica import MemberProblem, PeerStatus, Status
+from raftq.replication.replica import HaltSummary, MemberProblem, PeerStatus, Status
 
 #: Report an unreachable node after this long, so that a crash with an immediate restart is not reported.
 SILENT_SECONDS: Final = 10.0
@@ -37,6 +37,8 @@ def find(status: Status, now_ms: int) -> Iterator[Finding]:
     # A node that waits with an empty folder sees no leader, even if the cluster has one.
     if status.leaderless_seconds > LEADERLESS_SECONDS and not any(own.node == status.node_id for own in status.reseeds):
         yield _no_majority_cause(status, now_ms)
+    if status.halt is not None:
+        yield _halt_cause(status.halt, status.leader)
     if status.leader is None:
         return
     # A node that asks for a re-seed runs, although it does not respond as a member.
@@ -58,6 +60,22 @@ def _no_majority_cause(status: Status, now_ms: int) -> Finding:
     text, node = "The cluster has no leader", status.node_id
     return make_finding(
         "no-majority", None, since_ms, headline=text, node=node, length=format_duration(duration_ms), others=others
+    )
+
+
+def _halt_cause(halt: HaltSummary, leader: str | None) -> Finding:
+    decision = f" If you cannot wait for that, run `{halt.command}`. {halt.risk}" if halt.command else ""
+    return make_finding(
+        "halted",
+        None,
+        None,
+        headline=None if leader in halt.passed else "The cluster has halted",
+        entry=halt.index,
+        error=halt.error,
+        place=halt.place,
+        nodes=format_list([f"`{node}`" for node in halt.halted]),
+        obstacle=halt.reason,
+        advice=halt.advice + decision,
     )
 
 

@@ -21,6 +21,7 @@ ALL_TYPES: Final = "-0.5"
 OLDER_TYPES: Final[Mapping[CauseType, CauseType]] = {
     "failing-queue": "failing-message",
     "failing-worker": "failing-message",
+    "halted": "no-majority",
     "timed-pause": "paused",
     "quarantined": "paused",
     "held-messages": "no-consumer",

@@ -86,7 +86,7 @@ class Cluster(Replicas):
 @asynccontextmanager
 async def cluster_in(folder: Path, size: int = 3, **settings: Any) -> AsyncIterator[Cluster]:
     """Yield a cluster that n1 leads, and whose nodes have applied the value "first"."""
-    cluster = Cluster(folder, size, **settings)
+    cluster = Cluster(folder, size, members_pause=0.02, **settings)
     try:
         for name in cluster.voters:
             await cluster.start(name)
@@ -390,7 +390,7 @@ async def test_a_follower_applies_only_entries_that_are_on_its_disk(tmp_path: Pa
 
 @pytest.mark.parametrize(
     ("owners", "reason"),
-    [([""], "unknown what"), (["a", "a"], "a is already quarantined"), (["a", "b", "c", "d"], "3 entries were")],
+    [([""], "unknown what"), (["a", "a"], "already quarantined"), (["a", "b", "c", "d"], "3 entries were")],
 )
 async def test_a_person_decides_where_a_void_would_not_help(tmp_path: Path, owners: list[str], reason: str) -> None:
     async with cluster_in(tmp_path, 1) as cluster:
