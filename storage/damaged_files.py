@@ -17,8 +17,8 @@ from raftq.storage.fsync import create_folder, sync_folder
 
 FOLDER_NAME: Final = "before-reseed"
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-#: The replicated data. Other files, such as the activity log, stay where they are.
-_PATTERNS: Final = (DATA, LOCK, "log.*", "incoming*", "snapshots", damage_record.FILE_NAME)
+#: The replicated data, and the files that describe it. Other files, such as the activity log, stay where they are.
+_PATTERNS: Final = (DATA, LOCK, "log.*", "incoming*", "snapshots", "member.json", damage_record.FILE_NAME)
 
 
 class KeptFiles(NamedTuple):

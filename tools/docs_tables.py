@@ -136,6 +136,10 @@ _FACTS_BY_TYPE: dict[CauseType, dict[str, str]] = {
     },
     "disk": {"state": "900 MiB of free disk. Below its reserve, the cluster refuses enqueues"},
     "lagging-node": {"entries": "4,000 entries", "did": "come nearer", "length": "2 min"},
+    "reseed": {
+        "state": "has damaged data, and waits to copy the data again: n4 is a learner, and does not vote yet",
+        "advice": "It keeps asking. If the other nodes have the right data: `raftq cluster replace n2 n2`.",
+    },
     "clock": {
         "state": "The clock of `n2` is 3 s ahead of the cluster's, so `n2` cannot lead",
         "advice": "Set it, and let NTP keep it.",

@@ -76,6 +76,8 @@ spec:
             - name: RAFTQ_MEMBERS
               value: raftq-0=raftq-0.raftq-nodes:8701,raftq-1=raftq-1.raftq-nodes:8701,raftq-2=raftq-2.raftq-nodes:8701
             - {name: RAFTQ_API_URL, value: "http://$(RAFTQ_NODE_ID).raftq-nodes.$(NAMESPACE).svc:7701"}
+            # A pod never starts without its volume, so an empty one is new. Takes effect with RAFTQ_JOIN.
+            - {name: RAFTQ_RESEED_EMPTY, value: "true"}
             - {name: RAFTQ_TOKENS, value: "true"}
             - {name: RAFTQ_PEER_SECRET_FILE, value: /cluster/secret}
             - {name: RAFTQ_FIRST_TOKEN_FILE, value: /cluster/first-token.json}

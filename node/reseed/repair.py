@@ -86,8 +86,10 @@ async def reseed(config: Config, security: Security, damage: Damage, stop: async
 
 def can_ask(config: Config, member: Member | None) -> bool:
     """Return whether a node with these settings may ask for a re-seed. `member` is what its damaged folder says."""
-    if member is None:  # a folder whose identity is unreadable counts as empty
-        return config.reseed_empty and config.join
+    if member is None:
+        # A folder whose identity is unreadable counts as empty. During a re-seed, the leader would approve it at once,
+        # so a disk that damages each new folder would fill up with them.
+        return config.reseed_empty and config.join and not is_unfinished(config)
     if (member.identity.cluster_id, member.identity.node_id) != (config.cluster_id, config.node_id):
         return False
     if not member.addresses and config.join:  # the settings need not list all members
@@ -111,7 +113,10 @@ async def _ask(config: Config, security: Security, damage: Damage, member: Membe
 
     def on_waiting(reason: str) -> None:
         command = conditions.replace_command(config.node_id, config.public_peer_address)
-        _log.warning(f"this damaged node waits to copy the data again: {reason}. To decide by hand, run: {command}")
+        _log.warning(
+            f"this damaged node waits to copy the data again: {reason}. If the other nodes have a leader and the "
+            f"right data, you can decide instead: {command}"
+        )
 
     settings = replica_config(config, identity.new(config.cluster_id, config.node_id), security)
     try:

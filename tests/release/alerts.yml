@@ -124,6 +124,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftqDiskAlmostFull", instance="used"}', value: 1}
 
+  - name: One node was re-seeded a minute after the start, and another never
+    interval: 1m
+    input_series:
+      - {series: 'raftq_reseeded_timestamp_seconds{job="raftq", instance="n1"}', values: "0x1500"}
+      - {series: 'raftq_reseeded_timestamp_seconds{job="raftq", instance="n3"}', values: "60x1500"}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="RaftqNodeReseeded"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{instance="n3"}', value: 1}
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="RaftqNodeReseeded"})
+        eval_time: 1450m
+        exp_samples: []
+
   - name: Work is stuck in two queues, and a third deserves a look; a node has an alert of its own
     interval: 1m
     input_series:

@@ -118,6 +118,7 @@ def test_a_pod_that_is_added_later_waits_at_its_own_address(container):
 def test_a_lost_volume_can_be_replaced_also_after_the_objects_were_deleted_and_applied_again(objects, container):
     name, setting = re.search(r"kubectl create configmap (\S+) --from-literal=(\S+)", START).groups()
     assert setting == "RAFTQ_JOIN=true"
+    assert config_of(container, "raftq-0").reseed_empty
     assert container["envFrom"] == [{"configMapRef": {"name": name, "optional": True}}]
     assert ("ConfigMap", name) not in objects, "`kubectl delete -k` would delete it"
 

@@ -47,6 +47,7 @@ const CAUSE_TYPES = {
   "silent-node": { title: "The node does not answer" },
   "no-majority": { title: "No majority of the nodes" },
   disk: { title: "Disk" },
+  reseed: { title: "The node needs a new copy of the data" },
   "lagging-node": { title: "The node is behind" },
   clock: { title: "Clock" },
 };

@@ -34,10 +34,12 @@ def test_the_folder_of_another_node_or_cluster_is_never_given_up() -> None:
         assert not repair.can_ask(settings(join=True, reseed_empty=True), Member(owner, THREE))
 
 
-def test_a_folder_whose_identity_is_unreadable_counts_as_empty() -> None:
+def test_a_folder_whose_identity_is_unreadable_counts_as_empty(tmp_path: Path) -> None:
     assert not repair.can_ask(settings(join=True), None)
     assert not repair.can_ask(settings(reseed_empty=True), None)
-    assert repair.can_ask(settings(join=True, reseed_empty=True), None)
+    assert repair.can_ask(settings(tmp_path, join=True, reseed_empty=True), None)
+    reseed_marker.write(tmp_path, reseed_marker.Marker("joining", 1000))
+    assert not repair.can_ask(settings(tmp_path, join=True, reseed_empty=True), None)
 
 
 def test_the_identity_comes_from_the_log_or_else_from_its_copy(tmp_path: Path) -> None:
