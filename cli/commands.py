@@ -54,6 +54,7 @@ COMMANDS = {
     "cluster": CommandEntry("raftq.cli.cluster", "Show or change the nodes of the cluster."),
     "quarantine": CommandEntry("raftq.cli.quarantine", "List and lift quarantines."),
     "activity": CommandEntry("raftq.cli.cluster", "Show who deleted, purged, paused or changed what."),
+    "move": CommandEntry("raftq.cli.move", "Move all messages of a queue, such as a quarantined one, to another."),
     "backup": CommandEntry("raftq.cli.backup", "Save a backup of the cluster while it runs."),
     "restore": CommandEntry("raftq.cli.backup", "Create a new cluster from a backup."),
     "recover": CommandEntry(
@@ -79,6 +80,7 @@ SECTIONS = {
         "messages",
         "reasons",
         "leases",
+        "move",
         "topics",
         "schedules",
         "batches",

@@ -5,19 +5,16 @@ It opens the backup locally, copies the queue with `queue_copy`, and prints what
 
 from __future__ import annotations
 
-import signal
 import tempfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from raftq.cli.backup_age import backup_time_ms, backup_warning
 from raftq.cli.connection import call_cluster, print_result
+from raftq.cli.interruption import reporting_interruption
 from raftq.cli.queue_copy import CopyReport, QueueCopier
 from raftq.client.errors import NotFound
 from raftq.node import data_folders, restore
@@ -40,7 +37,8 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
 
     With `adds`, the target may already exist. Raises Fatal.
     """
-    with _reporting_interruption(target):
+    advice = "To continue it, run the same command with --add within an hour: later, messages are added twice"
+    with reporting_interruption(f"the restore of {target} is incomplete. {advice}"):
         head = restore.verify_backup(file)
         with _open_backup(file) as view:
             report = call_cluster(lambda client: _restore(client, view, head.digest, queue, target, adds=adds))
@@ -56,30 +54,6 @@ def restore_queue(file: Path, queue: str, target: str, *, adds: bool) -> None:
     if "refused" in left_out:
         line = f"the cluster refused {left_out['refused']['count']:,} of the messages, and the queue has all others"
         raise Fatal(Exit.REFUSED, f"{line}. To read them, restore the backup as a new cluster: leave out --queue")
-
-
-@contextmanager
-def _reporting_interruption(target: str) -> Iterator[None]:
-    """On Ctrl-C or SIGTERM, print how to resume the restore, and exit with the signal's conventional code."""
-    received_signal = signal.SIGINT
-
-    def terminate(_number: int, _frame: object) -> None:
-        nonlocal received_signal
-        received_signal = signal.SIGTERM
-        # on SIGINT, asyncio cancels the requests, and the temporary folder is removed
-        signal.raise_signal(signal.SIGINT)
-
-    is_main_thread = threading.current_thread() is threading.main_thread()
-    previous = signal.signal(signal.SIGTERM, terminate) if is_main_thread else None
-    try:
-        yield
-    except KeyboardInterrupt:
-        advice = "To continue it, run the same command with --add within an hour: later, messages are added twice"
-        click.echo(f"raftq: interrupted: the restore of {target} is incomplete. {advice}", err=True)
-        raise SystemExit(128 + received_signal) from None
-    finally:
-        if previous is not None:
-            signal.signal(signal.SIGTERM, previous)
 
 
 def _left_out_lines(left_out: dict[str, dict[str, Any]]) -> Iterator[str]:

@@ -590,6 +590,26 @@ class Purged(Model, kw_only=True):
     messages: int
 
 
+class MoveStep(Model, kw_only=True):
+    """One step of moving all messages of a queue to another queue."""
+
+    #: Number of messages that this step has moved, and that are not moved yet.
+    moved: int = 0
+    left: int = 0
+    #: False if another step has work to do.
+    done: bool = False
+    #: Whether the moved queue is quarantined.
+    quarantined: bool = False
+    #: Whether this step has created the target.
+    created: bool = False
+    #: Number of messages that the queue had counted, but not stored.
+    missing: int = 0
+    #: Ids of up to 20 messages that stay in the queue because they are unreadable.
+    unreadable: list[str] = []
+    #: The queue with the messages that arrived during the quarantine, if there are any. Move it next.
+    holding_queue: str | None = None
+
+
 class Redrive(Model, kw_only=True):
     """Options and state of a redrive."""
 

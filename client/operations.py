@@ -48,6 +48,7 @@ from raftq.client.models import (
     Managed,
     Message,
     MessageStory,
+    MoveStep,
     Muted,
     NewMessage,
     NextMessage,
@@ -560,6 +561,12 @@ class Operations(SettleOperations):
             "limit": limit,
         }
         return await self._post(_queue(queue, "/redrive"), body | request_fields(**request), Redrive)
+
+    async def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call it
+        until `done` is true: no message is moved twice. Takes `request_id` and `request_seconds` like `enqueue`.
+        """
+        return await self._post(_queue(queue, "/move"), {"to": to} | request_fields(**request), MoveStep)
 
     async def redrive_state(self, queue: str) -> Redrive:
         """Return the state of the queue's last redrive. Raises NotFound if there was none."""

@@ -39,12 +39,14 @@ from raftq.client.models import (
     Managed,
     Message,
     MessageStory,
+    MoveStep,
     NewMessage,
     Page,
     Parts,
     PendingParts,
     Producers,
     Published,
+    Quarantine,
     QueueConsumer,
     Reasons,
     Redrive,
@@ -355,6 +357,17 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.causes(queue))
 
+    def quarantines(self) -> list[Quarantine]:
+        """Return the queues, topics, batches and schedules that a defect of raftq has stopped, the oldest first."""
+        return self._loop.run(self._wrapped.quarantines())
+
+    def lift_quarantine(self, name: str, *, kind: str = "queue") -> Quarantine:
+        """Let a quarantined queue, or a topic, batch, schedule or task (`kind`), run again. Needs a cluster token.
+
+        Messages in the `holding_queue` of the result stay there until they are moved. Raises NotFound.
+        """
+        return self._loop.run(self._wrapped.lift_quarantine(name, kind=kind))
+
     def muted_causes(self, queue: str) -> list[str]:
         """Return the types of causes that are muted for the queue. Raises NotFound."""
         return self._loop.run(self._wrapped.muted_causes(queue))
@@ -451,6 +464,12 @@ class Client(SyncClient[AsyncClient]):
                 **request,
             )
         )
+
+    def move_messages(self, queue: str, *, to: str, **request: Unpack[RequestOptions]) -> MoveStep:
+        """Move the next messages of a quarantined queue, or of one without leased messages, to the queue `to`. Call it
+        until `done` is true: no message is moved twice. Takes `request_id` and `request_seconds` like `enqueue`.
+        """
+        return self._loop.run(self._wrapped.move_messages(queue, to=to, **request))
 
     def redrive_state(self, queue: str) -> Redrive:
         """Return the state of the queue's last redrive. Raises NotFound if there was none."""

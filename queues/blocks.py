@@ -364,6 +364,11 @@ class BlockStore:
         Each item is (sequence number, `MessageRange` of the whole block that stores the message). The sequence numbers
         of blocks never overlap, so each block is read only when the iteration reaches it.
         """
+        for key in self.keys_from(queue, priorities, number):
+            yield from self.live_in(key, number)
+
+    def keys_from(self, queue: int, priorities: Iterable[int], number: int) -> Iterator[bytes]:
+        """Return the keys of the blocks that may have messages from sequence number `number` on, in enqueue order."""
         before: list[bytes] = []
         key_iterators: list[Iterator[bytes]] = []
         for table, priority in product((keys.BLOCK, keys.SIDE_BLOCK), priorities):
@@ -371,16 +376,19 @@ class BlockStore:
             before += islice(self._txn.keys(keys.position_key(table, queue, priority, 0), position, reverse=True), 1)
             key_iterators.append(self._txn.keys(position, keys.priority_bounds(table, queue, priority)[1]))
         containing = sorted(before, key=_first_number)[-1:]
-        for key in chain(containing, merge(*key_iterators, key=_first_number)):
-            message_range = self.full_range(key)
-            begin = max(number, message_range.first)
-            alive = (1 << message_range.count) - 1 & ~self._removed_bitmap(
-                queue, message_range.priority, message_range.first
-            )
-            alive >>= begin - message_range.first
-            while alive:  # jump to the next live message, skipping any number of removed messages
-                yield begin + (alive & -alive).bit_length() - 1, message_range
-                alive &= alive - 1
+        return chain(containing, merge(*key_iterators, key=_first_number))
+
+    def live_in(self, key: bytes, number: int) -> Iterator[tuple[int, MessageRange]]:
+        """Yield the live messages of the block at this key, like `live_from`."""
+        message_range = self.full_range(key)
+        begin = max(number, message_range.first)
+        alive = (1 << message_range.count) - 1 & ~self._removed_bitmap(
+            keys.queue_of(key), message_range.priority, message_range.first
+        )
+        alive >>= begin - message_range.first
+        while alive:  # jump to the next live message, skipping any number of removed messages
+            yield begin + (alive & -alive).bit_length() - 1, message_range
+            alive &= alive - 1
 
     def _removed_bitmap(self, queue: int, priority: int, first: int) -> int:
         """Return the bitmap of the block's removed messages."""

@@ -37,6 +37,7 @@ from raftq.queues.features.metadata import DefineQueueWithMetadata
 from raftq.queues.features.pauses import PauseQueue, PauseQueueBy, ReleaseAndPause
 from raftq.queues.features.purges import DeleteMessage, PurgeQueue, PurgeQueueAndIds
 from raftq.queues.features.quarantine.quarantines import LiftQuarantine
+from raftq.queues.features.queue_moves import MoveMessages
 from raftq.queues.features.queue_options import DefineQueueWithInitialOptions, DefineQueueWithOptions
 from raftq.queues.features.redrives import CancelRedrive, Redrive
 from raftq.queues.features.results import NO_ROOM, AckWithResults, CancelMessage, ExtendAndReport

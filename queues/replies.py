@@ -15,6 +15,7 @@ from raftq.queues.features.ids_after_restore import IdSkipRequested
 from raftq.queues.features.metadata import QueueDefinedWithMetadata
 from raftq.queues.features.purges import MessageDeleted, Purged
 from raftq.queues.features.quarantine.quarantines import QuarantineLifted, Voided
+from raftq.queues.features.queue_moves import MessagesMoved
 from raftq.queues.features.queue_options import QueueDefinedWithOptions
 from raftq.queues.features.redrives import RedriveProgress
 from raftq.queues.features.results import Cancelled, Extended

@@ -299,6 +299,13 @@ class RedriveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     request_seconds: Period | None = None
 
 
+class MoveRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    #: The target queue. If it is missing, it is created with the settings and partitions of the moved queue.
+    to: Name
+    request_id: Id | None = None
+    request_seconds: Period | None = None
+
+
 class MessageIdsRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     """Messages that are ready or delayed, by their ids."""
 
@@ -495,6 +502,7 @@ PAUSE = Schema(PauseRequest)
 TOPIC = Schema(TopicRequest)
 PURGE = Schema(PurgeRequest)
 REDRIVE = Schema(RedriveRequest)
+MOVE = Schema(MoveRequest)
 IDS = Schema(MessageIdsRequest)
 END_LEASES = Schema(EndLeasesRequest)
 REDRIVE_MESSAGES = Schema(RedriveMessagesRequest)

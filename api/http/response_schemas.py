@@ -223,6 +223,26 @@ class Redrive(ResponseStruct):
     ended_at_ms: Milliseconds | None
 
 
+class MoveStep(ResponseStruct):
+    """One step of moving all messages of a queue to another queue."""
+
+    #: Number of messages that this step has moved, and that are not moved yet.
+    moved: Count
+    left: Count
+    #: False if another step has work to do.
+    done: bool
+    #: Whether the moved queue is quarantined.
+    quarantined: bool
+    #: Whether this step has created the target.
+    created: bool
+    #: Number of messages that the queue had counted, but not stored.
+    missing: Count
+    #: Ids of up to 20 messages that stay in the queue because they are unreadable.
+    unreadable: list[str]
+    #: The queue with the messages that arrived during the quarantine, if there are any. Move it next.
+    holding_queue: str | None
+
+
 class EnqueueResult(ResponseStruct):
     """One enqueued message."""
 

@@ -22,7 +22,7 @@ from raftq.queues.command_base import (
     ready_effects,
     unknown_queue,
 )
-from raftq.queues.records import QueueKey
+from raftq.queues.records import QueueKey, QueueRecord
 from raftq.queues.state import State
 from raftq.replication.state_machine import Meta
 
@@ -69,16 +69,21 @@ def purge(state: State, _meta: Meta, command: PurgeQueue) -> tuple[Purged | Refu
         return unknown_queue(command.queue), []
     count = queue.ready + queue.leased + queue.delayed
     if count:
-        state.waiting.schedule_retention(queue, None)
-        for feature in state.hooks.features:
-            feature.before_clear(queue)
-        state.queues.renumber(queue)
-        queue.heads = []
-        queue.ready = queue.leased = queue.delayed = queue.bytes = queue.with_replace_key = queue.blocked = 0
+        clear(state, queue)
         queue.removed += count
     if isinstance(command, PurgeQueueAndIds):
         dedup.forget(state, queue)
     return Purged(count), []
+
+
+def clear(state: State, queue: QueueRecord) -> None:
+    """Empty the queue at once, without reading its messages or its indexes."""
+    state.waiting.schedule_retention(queue, None)
+    for feature in state.hooks.features:
+        feature.before_clear(queue)
+    state.queues.renumber(queue)
+    queue.heads = []
+    queue.ready = queue.leased = queue.delayed = queue.bytes = queue.with_replace_key = queue.blocked = 0
 
 
 @handles(DeleteMessage)

@@ -1,15 +1,20 @@
 """Exports a queue: everything stored for the queue and its live messages, collected from the tables of all features.
 
 This is for programs that rebuild the queue elsewhere. A feature that stores something for a queue or a message must add
-it here. This module only reads, and may scan a whole queue: do not call it in the event loop of a node.
+it here. This module only reads. `copy` may scan a whole queue: do not call it in the event loop of a node.
+
+The state machine moves queues with `stored_messages`, so a change of its results needs a new machine version.
 """
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal, NamedTuple
 
-from raftq.queues import dedup, keys, message_format
+import msgspec
+
+from raftq.queues import dedup, keys, message_format, records
 from raftq.queues.features import message_ttl, unique_jobs
 from raftq.queues.features.batches.batches import BATCH, PARTS, Batches, decode_batch, decode_parts
 from raftq.queues.features.message_options import FollowUp
@@ -19,14 +24,17 @@ from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import REPLACE_KEY
 from raftq.queues.features.results import JOB, OUTCOME, JobRecord, decode_job, decode_outcome
 from raftq.queues.features.topics.topics import Topics
+from raftq.queues.invariants import InvariantBroken
 from raftq.queues.reads import PeekedMessage, QueueInfo, Reads
 from raftq.queues.ready_messages import floor_key
-from raftq.queues.records import QueueRecord
+from raftq.queues.records import MessagePosition, MessageRange, QueueRecord
 from raftq.replication.state_machine import Meta
 from raftq.requests import DedupUntil
 
 #: Number of messages that are read per page.
 _PAGE: Final = 500
+#: What reading a malformed or inconsistent record raises. Errors of the storage layer are faults of one node instead.
+_UNREADABLE: Final = (InvariantBroken, AssertionError, LookupError, ValueError, struct.error, msgspec.DecodeError)
 
 
 class MessageCopy(NamedTuple):
@@ -113,6 +121,41 @@ class CopyReads(Reads):
                 for message in self._all_messages(queue)
             ),
         )
+
+    def stored_messages(
+        self, queue: QueueRecord, number: int, now_ms: int
+    ) -> Iterator[tuple[MessagePosition, MessageCopy | None]]:
+        """Yield (position, copy or None if unreadable) of the live messages from sequence number `number` on, in
+        enqueue order. An unreadable block is yielded as its first message.
+
+        The messages come from the stored blocks, without any index of ready or leased messages. So leased messages
+        appear as ready, and only delayed messages have their counts. The copies have no dedup id and no partition.
+        """
+        blocks = self._state.blocks
+        for key in blocks.keys_from(queue.number, sorted(blocks.priorities(queue.number)), number):
+            priority, first = keys.position_of(key)
+            try:
+                for live, block in blocks.live_in(key, number):
+                    yield (queue.number, priority, live), self._stored_copy(queue, block, live, now_ms)
+            except _UNREADABLE:
+                if first >= number:
+                    yield (queue.number, priority, first), None
+
+    def _stored_copy(self, queue: QueueRecord, block: MessageRange, number: int, now_ms: int) -> MessageCopy | None:
+        try:
+            stored = self._state.blocks.block_of(queue.number, block)
+            [data] = stored.messages(number - block.first, 1)
+            message_format.unpack_message(data)
+            message = PeekedMessage(block.priority, number, 0, 0, stored.enqueued_at_ms, data, "ready")
+            found = self._range_at(keys.DELAYED, queue, message)
+            if found is not None and found[0] < (delayed := records.decode_delayed(found[1])).message_range.count:
+                deliveries, failures = delayed.message_range.deliveries, delayed.message_range.failures
+                message = message._replace(
+                    state="delayed", due_ms=delayed.due_ms, deliveries=deliveries, failures=failures
+                )
+            return self._copy_of(queue, None, message, {}, now_ms)
+        except _UNREADABLE:
+            return None
 
     def _records(self, table: bytes, number: int) -> Iterator[tuple[bytes, bytes]]:
         return self._state.txn.scan(keys.queue_prefix(table, number), keys.queue_prefix(table, number + 1))

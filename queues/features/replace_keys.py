@@ -40,6 +40,10 @@ class ReplaceKeys(Feature):
     def applies_to(self, queue: QueueRecord) -> bool:
         return queue.with_replace_key > 0
 
+    def has_key(self, queue: QueueRecord, replace_key: str) -> bool:
+        """Return whether a new message with this replace key would replace a message of the queue."""
+        return self._txn.get(_newest_key(queue.number, replace_key)) is not None
+
     @override
     def mark_new_messages(self, queue: QueueRecord, part: EnqueuePart) -> list[_Mark | None] | None:
         if part.replace_keys is None:

@@ -63,7 +63,7 @@ TABLES = {
     "counters": [*b"D"],
     "subscription": [*b"0"],
     "batch": [*b"VH\x98"],
-    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],
+    INTERNAL: [*b"anzgrKIxdws\xb8\xb9\xba\xbb", *b"mejE123457", *b"CAUyY8TtM\x84\x88\x93"],
 }
 FIELDS: dict[Any, dict[str, str]] = {
     QueueSettings: {

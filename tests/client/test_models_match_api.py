@@ -33,6 +33,7 @@ from raftq.client.worker.handler_function import Options
 PEEKED = {"state", "due_ms", "worker", "leased_at_ms"}
 #: Type of the client, struct of the API, and the fields that only one of them has.
 PAIRS: list[tuple[Any, Any, set[str]]] = [
+    (models.MoveStep, shown.MoveStep, set()),
     (models.NewMessage, request_schemas.MessageRequest, {"eta"}),
     (models.NextMessage, request_schemas.FollowUpRequest, {"eta"}),
     (settings.QueueSettings, request_schemas.QueueRequest, {"pause"}),

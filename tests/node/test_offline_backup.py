@@ -21,7 +21,7 @@ from raftq.queues.commands import Enqueue, EnqueuePart, PurgeQueue
 from raftq.queues.machine import Machine
 from raftq.queues.state import State
 from raftq.replication import entries
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import Retry, SetVersion, Void
 from raftq.replication.entries import Clocks
 from raftq.replication.raft import membership
 from raftq.replication.raft.journal import CONFIGURATION, NO_OP, REGULAR
@@ -141,6 +141,14 @@ def test_a_folder_that_has_passed_the_failing_entry_is_preferred(
     request.getfixturevalue("defect")
     bodies, result = backup(stopped, passed)
     assert (bodies, result["failed"]) == ([b"1", b"2", b"3"], None)
+
+
+def test_voided_commands_are_left_out_even_if_a_folder_has_applied_them(tmp_path: Path, backup: Backup) -> None:
+    log = entry(SetVersion(13), put(b"1")), entry(put(b"voided"), BAD), entry(Retry(4))
+    member = folder_of(tmp_path / "n1", *log, entry(Void(4, None, "KeyError", "")), entry(put(b"2")))
+    bodies, result = backup(member, folder_of(tmp_path / "n2", *log, applied=4))
+    assert (bodies, result["voided"]) == ([b"1", b"2"], [[4, 5]])
+    assert "they include entry 4, which the cluster has voided" in result["warnings"][0]
 
 
 def test_damaged_tables_are_skipped_and_their_log_is_used(tmp_path: Path, backup: Backup) -> None:

@@ -54,6 +54,13 @@ class MessageOptions:
                 consecutive = [messages[queue, priority, number + offset] for offset in range(count)]
                 self._expiring.append(ExpiringMessages(consecutive, consecutive[0].enqueued_at_ms + option.after_ms))
 
+    def expire_at(self, message: Message, expires_ms: int) -> None:
+        self._expiring.append(ExpiringMessages([message], expires_ms))
+
+    def expires_ms(self, message: Message, now_ms: int) -> int | None:
+        """Return when the message's time to live ends, but not before `now_ms`. None if it has none."""
+        return next((max(entry.check_ms or 0, now_ms) for entry in self._expiring if message in entry.messages), None)
+
     def after_command(self, queues: Iterable[Queue]) -> None:
         """Called after each command. Schedule a check for expired messages that the command has made ready again."""
         for queue in queues:

@@ -198,6 +198,8 @@ class Message:
     #: Wall time at which the message's initial delay ended, if its age counts from then. None: its age counts from the
     #: enqueue.
     delay_ended_ms: int | None = None
+    #: The queue to which the message was moved, while its quarantined queue still stores it.
+    moved_to: str | None = None
 
     @property
     def age_start_ms(self) -> int:

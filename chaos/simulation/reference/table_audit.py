@@ -52,6 +52,8 @@ from raftq.queues.features.groups.tables import (
 )
 from raftq.queues.features.partitions import PARTITIONED, decode_partitioned
 from raftq.queues.features.pauses import PAUSE, decode_pause
+from raftq.queues.features.quarantine.quarantines import QUARANTINE
+from raftq.queues.features.queue_moves import MOVE, decode_move
 from raftq.queues.features.queue_options import OPTIONS_TABLE, RATE_MS
 from raftq.queues.features.redrives import REDRIVE, decode_redrive
 from raftq.queues.features.replace_keys import NEWEST, REPLACE_KEY
@@ -139,11 +141,12 @@ def check(txn: Tables, *, from_version_10: bool = False) -> None:
     ends.update((cleanup_ms(item.expires_ms), key) for key, item in shared)
     _expect_equal("timers of outcomes and shared replies", _read_timers(txn, keys.CLEANUP_TIMER), ends)
     live: dict[int, dict[_Position, int]] = {}
+    unmoved: dict[int, set[_Position]] = {}
     for queue in queues.values():
         scan = _QueueAudit(txn, queue, sparse)
         scan.check(from_version_10=from_version_10)
-        live[queue.number] = scan.live
-    batch_audit.check(txn, live, from_version_10=from_version_10)
+        live[queue.number], unmoved[queue.number] = scan.live, scan.unmoved()
+    batch_audit.check(txn, unmoved, from_version_10=from_version_10)
     message_options.check(txn, live)
     message_history_audit.check(txn, live)
 
@@ -332,6 +335,18 @@ class _QueueAudit:
         _expect_equal(f"(ready, leased, delayed, bytes) of {queue.key}", counted, found)
         self._check_retention()
 
+    def unmoved(self) -> set[_Position]:
+        """Return the live messages, except those that an unfinished move has already copied to another queue."""
+        value = self.txn.get(keys.queue_prefix(MOVE, self.queue.number))
+        if value is None:
+            return set(self.live)
+        record, key = decode_move(value), self.queue.key
+        found = {position for position in self.live if position[1] >= record.next_number}
+        _expect_equal(f"moved messages of {key}", len(self.live) - len(found), record.moved)
+        if all(self.txn.get(QUARANTINE + f"queue {name}".encode()) is None for name in (key, key.rpartition(".")[0])):
+            raise_invariant_broken(f"{key} stores moved messages, and is not quarantined")
+        return found
+
     def _group_of(self, position: _Position) -> bytes:
         block, offset = self.stored[position]
         return block.group(offset)
@@ -495,11 +510,11 @@ class _QueueAudit:
             position, job = keys.position_of(key), decode_job(value)
             if position not in self.live or job == JobRecord() or (job.cancelled and position in waiting):
                 raise_invariant_broken(f"{job} of {position} in {self.queue.key}")
-        last = -1, 0
+        last, unmoved = (-1, 0), self.unmoved()
         for key, value in self._scan_table(OUTCOME):
             (priority, number), end = keys.position_of(key), decode_outcome(value)
             ended = {(priority, number + offset) for offset in range(end.count)}
-            if (priority == last[0] and number < last[1]) or not ended.isdisjoint(self.live) or not end.count:
+            if (priority == last[0] and number < last[1]) or not ended.isdisjoint(unmoved) or not end.count:
                 raise_invariant_broken(f"{end} at {priority}-{number} in {self.queue.key}")
             last = priority, number + end.count
 

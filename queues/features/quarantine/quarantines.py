@@ -21,6 +21,7 @@ import msgspec
 from raftq.queues import records
 from raftq.queues.command_base import Effect, QueueCommand, Refused, Reply, handles, ready_effects
 from raftq.queues.expiry import GLOBAL_TIMER_HANDLERS, ExpiryStep
+from raftq.queues.features import queue_moves
 from raftq.queues.features.quarantine import owners
 from raftq.queues.features.quarantine.parked_timers import RESTORE, ParkedTimers
 from raftq.queues.keys import table
@@ -150,6 +151,8 @@ def lift(state: State, _meta: Meta, command: LiftQuarantine) -> tuple[Quarantine
     quarantine = quarantines.by_owner.get(command.owner)
     if quarantine is None:
         return Refused("unknown_quarantine", command.owner), []
+    if (refusal := queue_moves.refuse_lift(state, quarantines.queues_of(command.owner))) is not None:
+        return refusal, []
     quarantines.end(command.owner)
     effects = [effect for queue in quarantines.queues_of(command.owner) for effect in ready_effects(state, queue, 0)]
     return QuarantineLifted(quarantine), effects

@@ -14,6 +14,7 @@ from raftq.api.request import open_websockets
 from raftq.api.request.routing import Permission, Route
 from raftq.api.route_table import ROUTES
 from raftq.queues import commands
+from raftq.replication.commands import SetVersion
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.routes.messages.test_leases import until
 from tests.api.streams.test_stream_handler import Sent, put, settle, take
@@ -272,6 +273,16 @@ async def test_the_target_of_a_redrive_needs_produce_on_it(client: Client) -> No
     assert (await client("POST", "/v1/queues/dead/redrive", {}, headers=lacks)).status == 202
     client.replica.later(60)
     assert (await client("POST", "/v1/queues/dead/redrive", {"to": "jobs"}, headers=has)).status == 202
+
+
+async def test_a_move_needs_admin_on_both_queues_and_produce_on_the_target(client: Client) -> None:
+    client.replica.apply(commands.DefineQueue("default/jobs", commands.QueueSettings()))
+    client.replica.apply(SetVersion(commands.MoveMessages.since))
+    needed = {"admin:jobs", "admin:new", "produce:new"}
+    for lacking in [*sorted(needed), ""]:
+        headers = bearer(client, *sorted(needed - {lacking}))
+        response = await client("POST", "/v1/queues/jobs/move", {"to": "new"}, headers=headers)
+        assert response.status == (403 if lacking else 200), lacking
 
 
 async def test_subscribing_needs_produce_on_the_queue_and_publishing_does_not(client: Client) -> None:

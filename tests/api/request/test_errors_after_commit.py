@@ -8,7 +8,7 @@ import pytest
 
 from raftq.api.route_table import ROUTES
 from raftq.queues.commands import VERSION_MAX
-from raftq.replication.commands import SetVersion
+from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import NotLeader, Overloaded, ReplicaError, Stopping
 from tests.api.conftest import Client
 
@@ -30,6 +30,7 @@ BODIES: dict[str, Any] = {
     f"POST {QUEUE}/messages/redrive": {"ids": ["{id}"], "to": "other"},
     f"POST {QUEUE}/redrive": {"to": "other"},
     f"DELETE {QUEUE}/redrive": None,
+    f"POST {QUEUE}/move": {"to": "other"},
     f"POST {QUEUE}/purge": {},
     f"POST {QUEUE}/pause": {},
     f"POST {QUEUE}/resume": {},
@@ -113,6 +114,8 @@ async def test_an_error_after_a_commit_never_says_that_nothing_was_applied(
         await client("PUT", "/v1/schedules/jobs", BODIES[f"PUT {SCHEDULE}"])
     if route == f"DELETE {QUEUE}/redrive":
         await client("POST", "/v1/queues/jobs/redrive", {"to": "other"})
+    if route.endswith("/move"):
+        client.replica.apply(Void(1, "queue default/jobs", "KeyError", "leases.py:1"))
     if route.endswith("/close"):
         await client("PUT", "/v1/batches/jobs")
     if "/tokens/" in route:

@@ -33,6 +33,20 @@ class QuarantineRules(RuleBasedStateMachine):
         self.do(c.LiftQuarantine(owner))
         self.do(c.DeleteTopic(_TOPIC))
 
+    @rule(queue=QUEUES, to=QUEUES, is_quarantined=st.booleans(), wait=st.booleans())
+    def queue_is_moved(self: Any, queue: str, to: str, is_quarantined: bool, wait: bool) -> None:
+        self.do(SetVersion(c.MoveMessages.since))
+        self.do(c.Enqueue(queue, small(b"to move", 2)))
+        owner = self.model.owner_of_queue(queue)
+        if is_quarantined:
+            self.do(Void(len(self.log), owner, "KeyError", "leases.py:1"))
+        if wait:
+            self.act_during_quarantine("wait", queue)
+        self.do(c.MoveMessages(queue, to))
+        while any(message.moved_to for moving in self.model.queues.values() for message in moving.messages):
+            self.do(c.MoveMessages(queue, to))
+        self.do(c.LiftQuarantine(owner))
+
     def act_during_quarantine(self: Any, action: str, queue: str) -> None:
         if action == "enqueue":
             self.do(c.Enqueue(queue, small(b"during")))

@@ -95,6 +95,14 @@ def redrive(load: Workload, kind: Any) -> Any:
     return kind(any_queue(load), load.pick(None, load.queue()), load.pick(*FILTERS), *limits, load.request())
 
 
+@generates(c.MoveMessages, weight=2)
+def move(load: Workload, kind: Any) -> Any:
+    """Most moves are out of a quarantined queue, and continue with the same target."""
+    owners = [quarantine.owner.partition(" ") for quarantine in load.view.quarantines()]
+    source = load.pick(any_queue(load), *[key for owner_kind, _, key in owners if owner_kind == "queue"] * 4)
+    return kind(source, load.pick("default/dead1", "default/dead1", load.queue()), load.request())
+
+
 @generates(c.DeleteMessage, c.CancelMessage, c.CancelMessageBy)
 def remove_message(load: Workload, kind: Any) -> Any:
     if not load.message_ids:

@@ -63,6 +63,8 @@ class Run:
                 self._catch_up(random.choice([0, 0, 0, 70_000, _HOUR_MS, 25 * _HOUR_MS]))
         for quarantine in load.view.quarantines():
             self._apply([c.LiftQuarantine(quarantine.owner)])
+            if quarantine.owner in [left.owner for left in load.view.quarantines()]:  # a move is unfinished
+                self._apply([c.PurgeQueue(quarantine.owner.removeprefix("queue ")), c.LiftQuarantine(quarantine.owner)])
         self._weights[Void] = 0
         # What is kept for a day is due alone in the end, so that the small steps reach it.
         replicas.advance(_HOUR_MS)

@@ -106,8 +106,22 @@ def add_moved(
     move: message_format.DeadLetter,
 ) -> None:
     """Add a dead letter or a redriven message to `queue`. `move` records its previous position, and why it left."""
-    (before, older), is_redrive = origin, move.reason == redrives.REDRIVEN
-    message = Message(older.priority, queue.next_number, data, meta.wall_ms)
+    message = Message(origin[1].priority, queue.next_number, data, meta.wall_ms)
+    add_successor(model, meta, queue, message, origin, move, is_redrive=move.reason == redrives.REDRIVEN)
+
+
+def add_successor(
+    model: ModelState,
+    meta: Meta,
+    queue: Queue,
+    message: Message,
+    origin: tuple[Queue, Message],
+    move: message_format.DeadLetter,
+    *,
+    is_redrive: bool,
+) -> None:
+    """Add a new message that takes over the outcome, batch, progress and history of the message in `origin`."""
+    before, older = origin
     first, message_id = older.original_id or before.id_of(older), queue.id_of(message)
     message.original_id = model.outcomes.record_move(
         before.options.get("result_ms"), first, message_id, meta.wall_ms, is_redrive=is_redrive
@@ -165,6 +179,16 @@ def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -
 
     Queue limits do not apply, and a missing queue is created.
     """
+    key = model.receiver(route(model, key, part))
+    queue = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
+    before = len(queue.leasable())
+    _store_one(model, meta, queue, part)
+    queue.announce_all = queue.announce_all or len(queue.leasable()) > before
+    return queue.messages[-1]
+
+
+def route(model: ModelState, key: str, part: EnqueuePart) -> str:
+    """Return the queue that receives the single message of `part`: `key` itself, or one of its partitions."""
     partitioned = model.partitioned.get(key)
     if partitioned is not None:
         shares, uses_round_robin = partitioned.split([part], partitioned.next_enqueue_partition)
@@ -172,12 +196,7 @@ def send_follow_up(model: ModelState, meta: Meta, key: str, part: EnqueuePart) -
             shares,
             (partitioned.next_enqueue_partition + uses_round_robin) % len(partitioned.keys),
         )
-    key = model.receiver(key)
-    queue = model.queues.get(key) or create_queue(model, meta, key, QueueSettings())
-    before = len(queue.leasable())
-    _store_one(model, meta, queue, part)
-    queue.announce_all = queue.announce_all or len(queue.leasable()) > before
-    return queue.messages[-1]
+    return key
 
 
 def options_of(command: Any) -> Iterator[tuple[commands.MessageOption, list[int] | None]]:

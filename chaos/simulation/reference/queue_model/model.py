@@ -27,6 +27,7 @@ from raftq.chaos.simulation.reference.queue_model.partitions import apply_to_par
 from raftq.chaos.simulation.reference.queue_model.pauses import pause_by_operator
 from raftq.chaos.simulation.reference.queue_model.quarantines import apply_with_quarantines
 from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import create_queue, delete_queue, purge_queue
+from raftq.chaos.simulation.reference.queue_model.queue_moves import move_messages
 from raftq.chaos.simulation.reference.queue_model.queue_settings import (
     define_queue,
     define_with_metadata,
@@ -187,6 +188,8 @@ class Model(ModelState):
                 return apply_to_token(self, meta, command)
             case commands.CreateBatch():
                 return TOO_EARLY if self.version < command.since else self.batches.create(meta, command)
+            case commands.MoveMessages():
+                return move_messages(self, meta, command)
             case commands.CloseBatch():
                 return TOO_EARLY if self.version < command.since else self.batches.close(meta, command)
             case commands.EnqueueWithOptions() if refused := check_options(self, command):

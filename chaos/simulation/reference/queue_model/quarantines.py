@@ -67,6 +67,9 @@ def _lift(model: ModelState, command: commands.LiftQuarantine) -> Reply:
         return TOO_EARLY
     if command.owner not in model.quarantines:
         return Refused("unknown_quarantine")
+    owned = [queue for key, queue in model.queues.items() if model.owner_of_queue(key) == command.owner]
+    if any(message.moved_to for queue in owned for message in queue.messages):
+        return Refused("move_unfinished")
     for key, queue in model.queues.items():
         queue.announce_all = queue.announce_all or model.owner_of_queue(key) == command.owner
     return replies.QuarantineLifted(model.quarantines.pop(command.owner))

@@ -1,0 +1,45 @@
+"""The route that moves all messages of a queue to another queue, for example out of a quarantined queue."""
+
+from __future__ import annotations
+
+from raftq.api.http import identifiers, problems, request_schemas
+from raftq.api.http.response_schemas import MoveStep
+from raftq.api.http.responses import Response
+from raftq.api.request import auth
+from raftq.api.request.audit import activity_for_messages
+from raftq.api.request.context import RequestContext
+from raftq.api.request.proposals import propose, read_before_change, request_key
+from raftq.api.request.reads import up_to_date_view
+from raftq.queues import commands, replies
+from raftq.queues.features.quarantine.quarantines import holding_queue
+
+
+async def step(ctx: RequestContext) -> Response:
+    """POST /v1/queues/{queue}/move: Move the next messages of a queue to another queue. Repeat the request until `done`
+    is true: no message is moved twice. The queue must be quarantined, or have no leased messages. Also needs `admin`
+    and `produce` on the target."""
+    queue = ctx.queue
+    payload = await ctx.decode(request_schemas.MOVE)
+    auth.require(ctx, "admin", payload.to)
+    auth.require(ctx, "produce", payload.to)
+    request = request_key(payload.request_id, payload.request_seconds)
+    command = commands.MoveMessages(queue, identifiers.queue_key(payload.to, "to"), request)
+    # The usual refusal of a quarantined queue is temporary, and would make the client wait.
+    if (await up_to_date_view(ctx)).queue_quarantine(command.target) is not None:
+        raise problems.invalid("to", f"{payload.to} is quarantined: name another queue, or lift its quarantine first")
+    reply, _ = await propose(ctx, command, replies.MessagesMoved, queue)
+    ctx.activity = activity_for_messages(reply.moved)
+    held = holding_queue(queue)
+    is_holding = held != command.target and read_before_change(ctx, lambda view: view.message_count(held))
+    return ctx.respond(
+        MoveStep(
+            moved=reply.moved,
+            left=reply.left,
+            done=reply.done,
+            quarantined=bool(read_before_change(ctx, lambda view: view.queue_quarantine(queue))),
+            created=reply.created_target,
+            missing=reply.missing,
+            unreadable=[identifiers.message_id(*position) for position in reply.unreadable],
+            holding_queue=identifiers.queue_name(held) if is_holding else None,
+        )
+    )

@@ -1,0 +1,105 @@
+"""Reference model of moving all messages of a queue to another queue, in bounded steps.
+
+The state machine implements this in `queues/features/queue_moves.py`.
+"""
+
+from __future__ import annotations
+
+from raftq.chaos.simulation.reference.queue_model.enqueue import add_successor, route
+from raftq.chaos.simulation.reference.queue_model.model_state import ModelState
+from raftq.chaos.simulation.reference.queue_model.queue_lifecycle import purge_queue
+from raftq.chaos.simulation.reference.queue_model.refusals import INVALID, TOO_EARLY, UNKNOWN_QUEUE
+from raftq.chaos.simulation.reference.queue_state import Message, Queue
+from raftq.queues import commands, message_format
+from raftq.queues.commands import EnqueuePart, MoveMessages
+from raftq.queues.features import queue_moves, redrives
+from raftq.queues.replies import MessagesMoved, Refused, Reply
+from raftq.replication.state_machine import Meta
+
+
+def move_messages(model: ModelState, meta: Meta, command: MoveMessages) -> Reply:
+    queues, targets = _queues(model, command.queue), _queues(model, command.target)
+    if model.version < command.since:
+        return TOO_EARLY if command.queue in model.queues else UNKNOWN_QUEUE
+    if (refusal := _refusal(model, command, queues)) is not None:
+        return refusal
+    is_partitioned, reply = command.queue in model.partitioned, MessagesMoved(0, 0, True, not targets)
+    if not targets:
+        partitions = len(queues) if is_partitioned else None
+        define = commands.DefineQueueWithOptions(
+            command.target, queues[0].settings, partitions=partitions, options=dict(queues[0].options)
+        )
+        if isinstance(defined := model.dispatch(meta, define), Refused):
+            return defined
+        model.metadata[command.target] = dict(model.metadata.get(command.queue, {}))
+        targets = _queues(model, command.target)
+    for index, queue in enumerate(queues):
+        if queue.messages:
+            is_alike = is_partitioned and command.target in model.partitioned and len(targets) == len(queues)
+            reply.moved = _step(model, meta, queue, command.target, targets[index].key if is_alike else command.target)
+            break
+    reply.left = sum(message.moved_to is None for queue in queues for message in queue.messages)
+    reply.done = not reply.left
+    return reply
+
+
+def _queues(model: ModelState, key: str) -> list[Queue]:
+    keys = model.partitioned[key].keys if key in model.partitioned else [key]
+    return [model.queues[name] for name in keys if name in model.queues]
+
+
+def _refusal(model: ModelState, command: MoveMessages, queues: list[Queue]) -> Refused | None:
+    if not queues:
+        return UNKNOWN_QUEUE
+    if model.owner_of_queue(command.queue) == model.owner_of_queue(command.target):
+        return INVALID
+    if model.receiver(command.queue) == command.queue and any(queue.in_state("leased") for queue in queues):
+        return Refused("leased")
+    for queue in queues:
+        earlier = next((message.moved_to for message in reversed(queue.messages) if message.moved_to), command.target)
+        if earlier != command.target and _queues(model, earlier) and model.receiver(earlier) == earlier:
+            return Refused("move_unfinished")
+    return None
+
+
+def _step(model: ModelState, meta: Meta, queue: Queue, named_target: str, target: str) -> int:
+    is_quarantined, moved, size = model.receiver(queue.key) != queue.key, 0, 0
+    for message in sorted(queue.messages, key=lambda message: message.number):
+        if message.moved_to is None and moved < queue_moves.STEP_MESSAGES_MAX and size < queue_moves.STEP_BYTES_MAX:
+            _copy(model, meta, queue, message, target)
+            message.moved_to, message.part = named_target, None
+            moved, size = moved + 1, size + len(message.data)
+            if not is_quarantined:
+                queue.messages.remove(message)
+    queue.counts["redriven"] += moved
+    if queue.messages and all(message.moved_to for message in queue.messages):
+        queue.counts["removed"] -= len(queue.messages)
+        purge_queue(model, commands.PurgeQueue(queue.key), queue)
+    return moved
+
+
+def _copy(model: ModelState, meta: Meta, queue: Queue, older: Message, target_key: str) -> None:
+    replace_key = None if older.superseded else older.replace_key
+    part = EnqueuePart(older.priority, 0, message_format.pack([older.data]), replace_keys=[replace_key])
+    target = model.queues[route(model, target_key, part)]
+    counts = (older.failures, older.deliveries) if older.state == "delayed" else (0, 0)
+    origin = message_format.DeadLetter(
+        queue.key, *queue.id_of(older), redrives.REDRIVEN, *counts, older.enqueued_at_ms, meta.wall_ms
+    )
+    message = Message(older.priority, target.next_number, older.data, meta.wall_ms)
+    expires_ms = model.message_options.expires_ms(older, meta.wall_ms)
+    is_finished = older.cancelled or older.superseded
+    due_ms = max(older.due_ms or 0, meta.wall_ms) if older.state == "delayed" else meta.wall_ms
+    due_ms = max(due_ms, meta.wall_ms + 1) if expires_ms == meta.wall_ms and not is_finished else due_ms
+    if due_ms > meta.wall_ms:
+        message.state, message.due_ms = "delayed", due_ms
+        message.failures, message.deliveries = counts
+    if not any(other.replace_key == replace_key and not other.superseded for other in target.messages):
+        message.replace_key = replace_key
+    is_redrive = message_format.extension_of(older.data).dead is None
+    add_successor(model, meta, target, message, (queue, older), origin, is_redrive=is_redrive)
+    if expires_ms is not None:
+        model.message_options.expire_at(message, expires_ms)
+    if is_finished:
+        target.remove(message, "cancelled" if older.cancelled else "replaced")
+    target.update_round_robin()

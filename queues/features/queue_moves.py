@@ -1,0 +1,285 @@
+"""Moves all messages of a queue to another queue, in steps. This is the way out of a quarantined queue.
+
+Each `MoveMessages` command moves the next messages in enqueue order, atomically, so a move can be interrupted and
+repeated by anyone. A moved message keeps its bytes, priority, due time, TTL and replace key. Features follow it through
+their `on_move` hooks, so it stays the same part of its batch or chain. The target's limits and default delay do not
+apply.
+
+The indexes of a quarantined queue may be corrupt, so nothing is taken out of them. A cursor marks the moved
+messages, and the last step clears the queue as a purge does, which reads no index either. If a message is unreadable,
+the queue is not cleared. From any other queue, each message is removed when it is moved.
+
+Owns the table MOVE. Invariant: a queue with a record in MOVE is quarantined, because it still stores moved messages.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from raftq.queues import enqueue, keys, message_format, records, retries
+from raftq.queues.command_base import (
+    Effect,
+    QueueCommand,
+    Refused,
+    Reply,
+    RequestKey,
+    handles,
+    ready_effects,
+    unknown_queue,
+)
+from raftq.queues.enqueue_part import EnqueuePart
+from raftq.queues.features import partition_routing, purges, queue_options
+from raftq.queues.features.message_ttl import MessageTtls
+from raftq.queues.features.metadata import QueueMetadata, exists
+from raftq.queues.features.queue_export import CopyReads, MessageCopy
+from raftq.queues.features.queue_options import DefineQueueWithOptions, QueueOptions
+from raftq.queues.features.redrives import REDRIVEN
+from raftq.queues.features.replace_keys import ReplaceKeys
+from raftq.queues.invariants import raise_invariant_broken
+from raftq.queues.keys import table
+from raftq.queues.message_format import DeadLetter
+from raftq.queues.records import MessagePosition, QueueKey, QueueRecord
+from raftq.queues.retries import MovedMessage
+from raftq.queues.state import State
+from raftq.replication.state_machine import Meta
+from raftq.requests import NAME_CHARACTERS_MAX
+
+#: Table: queue -> MoveRecord of a quarantined queue from which some messages were moved.
+MOVE = table(b"\xbb", cleanup_order=187)
+
+#: Maximum number of messages that one step reads, and the total size at which it reads no further one.
+STEP_MESSAGES_MAX = 200
+STEP_BYTES_MAX = 1024 * 1024
+#: Maximum number of unreadable messages that a move lists.
+UNREADABLE_MAX: Final = 20
+
+
+class MoveMessages(QueueCommand, tag=121):
+    """Move the next messages of a queue, in any state, to the end of another queue.
+
+    A missing target is created with the settings, partitions and metadata of the queue.
+    """
+
+    since = 13
+    feature_name = "Moves of whole queues"
+    passes_quarantine = True
+    queue: QueueKey
+    target: QueueKey
+    request: RequestKey | None = None
+
+
+class MessagesMoved(Reply, tag=121):
+    #: Number of messages that this step has moved.
+    moved: int
+    #: Number of messages that are not moved yet, according to the queue's counters.
+    left: int
+    #: False if another step has work to do.
+    done: bool
+    created_target: bool = False
+    #: Number of messages that the counters included, but that were not stored. Set by the step that clears a queue.
+    missing: int = 0
+    #: Some of the messages that stay because they are unreadable. An unreadable block is listed as its first message.
+    unreadable: list[MessagePosition] = []
+
+
+class MoveRecord(msgspec.Struct, array_like=True, gc=False):
+    target: QueueKey
+    #: All messages with a lower sequence number were moved, or are unreadable.
+    next_number: int = 0
+    moved: int = 0
+    unreadable: list[MessagePosition] = []
+    #: True if all messages were read. The record then still exists only because some are unreadable.
+    is_finished: bool = False
+
+
+decode_move = msgspec.msgpack.Decoder(MoveRecord).decode
+
+
+def find(state: State, queue: QueueRecord) -> MoveRecord | None:
+    value = state.txn.get(keys.queue_prefix(MOVE, queue.number))
+    return None if value is None else decode_move(value)
+
+
+def refuse_lift(state: State, queues: list[QueueRecord]) -> Refused | None:
+    """Return a refusal if the quarantine of these queues must stay, because they would deliver moved messages again."""
+    for queue in queues:
+        if (record := find(state, queue)) is not None and record.moved:
+            name, target = _name(state.whole_queue_key(queue.key)), _name(record.target)
+            advice = "purge it" if record.is_finished else f"finish with raftq move {name} --to {target}"
+            return Refused("move_unfinished", f"{name} still has messages that were moved to {target}: {advice}")
+    return None
+
+
+@handles(MoveMessages, weight=1_000, accepts_partitioned=True)
+def move(state: State, meta: Meta, command: MoveMessages) -> tuple[MessagesMoved | Refused, list[Effect]]:
+    name = state.partitioned.get(command.queue)
+    found = [state.queues.get_flushed(key) for key in ([command.queue] if name is None else name.queues)]
+    queues = [queue for queue in found if queue is not None]
+    if not queues:
+        return unknown_queue(command.queue), []
+    if (refusal := _validate(state, command, queues)) is not None:
+        return refusal, []
+    reply = MessagesMoved(0, 0, done=True, created_target=not exists(state, command.target))
+    if reply.created_target and (refusal := _create_target(state, meta, command, queues[0])) is not None:
+        return refusal, []
+    effects: list[Effect] = []
+    if pending := [index for index, queue in enumerate(queues) if _has_work(state, queue)]:
+        # Equal partition counts route each key alike, so a partition can keep even the messages that have no key.
+        target = state.partitioned.get(command.target)
+        is_alike = name is not None and target is not None and len(target.queues) == len(queues)
+        step = _Step(state, meta, queues[pending[0]], f"{command.target}.{pending[0]}" if is_alike else command.target)
+        effects = step.run(command.target, reply)
+    for queue in queues:
+        record = find(state, queue) or MoveRecord(command.target)
+        reply.left += max(_count(queue) - record.moved, 0)
+        reply.done = reply.done and not _has_work(state, queue)
+        reply.unreadable = [*reply.unreadable, *record.unreadable][:UNREADABLE_MAX]
+    return reply, effects
+
+
+def _validate(state: State, command: MoveMessages, queues: list[QueueRecord]) -> Refused | None:
+    if state.whole_queue_key(command.target) == state.whole_queue_key(command.queue):
+        return Refused("invalid", "to: must be another queue")
+    if not _is_quarantined(state, command.queue) and any(queue.leased for queue in queues):
+        advice = "stop its workers, and wait until the leases have ended"
+        return Refused("leased", f"{_name(command.queue)} has leased messages: {advice}")
+    for record in [find(state, queue) for queue in queues]:
+        if record is None or record.target == command.target:
+            continue
+        if exists(state, record.target) and not _is_quarantined(state, record.target):
+            return Refused("move_unfinished", f"a move to {_name(record.target)} has begun: continue with that target")
+    return None
+
+
+def _create_target(state: State, meta: Meta, command: MoveMessages, queue: QueueRecord) -> Refused | None:
+    name, metadata = state.partitioned.get(command.queue), state.component(QueueMetadata)
+    if name is not None and len(f"{_name(command.target)}.63") > NAME_CHARACTERS_MAX:
+        return Refused("invalid", "to: partitions add up to three characters to the name: choose a shorter one")
+    definition = DefineQueueWithOptions(
+        command.target,
+        queue.settings,
+        partitions=None if name is None else len(name.queues),
+        options=dict(state.component(QueueOptions).get(command.queue)),
+    )
+    reply, _ = queue_options.define_with_options(state, meta, definition)
+    if isinstance(reply, Refused):
+        return reply
+    if values := metadata.get(command.queue):
+        metadata.put(command.target, dict(values))
+    return None
+
+
+def _has_work(state: State, queue: QueueRecord) -> bool:
+    if (record := find(state, queue)) is not None:
+        return not record.is_finished
+    return bool(_count(queue) or state.blocks.priorities(queue.number))
+
+
+def _is_quarantined(state: State, key: str) -> bool:
+    return state.receiver_key(key) != key
+
+
+def _count(queue: QueueRecord) -> int:
+    return queue.ready + queue.leased + queue.delayed
+
+
+def _name(key: str) -> str:
+    return key.partition("/")[2]
+
+
+class _Step:
+    """Moves the next messages of one queue or partition."""
+
+    def __init__(self, state: State, meta: Meta, queue: QueueRecord, target: str) -> None:
+        self._state, self._meta, self._queue, self._target = state, meta, queue, target
+        self._is_quarantined = _is_quarantined(state, queue.key)
+        #: Key -> (queue, its leasable count before the step), for the queues that receive messages.
+        self._receivers: dict[str, tuple[QueueRecord, int]] = {}
+
+    def run(self, named_target: str, reply: MessagesMoved) -> list[Effect]:
+        """Move the messages, and count them in `reply`. `named_target` is the target that the command names."""
+        state, queue = self._state, self._queue
+        record = find(state, queue) or MoveRecord(named_target)
+        copies = self._read(record)
+        for copy in copies:
+            self._move(copy)
+        reply.moved = len(copies)
+        record.target, record.moved = named_target, record.moved + len(copies)
+        queue.redriven += len(copies)
+        state.queues.mark_changed(queue)
+        if not self._is_quarantined:
+            if record.unreadable or not copies:
+                raise_invariant_broken(f"queue {queue.number} has unreadable or missing messages")
+        elif record.is_finished and not record.unreadable:
+            reply.missing = max(_count(queue) - record.moved, 0)
+            purges.clear(state, queue)
+        else:
+            state.txn.put(keys.queue_prefix(MOVE, queue.number), records.encode(record))
+        return [effect for target, ready in self._receivers.values() for effect in ready_effects(state, target, ready)]
+
+    def _read(self, record: MoveRecord) -> list[MessageCopy]:
+        """Return the messages of this step, and advance the record's cursor past them."""
+        copies: list[MessageCopy] = []
+        stored = CopyReads(self._state).stored_messages(self._queue, record.next_number, self._meta.wall_ms)
+        size = 0
+        for count, (position, copy) in enumerate(stored):
+            if count >= STEP_MESSAGES_MAX or size >= STEP_BYTES_MAX:
+                return copies
+            record.next_number = position[2] + 1
+            if copy is None:
+                record.unreadable = [*record.unreadable, position][:UNREADABLE_MAX]
+            else:
+                copies.append(copy)
+                size += len(copy.message.data)
+        record.is_finished = True
+        return copies
+
+    def _move(self, copy: MessageCopy) -> None:
+        state, meta, message = self._state, self._meta, copy.message
+        moved = self._take(copy)
+        delay_ms = max((message.due_ms or 0) - meta.wall_ms, 0)
+        # A message past its TTL is delayed, so that no lease gets it before `Expire` has dead-lettered it.
+        delay_ms = max(delay_ms, 1) if copy.obsolete == "expired" else delay_ms
+        part = EnqueuePart(message.priority, delay_ms, message_format.pack([message.data]))
+        if copy.replace_key is not None:
+            part.replace_keys = [copy.replace_key]
+        target = state.queues.get(partition_routing.queue_of(state, self._target, part))
+        assert target is not None, self._target
+        self._receivers.setdefault(target.key, (target, target.leasable))
+        if copy.replace_key is not None and state.component(ReplaceKeys).has_key(target, copy.replace_key):
+            part.replace_keys = None  # the target's message may be the newer one, and must not be replaced
+        position = target.number, message.priority, target.next_number
+        enqueue.store(state, meta, target, [part], [1])
+        is_dead_letter = message_format.extension_of(message.data).dead is not None
+        for callback in moved.callbacks:
+            callback(position, not is_dead_letter)
+        if copy.expires_ms is not None:
+            state.component(MessageTtls).add(position, 1, max(copy.expires_ms, meta.wall_ms))
+        if copy.obsolete in ("cancelled", "replaced"):
+            # Its lease ends with the move. Finish it in the target, where all the usual rules can run.
+            state.blocks.close(target.number)
+            message_range = state.waiting.remove(target, *position[1:])
+            assert message_range is not None, position
+            retries.remove(state, meta, target, message_range, copy.obsolete)
+        elif delay_ms and message.deliveries:
+            # Keep the counts of a message that waits for a retry. They make it block the later messages of its group.
+            message_range = state.waiting.remove_delayed(target, *position[1:], 1)
+            assert message_range is not None, position
+            message_range.deliveries, message_range.failures = message.deliveries, message.failures
+            state.waiting.delay(target, message_range, keys.after(meta.wall_ms, delay_ms))
+        if state.hooks.pending_flush:
+            state.hooks.flush()
+
+    def _take(self, copy: MessageCopy) -> MovedMessage:
+        """Run the `on_move` hooks, and remove the message unless its queue is quarantined."""
+        state, queue, message = self._state, self._queue, copy.message
+        counts = message.failures, message.deliveries, message.enqueued_at_ms, self._meta.wall_ms
+        origin = DeadLetter(queue.key, queue.number, message.priority, message.number, REDRIVEN, *counts)
+        moved = retries.prepare_move(state, self._meta, queue, message.data, origin)
+        if not self._is_quarantined:
+            message_range = state.waiting.remove(queue, message.priority, message.number)
+            assert message_range is not None, (queue.number, message.priority, message.number)
+            state.waiting.free(queue, message_range)
+        return moved
