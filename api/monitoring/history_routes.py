@@ -118,10 +118,15 @@ async def activity(ctx: RequestContext) -> Response:
     result = await _query_actions(shared, ACTIONS_MAX if has_time_range else limit, key)
     if bool_parameter(ctx, "nodes"):
         result.actions += filter(None, map(_node_action, shared.history.marks))
-    result.actions += _quarantine_actions(shared, key)
     result.actions = [action for action in result.actions if since_ms <= action.at_ms <= until_ms]
     if bool_parameter(ctx, "causes"):
         result.actions += map(as_action, shared.cause_history.between(since_ms, until_ms, key))
+    listed = {(action.did, action.name, action.at_ms) for action in result.actions}  # a quarantine is also a cause
+    result.actions += [
+        action
+        for action in _quarantine_actions(shared, key)
+        if since_ms <= action.at_ms <= until_ms and (action.did, action.name, action.at_ms) not in listed
+    ]
     result.actions.sort(key=lambda action: -action.at_ms)
     del result.actions[limit:]
     return ctx.respond(result)
