@@ -340,6 +340,7 @@ ROUTES: tuple[Route, ...] = (
         resp.TransferResponse,
         "made leader",
     ),
+    post("cluster", "/v1/cluster/void", cluster.void, CLUSTER, req.VOID, resp.VoidResponse, "voided entries on"),
     post("cluster", "/v1/cluster/nodes", cluster.add, CLUSTER, req.NODE, {202: resp.AddNodeResponse}, "added"),
     get("cluster", "/v1/cluster/nodes/{node}", peer_handlers.read_node, TOKEN, peer_handlers.NodeInfo),
     get("cluster", "/v1/cluster/restarts", restart_safety.read, TOKEN, restart_safety.Restarts, leader=True),

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli import cluster_members
+from raftq.cli import cluster_halt, cluster_members
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.connection import (
     call_cluster,
@@ -73,6 +73,10 @@ def cluster(context: click.Context) -> None:
         for reason in dict.fromkeys(filter(None, reasons.values())):
             needed = ", ".join(node for node, item in reasons.items() if item == reason)
             click.echo(f"do not restart {needed} now: {reason}")
+        if state.halt is not None:
+            cluster_halt.print_halt(state.halt)
+    if state.halt is not None and state.leader in state.halt.halted:
+        raise Fatal(Exit.UNAVAILABLE, f"the cluster has halted at log entry {state.halt.index} and accepts no requests")
     if state.leader is None:
         advice = "start the nodes that are down. If they run, their logs say why they do not reach each other"
         raise Fatal(Exit.UNAVAILABLE, f"the cluster has no leader and accepts no requests: {advice}")
@@ -102,6 +106,7 @@ def can_restart(node: str) -> None:
 
 for _command in (cluster_members.add, cluster_members.remove, cluster_members.replace, cluster_members.transfer):
     cluster.add_command(_command)
+cluster.add_command(cluster_halt.void)
 
 
 @click.command()

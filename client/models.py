@@ -648,12 +648,34 @@ class ClusterNode(Model, kw_only=True):
     starts: int | None = None
 
 
+class Halt(Model, kw_only=True):
+    """Nodes have stopped applying the log, because an entry raised an exception."""
+
+    #: Log index of the entry.
+    index: int
+    #: The name of the exception's class, and where it was raised.
+    error: str = ""
+    place: str = ""
+    #: The nodes that have halted, that are known to have applied the entry, and that have not promised to skip it.
+    halted: list[str] = []
+    passed: list[str] = []
+    missing: list[str] = []
+    #: Why the halt does not end by itself, and what to do.
+    reason: str = ""
+    advice: str = ""
+    #: The command with which a person voids the entry, and what that risks. Empty if there is none.
+    command: str = ""
+    risk: str = ""
+
+
 class Cluster(Model, kw_only=True):
     cluster_id: str
     #: Id of the leader, or None if there is no leader.
     leader: str | None = None
     term: int = 0
     nodes: list[ClusterNode] = []
+    #: None unless a node has halted.
+    halt: Halt | None = None
 
 
 class Action(Model, kw_only=True):

@@ -762,6 +762,13 @@ class Operations(SettleOperations):
         response = await self._delete(f"/v1/cluster/nodes/{quote(node, safe='')}")
         return None if response is None else _decode(response, Changed).index
 
+    async def void_entry(self, index: int, *, without: Sequence[str] = ()) -> int:
+        """End the halt at the log entry `index` by skipping it and all commands after it. Read `Halt.risk` first.
+
+        The nodes `without` are removed from the cluster. Returns the index of the first entry that is applied again.
+        """
+        return (await self._post("/v1/cluster/void", {"index": index, "without": list(without)}, Changed)).index
+
     async def transfer(self, node: str | None = None) -> str:
         """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
         api_request = ApiRequest("POST", "/v1/cluster/leader", idempotent=node is not None)

@@ -631,6 +631,13 @@ class Client(SyncClient[AsyncClient]):
         """
         return self._loop.run(self._wrapped.remove_node(node))
 
+    def void_entry(self, index: int, *, without: Sequence[str] = ()) -> int:
+        """End the halt at the log entry `index` by skipping it and all commands after it. Read `Halt.risk` first.
+
+        The nodes `without` are removed from the cluster. Returns the index of the first entry that is applied again.
+        """
+        return self._loop.run(self._wrapped.void_entry(index, without=without))
+
     def transfer(self, node: str | None = None) -> str:
         """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
         return self._loop.run(self._wrapped.transfer(node))

@@ -444,6 +444,13 @@ class RunScheduleRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     request_seconds: Period | None = None
 
 
+class VoidRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    #: The log entry at which the cluster has halted: `halt.index` of GET /v1/cluster.
+    index: Annotated[int, msgspec.Meta(ge=1, le=1 << 53)]
+    #: The nodes that have not promised to skip the entry. They are removed from the cluster.
+    without: Annotated[list[str], msgspec.Meta(max_length=100)] = []
+
+
 class TransferRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     #: Id of the new leader. null: the leader chooses.
     node: str | None = None
@@ -512,6 +519,7 @@ SCHEDULE = Schema(ScheduleRequest)
 RUN = Schema(RunScheduleRequest)
 BATCH = Schema(BatchRequest)
 TRANSACT = Schema(TransactionRequest)
+VOID = Schema(VoidRequest)
 TRANSFER = Schema(TransferRequest)
 NODE = Schema(AddNodeRequest)
 TOKEN = Schema(CreateTokenRequest)

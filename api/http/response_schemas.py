@@ -668,6 +668,35 @@ class PeerStatus(replica.PeerStatus):
     stopping: bool = False
 
 
+class Halt(ResponseStruct):
+    """Nodes have stopped applying the log, because an entry raised an exception."""
+
+    #: Log index of the entry.
+    index: Count
+    #: The name of the exception's class, and where it was raised.
+    error: str
+    place: str
+    #: The nodes that have halted at the entry.
+    halted: list[str]
+    #: The nodes that are known to have applied it.
+    passed: list[str]
+    #: The nodes that have not promised to skip it.
+    missing: list[str]
+    #: Why the halt does not end by itself, and what to do.
+    reason: str
+    advice: str
+    #: The command with which a person voids the entry, and what that risks. Empty if there is none.
+    command: str
+    risk: str
+
+
+class VoidResponse(ResponseStruct):
+    """The failed entry and the commands after it were voided."""
+
+    #: Log index of the first entry that is applied again.
+    index: Count
+
+
 class Cluster(ResponseStruct):
     """The cluster as this node sees it."""
 
@@ -676,6 +705,8 @@ class Cluster(ResponseStruct):
     leader: str | None
     term: Count
     nodes: list[PeerStatus]
+    #: null unless a node has halted.
+    halt: Halt | None = None
 
 
 class Action(ResponseStruct, forbid_unknown_fields=False):

@@ -59,7 +59,8 @@ async def describe(ctx: RequestContext) -> Response:
         response_schemas.PeerStatus(**msgspec.structs.asdict(peer) | {"api_url": url, "stopping": bool(peer.stopping)})
         for peer, url in zip(status.peers, urls, strict=True)
     ]
-    return ctx.respond(response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes))
+    halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
+    return ctx.respond(response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt))
 
 
 async def transfer(ctx: RequestContext) -> Response:
@@ -96,6 +97,20 @@ async def remove(ctx: RequestContext) -> Response:
     )
     ctx.activity = RequestActivity()
     return ctx.respond(removed)
+
+
+async def void(ctx: RequestContext) -> Response:
+    """POST /v1/cluster/void: End a halt by skipping the failed log entry and all commands after it.
+
+    This can lose acknowledged messages: read `halt.risk` of GET /v1/cluster first.
+    """
+    payload = await ctx.decode(request_schemas.VOID)
+    without = sorted({identifiers.checked_name("without", node) for node in payload.without})
+    index = await _change_cluster(ctx, lambda: ctx.node.replica.void(payload.index, without, token=ctx.token))
+    ctx.activity = RequestActivity(
+        name=ctx.node.replica.status().node_id, changes={"entry": payload.index, "without": without}
+    )
+    return ctx.respond(response_schemas.VoidResponse(index))
 
 
 def _checked_address(text: str) -> str:

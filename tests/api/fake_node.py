@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from ssl import SSLContext
@@ -194,6 +194,10 @@ class LocalReplica:
         self._change("remove", node)
         self.members = [member for member in self.members if member.id != node]
         return self.index
+
+    async def void(self, index: int, without: Sequence[str] = (), *, token: Any = None) -> int:
+        self._change("void", index, list(without))
+        return index + 2
 
     def _change(self, *asked: Any) -> None:
         if self.above is not None:

@@ -46,6 +46,7 @@ const CAUSE_TYPES = {
   "failed-batch": { title: "Failed" },
   "silent-node": { title: "The node does not answer" },
   "no-majority": { title: "No majority of the nodes" },
+  halted: { title: "Halted at a log entry" },
   disk: { title: "Disk" },
   reseed: { title: "The node needs a new copy of the data" },
   "lagging-node": { title: "The node is behind" },

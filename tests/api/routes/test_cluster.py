@@ -22,6 +22,7 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "cluster_id": "c1",
         "leader": "n1",
         "term": 3,
+        "halt": None,
         "nodes": [msgspec.to_builtins(peer) for peer in client.replica.status().peers],
     }
     client.node.follow(None)

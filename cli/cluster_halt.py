@@ -1,0 +1,43 @@
+"""The command `raftq cluster void`, and the description of a halt in `raftq cluster`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+
+from raftq.cli.confirmation import confirm, yes_option
+from raftq.cli.connection import call_cluster, connection_options, print_result
+from raftq.client.models import Halt
+from raftq.node.exit_codes import Exit, Fatal
+
+
+def print_halt(halt: Halt) -> None:
+    click.echo(f"halted: {', '.join(halt.halted)} at log entry {halt.index}, which raised {halt.error} at {halt.place}")
+    click.echo(f"why it lasts: {halt.reason}")
+    click.echo(halt.advice)
+    if halt.command:
+        click.echo(f"If you cannot wait for that: {halt.command}\n{halt.risk}")
+
+
+@click.command()
+@click.option("--without", metavar="NODE", multiple=True, help="Remove this node, which has not promised to skip it.")
+@yes_option
+@connection_options
+def void(without: Sequence[str], yes: bool) -> None:
+    """End a halt by skipping the failed log entry.
+
+    The commands after the entry are skipped too. The cluster does that by itself where it is safe and helps. This
+    command is for the other cases, and can lose acknowledged messages: it says what it risks, and asks.
+    """
+    halt = call_cluster(lambda client: client.cluster(of_leader=True)).halt
+    if halt is None:
+        raise Fatal(Exit.REFUSED, "no node is halted, so there is nothing to void")
+    if not halt.command:
+        raise Fatal(Exit.REFUSED, f"entry {halt.index} cannot be voided by hand: {halt.reason}. {halt.advice}")
+    if set(without) != set(halt.missing):
+        raise Fatal(Exit.REFUSED, f"{halt.reason}. {halt.advice} If you cannot wait for that: {halt.command}")
+    confirm(f"Void log entry {halt.index}? {halt.risk}", yes)
+    index = call_cluster(lambda client: client.void_entry(halt.index, without=without))
+    removed = f", and removed {', '.join(halt.missing)}" if halt.missing else ""
+    print_result({"index": index}, f"voided the log entries {halt.index} to {index - 1}{removed}: now run `raftq why`")
