@@ -1,0 +1,49 @@
+"""What clients and operators get from a node that has halted."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftq.replication.halts.obstacles import Obstacles
+from raftq.replication.replica import CheckFailed, Halt, Halted
+from tests.api.conftest import Client
+
+COMMAND = "raftq cluster void --without n3"
+
+
+def halt(replica: Any) -> None:
+    """Make the fake replica report a halt at entry 7, which n3 has not promised to skip."""
+    own = Halt("n1", 7, "KeyError", "queues/leases.py:1 in lease", "queue private/jobs", promised=True)
+    summary = Obstacles(own, ["n1", "n2"], [], ["n3"], [], recent_voids=0, entries=2, leader="n1").summary()
+    status = replace(replica.status(), ready=False, halts=[own], halt=summary)
+    replica.status = lambda: status
+
+
+async def test_a_halted_node_refuses_clients_for_the_time_being_and_is_not_ready(client: Client) -> None:
+    halt(client.replica)
+    client.replica.refuse = Halted(7)
+    for reply in (await client("POST", "/v1/queues/jobs/messages", {"body": "x"}), await client("GET", "/readyz")):
+        assert (reply.status, reply.headers["Retry-After"], reply.json["applied"]) == (503, "1", "no")
+        assert reply.json["type"].endswith("/halted")
+    assert (await client("GET", "/healthz")).status == 200
+
+
+async def test_a_check_that_raises_is_a_defect_that_applied_nothing(client: Client) -> None:
+    client.replica.refuse = CheckFailed("KeyError at queues/leases.py:1 in lease")
+    reply = await client("POST", "/v1/queues/jobs/messages", {"body": "x"})
+    assert (reply.status, reply.json["applied"]) == (500, "no")
+
+
+async def test_the_cause_and_the_metric_name_the_entry_and_the_next_command(client: Client) -> None:
+    halt(client.replica)
+    reply = await client("GET", "/v1/causes")
+    [cause] = reply.json["causes"]
+    assert (cause["type"], cause["level"], cause["headline"]) == ("halted", "stuck", "The cluster has halted")
+    assert cause["text"].startswith("Log entry 7 raised KeyError at queues/leases.py:1")
+    assert f"`{COMMAND}`" in cause["help"]
+    assert "acknowledged enqueues are lost" in cause["help"]
+    assert "private" not in str(cause), "every token may read this cause"
+    sample = f'raftq_halted{{command="{COMMAND}",entry="7",error="KeyError",missing="n3"}} 1.0'
+    assert sample.encode() in (await client("GET", "/metrics")).data
