@@ -50,7 +50,7 @@ from raftq.requests import NAME_CHARACTERS_MAX
 MOVE = table(b"\xbb", cleanup_order=187)
 
 #: Maximum number of messages that one step reads, and the total size at which it reads no further one.
-STEP_MESSAGES_MAX = 200
+STEP_MESSAGES_MAX = 150
 STEP_BYTES_MAX = 1024 * 1024
 #: Maximum number of unreadable messages that a move lists.
 UNREADABLE_MAX: Final = 20
