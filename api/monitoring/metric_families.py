@@ -342,7 +342,7 @@ FAMILIES = (
         "gauge",
         "1 for each queue, topic, batch, schedule or task that a defect has stopped, with the log entry that failed.",
         _quarantines,
-        ("kind", "raftq_namespace", "name", "entry", "error"),
+        ("kind", "owner_namespace", "name", "entry", "error"),
     ),
 )
 

@@ -197,9 +197,9 @@ tests:
   - name: A queue is quarantined for five minutes
     interval: 1m
     input_series:
-      - series: 'raftq_quarantined{job="raftq", instance="n1", kind="queue", raftq_namespace="default", name="jobs", entry="48", error="KeyError"}'
+      - series: 'raftq_quarantined{job="raftq", instance="n1", kind="queue", owner_namespace="default", name="jobs", entry="48", error="KeyError"}'
         values: "1x5 stale"
-      - series: 'raftq_quarantined{job="raftq", instance="n2", kind="queue", raftq_namespace="default", name="jobs", entry="48", error="KeyError"}'
+      - series: 'raftq_quarantined{job="raftq", instance="n2", kind="queue", owner_namespace="default", name="jobs", entry="48", error="KeyError"}'
         values: "1x5 stale"
       - {series: 'raftq_causes{job="raftq", instance="n1", type="quarantined", level="stuck"}', values: "1x5 0x5"}
     alert_rule_test:
@@ -207,7 +207,7 @@ tests:
       - eval_time: 1m
         alertname: RaftqQuarantine
         exp_alerts:
-          - exp_labels: {severity: critical, job: raftq, kind: queue, raftq_namespace: default, name: jobs, entry: "48", error: KeyError}
+          - exp_labels: {severity: critical, job: raftq, kind: queue, owner_namespace: default, name: jobs, entry: "48", error: KeyError}
             exp_annotations:
               summary: The queue jobs is quarantined, after KeyError in log entry 48.
               description: >-

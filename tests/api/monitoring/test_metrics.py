@@ -16,8 +16,9 @@ from raftq.api.monitoring import metric_families, metrics
 from raftq.api.state import oldest_message
 from raftq.node.metrics import METRICS
 from raftq.queues import commands
-from raftq.queues.commands import Enqueue, EnqueuePart
+from raftq.queues.commands import VERSION_MAX, Enqueue, EnqueuePart
 from raftq.queues.message_format import pack, pack_message
+from raftq.replication.commands import SetVersion, Void
 from raftq.replication.replica import NotLeader, PeerStatus
 from tests.api.conftest import Client, Reply, Serve
 from tests.api.routes.messages.test_leases import until
@@ -283,6 +284,8 @@ def scrape_jobs() -> dict[str, str]:
 async def test_alerts_use_existing_metrics(client: Client, rule: dict[str, Any]) -> None:
     """Each alert uses metrics that its job scrapes."""
     await client.enqueue("a")
+    client.replica.apply(SetVersion(VERSION_MAX))
+    client.replica.apply(Void(1, "topic default/news", "KeyError", ""))
     named = re.findall(r'(raftq_\w+){job="([\w-]+)"', rule["expr"])
     assert len(named) == len(re.findall(r"raftq_\w+", rule["expr"]))
     for name, job in named:

@@ -64,7 +64,7 @@ async def test_monitoring_names_the_failure_without_reading_the_corrupt_queue(cl
     )
     assert "`raftq move jobs --to NEW`" in cause["help"]
     assert "`raftq quarantine lift jobs`" in cause["help"]
-    series = b'raftq_quarantined{entry="48",error="KeyError",kind="queue",name="jobs",raftq_namespace="default"} 1'
+    series = b'raftq_quarantined{entry="48",error="KeyError",kind="queue",name="jobs",owner_namespace="default"} 1'
     assert series in (await client("GET", "/metrics")).data
     [action] = (await client("GET", "/v1/activity?queue=jobs")).json["actions"]
     assert (action["did"], action["changes"]) == ("quarantined", {"entry": 48, "error": "KeyError"})
