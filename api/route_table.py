@@ -354,6 +354,7 @@ ROUTES: tuple[Route, ...] = (
         query="limit queue since_ms until_ms nodes causes",
     ),
     get("cluster", "/v1/cluster/digest", cluster.digest, CLUSTER, resp.Digests, leader=True),
+    post("cluster", "/v1/cluster/verify", cluster.verify, CLUSTER, None, {202: resp.VerificationStarted}, "verified"),
     get("cluster", "/v1/cluster/snapshot", cluster.snapshot, CLUSTER, resp.SNAPSHOT),
     get("quarantines", "/v1/quarantines", quarantines.list_all, TOKEN, quarantines.QuarantineList, query=CONSISTENCY),
     delete(

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftq.cli import cluster_halt, cluster_members
+from raftq.cli import cluster_halt, cluster_members, cluster_verify
 from raftq.cli.command_group import CommandGroup
 from raftq.cli.connection import (
     call_cluster,
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     examples=(
         "raftq cluster",
         "raftq cluster can-restart n2",
+        "raftq cluster verify",
         "raftq cluster transfer n2",
         "raftq cluster add n4 --peer-address 10.0.0.4:8701",
         "raftq cluster replace n1 n4 --peer-address 10.0.0.4:8701",
@@ -73,6 +74,8 @@ def cluster(context: click.Context) -> None:
         for reason in dict.fromkeys(filter(None, reasons.values())):
             needed = ", ".join(node for node, item in reasons.items() if item == reason)
             click.echo(f"do not restart {needed} now: {reason}")
+        for line in cluster_verify.status_lines(state):
+            click.echo(line)
         if state.halt is not None:
             cluster_halt.print_halt(state.halt)
     if state.halt is not None and state.leader in state.halt.halted:
@@ -106,6 +109,7 @@ def can_restart(node: str) -> None:
 
 for _command in (cluster_members.add, cluster_members.remove, cluster_members.replace, cluster_members.transfer):
     cluster.add_command(_command)
+cluster.add_command(cluster_verify.verify)
 cluster.add_command(cluster_halt.void)
 
 

@@ -668,12 +668,34 @@ class Halt(Model, kw_only=True):
     risk: str = ""
 
 
+class Verification(Model, kw_only=True):
+    """The result of comparing the data of all nodes, and of verifying its checksums."""
+
+    index: int
+    at_ms: int
+    age_seconds: float
+    #: passed, failed, or unfinished (nothing wrong was found, but not all nodes took part).
+    result: str
+    #: Node id -> equal, differs, damaged, undecided, incomparable or unfinished.
+    nodes: dict[str, str] = {}
+
+
+class VerificationStarted(Model, kw_only=True):
+    index: int
+
+
 class Cluster(Model, kw_only=True):
     cluster_id: str
     #: Id of the leader, or None if there is no leader.
     leader: str | None = None
     term: int = 0
     nodes: list[ClusterNode] = []
+    #: The last verification of the data that has ended, or None.
+    verification: Verification | None = None
+    #: True while a verification runs.
+    verifying: bool = False
+    #: Ids of the members that have exited because their data is damaged.
+    damaged: list[str] = []
     #: None unless a node has halted.
     halt: Halt | None = None
 

@@ -67,6 +67,7 @@ from raftq.client.models import (
     Settled,
     Token,
     Transacted,
+    VerificationStarted,
 )
 from raftq.client.pauses import PauseLength, pause_length_seconds
 from raftq.client.request_retries import ApiRequest, RequestSender
@@ -773,6 +774,15 @@ class Operations(SettleOperations):
         """Transfer leadership to `node`, or to the follower with the longest log. Returns the new leader."""
         api_request = ApiRequest("POST", "/v1/cluster/leader", idempotent=node is not None)
         return (await self._exchange(api_request, Led, {"node": node})).leader
+
+    async def start_verification(self) -> int:
+        """Start a verification of the data of all nodes, and return its log index.
+
+        It has ended when the `verification` of `cluster()` has at least this index.
+        """
+        return (
+            await self._exchange(ApiRequest("POST", "/v1/cluster/verify", idempotent=True), VerificationStarted)
+        ).index
 
     async def create_token(
         self, name: str, grants: Sequence[Grant], *, namespace: str = "default", expires_seconds: float | None = None

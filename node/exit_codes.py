@@ -51,6 +51,8 @@ class Exit(enum.IntEnum):
     FILE_REFUSED = 35, "the file cannot be written or read as it is"
     STUCK = 36, "`raftq why` found work that is stuck"
     NEEDED = 37, "the cluster needs the node now: do not restart it yet"
+    VERIFY_FAILED = 38, "`raftq cluster verify` found damaged data, or nodes that differ"
+    VERIFY_UNFINISHED = 39, "`raftq cluster verify` found nothing wrong, but could not compare all nodes"
 
 
 class Fatal(Exception):

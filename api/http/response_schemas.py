@@ -16,6 +16,7 @@ from msgspec import UNSET, Meta, UnsetType
 from raftq.api.http.request_schemas import AttributeValue, Filter
 from raftq.queues.commands import Scope
 from raftq.replication import replica
+from raftq.replication.verification import results
 from raftq.requests import DedupUntil, Priority
 
 Count = Annotated[int, Meta(ge=0)]
@@ -697,6 +698,26 @@ class VoidResponse(ResponseStruct):
     index: Count
 
 
+class Verification(ResponseStruct):
+    """The result of comparing the data of all nodes, and of verifying its checksums."""
+
+    #: The log index at which the data was compared.
+    index: Count
+    at_ms: Milliseconds
+    age_seconds: float
+    #: passed: all nodes have intact and equal data. unfinished: nothing wrong was found, but not all nodes took part.
+    result: results.Result
+    #: Node id -> outcome. differs: from a majority. damaged: the node has exited because of damage. undecided: nodes
+    #: disagree, and none has a majority. incomparable: the node differs only from nodes of other releases.
+    nodes: dict[str, results.Outcome]
+
+
+class VerificationStarted(ResponseStruct):
+    """A verification has started. It has ended when `verification.index` of GET /v1/cluster is at least `index`."""
+
+    index: Count
+
+
 class Cluster(ResponseStruct):
     """The cluster as this node sees it."""
 
@@ -705,6 +726,12 @@ class Cluster(ResponseStruct):
     leader: str | None
     term: Count
     nodes: list[PeerStatus]
+    #: The last verification that has ended. null if there was none.
+    verification: Verification | None = None
+    #: True while a verification runs.
+    verifying: bool = False
+    #: Ids of the members that have exited because their data is damaged.
+    damaged: list[str] = []
     #: null unless a node has halted.
     halt: Halt | None = None
 

@@ -58,6 +58,6 @@ def restart_blocker(status: Status, node: str) -> str:
 def _entries_behind(status: Status, peer: PeerStatus) -> int | None:
     if peer.id == status.node_id:
         return 0
-    if not peer.reachable:
+    if not peer.reachable or peer.id in status.verification.damaged:
         return None
     return entries_behind(status.last_index, status.commit_index, peer.match_index, peer.applied_index)

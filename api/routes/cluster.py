@@ -60,7 +60,14 @@ async def describe(ctx: RequestContext) -> Response:
         for peer, url in zip(status.peers, urls, strict=True)
     ]
     halt = msgspec.convert(status.halt, response_schemas.Halt | None, from_attributes=True)
-    return ctx.respond(response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt))
+    cluster = response_schemas.Cluster(status.cluster_id, status.leader, status.term, nodes, halt=halt)
+    cluster.verifying, cluster.damaged = status.verification.running, list(status.verification.damaged)
+    if (last := status.verification.last) is not None:
+        age_seconds = max(ctx.node.replica.wall_ms() - last.at_ms, 0) / 1000
+        cluster.verification = response_schemas.Verification(
+            last.index, last.at_ms, age_seconds, last.result, last.nodes
+        )
+    return ctx.respond(cluster)
 
 
 async def transfer(ctx: RequestContext) -> Response:
@@ -189,6 +196,17 @@ async def digest(ctx: RequestContext) -> Response:
     """GET /v1/cluster/digest: Compute a digest of each node's tables at one index of the log."""
     index, digests = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.digest(token=ctx.token))
     return ctx.respond(response_schemas.Digests(index, digests))
+
+
+async def verify(ctx: RequestContext) -> Response:
+    """POST /v1/cluster/verify: Start a verification of the data of all nodes. GET /v1/cluster has the result.
+
+    Each node verifies its checksums and computes a digest, throttled. A node that is damaged, or that differs from a
+    majority, stops serving.
+    """
+    index = await leader_retries.run_with_retry(ctx, lambda: ctx.node.replica.verify(token=ctx.token))
+    ctx.activity = RequestActivity(name="all")
+    return ctx.respond(response_schemas.VerificationStarted(index), 202)
 
 
 async def health(ctx: RequestContext) -> Response:

@@ -29,6 +29,7 @@ from raftq.queues.views.view import View
 from raftq.replication.replica import Committed, NotLeader, PeerStatus, Status, Stopping
 from raftq.replication.stage_metrics import Stages
 from raftq.replication.state_machine import Meta
+from raftq.replication.verification.results import VerificationStatus
 
 
 class LocalReplica:
@@ -175,6 +176,7 @@ class LocalReplica:
             ready=self.leader is not None,
             peers=[peer, *self.members],
             clock_offset_ms=0.5,
+            verification=self.verification,
         )
 
     async def transfer(self, target: str | None = None, *, token: Any = None) -> str:
@@ -208,6 +210,12 @@ class LocalReplica:
         self.asked.append(asked)
         self.index += 1
         return None
+
+    verification = VerificationStatus()
+
+    async def verify(self, *, token: Any = None) -> int:
+        self._change("verify")
+        return self.index
 
     async def digest(self, *, token: Any = None) -> tuple[int, dict[str, str | None]]:
         if self.above is not None:

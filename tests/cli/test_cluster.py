@@ -41,9 +41,7 @@ async def test_scripts_wait_until_a_node_can_be_restarted(raftq: Raftq) -> None:
         Exit.NEEDED,
         "raftq: do not restart n2 now: n3 does not answer, and 2 of 3 must work\n",
     )
-    assert (await raftq("cluster")).out.endswith(
-        "do not restart n1, n2 now: n3 does not answer, and 2 of 3 must work\n"
-    )
+    assert "\ndo not restart n1, n2 now: n3 does not answer, and 2 of 3 must work\n" in (await raftq("cluster")).out
     raftq.node.replica.members = [peer("n2"), peer("n3")]
     assert await raftq("cluster", "can-restart", "n2") == (0, "n2 can be restarted\n", "")
     assert (await raftq("cluster", "can-restart", "n9")).code == Exit.REFUSED

@@ -74,6 +74,8 @@ PAIRS: list[tuple[Any, Any, set[str]]] = [
     (models.Causes, diagnosis_routes.QueueCauses, set()),
     (models.Muted, diagnosis_routes.MutedResponse, set()),
     (models.Cluster, shown.Cluster, set()),
+    (models.Verification, shown.Verification, set()),
+    (models.VerificationStarted, shown.VerificationStarted, set()),
     (models.ClusterNode, shown.PeerStatus, set()),
     (models.Action, shown.Action, set()),
     (models.Activity, history_routes.ActivityResponse, set()),

@@ -49,7 +49,8 @@ OPERATION_IDS = """
     stats: history_of_queue history_of_all consumers of_queue of_all
     causes: of_all of_queue mute
     consumers: of_all
-    cluster: describe transfer add read_node remove activity digest snapshot health health_head readiness readiness_head
+    cluster: describe transfer add read_node remove activity digest verify
+    cluster: snapshot health health_head readiness readiness_head
     tokens: read_own read_aws create list_all read revoke
     curl: put take_one take_one_post ack
     metrics: scrape scrape_detailed

@@ -22,6 +22,9 @@ async def test_the_cluster_is_described(client: Client) -> None:
         "cluster_id": "c1",
         "leader": "n1",
         "term": 3,
+        "verification": None,
+        "verifying": False,
+        "damaged": [],
         "halt": None,
         "nodes": [msgspec.to_builtins(peer) for peer in client.replica.status().peers],
     }
