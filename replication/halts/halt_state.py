@@ -172,7 +172,7 @@ class Halts:
     def check_skipped(self, first: int, void_index: int) -> None:
         """Raise Diverged unless this node has skipped the entries from `first` up to the `Void` at `void_index`."""
         promise = self.promises.get(first)
-        if promise is None or promise.voided_by != void_index:
+        if first < void_index and (promise is None or promise.voided_by != void_index):
             raise Diverged(
                 f"the cluster has voided the entries {first} to {void_index - 1} without this node, which has applied "
                 "them. Keep this folder, it may have acknowledged messages, and add the node again with an empty one"
