@@ -59,8 +59,11 @@ class RaftReplica(Cycle[View]):
         hello = members.hello_of(node)
         member = raft.configuration.members[node]
         reachable = is_self or members.failure_detector.reachable(node)
+        # A learner that replays the log passes configurations in which an earlier folder of its name was a voter.
+        is_earlier_folder = is_self and self.config.join and member.uuid != self.config.node_uuid
+        is_voter = member.voter and not is_earlier_folder
         role: Any = "unknown"
-        if not member.voter:
+        if not is_voter:
             role = "learner"
         elif is_self:
             role = raft.role
@@ -71,7 +74,7 @@ class RaftReplica(Cycle[View]):
             api_url=hello.api_url if hello else "",
             peer_address=member.peer_address,
             role=role,
-            voter=member.voter,
+            voter=is_voter,
             reachable=reachable,
             match_index=raft.match_index(node),
             applied_index=raft.applied_index if is_self else raft.applied_index_of(node),

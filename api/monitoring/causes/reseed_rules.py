@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftq.api.monitoring.causes.cause_types import Finding, make_finding
+from raftq.api.monitoring.causes.cause_types import Finding, Level, make_finding
 from raftq.replication.replica import Reseed
 
 #: A node that waits for longer than this probably needs a person. An empty folder must wait for a minute anyway.
@@ -30,5 +30,5 @@ def finding(reseed: Reseed, now_ms: int) -> Finding:
         state = f"has {what}, and waits to copy the data again: {reseed.reason}"
     else:
         state = f"runs with {what}, and takes no part until it is replaced"
-    level = "look" if reseed.automatic and reseed.seconds < STUCK_SECONDS else "stuck"
+    level: Level = "look" if reseed.automatic and reseed.seconds < STUCK_SECONDS else "stuck"
     return make_finding("reseed", None, since_ms, level=level, node=node, state=state, advice=advice)

@@ -19,6 +19,8 @@ from raftq.replication.replica_config import ReplicaConfig
 from raftq.replication.reseed import conditions
 from raftq.replication.reseed.damaged_node import DamagedNode, ReseedRefused
 from raftq.storage.checksums import add_checksum
+from tests.replication.halts.faulty_machine import Put
+from tests.replication.halts.test_halts import BAD, cluster_in
 from tests.replication.replicas import Replicas, drain, enqueue, replicas, until
 
 DAMAGED = ReseedRequest("checksum", "a flipped bit", uuid="uuid-n3", boot=1, spare_bytes=1 << 40)
@@ -113,3 +115,37 @@ async def test_an_empty_folder_that_started_without_join_can_still_join(tmp_path
         await cluster.start("n3", node_uuid="new", join=True)
         await cluster.running["n1"].add("n3", config.peer_address, replaces="n3")
         await until(cluster.running["n3"].votes_with_own_folder)
+
+
+async def test_a_new_folder_does_not_count_as_a_voter_while_it_replays_the_time_of_the_old_one(tmp_path: Path) -> None:
+    async with without_n3(tmp_path) as (cluster, config):
+        leader, seen = cluster.running["n1"], []
+        await leader.add("n3", config.peer_address, replaces="n3")
+        leader._raft.flow = replace(leader._raft.flow, entries=1)
+        await start_empty(cluster, join=True)
+        learner = cluster.running["n3"]
+        step = learner._raft.step
+
+        def observed_step(*arguments: Any) -> None:
+            step(*arguments)
+            if (member := learner._raft.configuration.members.get("n3")) and member.voter and member.uuid != "new":
+                seen.extend(peer.voter for peer in learner.status().peers if peer.id == "n3")
+
+        learner._raft.step = observed_step
+        await until(learner.votes_with_own_folder)
+        assert set(seen) == {False}
+
+
+async def test_a_node_that_alone_fails_at_an_entry_gets_the_data_of_those_that_have_passed_it(tmp_path: Path) -> None:
+    async with cluster_in(tmp_path) as cluster:
+        cluster.plant("n3")
+        await cluster.running["n1"].propose(Put("jobs", BAD))
+        halted = cluster.running["n3"]
+        await until(lambda: conditions.is_halted_alone(halted.status()))
+        assert not conditions.is_halted_alone(cluster.running["n2"].status())
+        await cluster.kill("n3")
+        await ask(halted.config, [], cause="digest")
+        cluster.fix("n3")  # the exception came from its data
+        await start_empty(cluster, join=True)
+        await until(cluster.running["n3"].votes_with_own_folder)
+        await cluster.agree_on("first", BAD)
